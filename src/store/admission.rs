@@ -55,6 +55,7 @@ impl Store {
             // With less room there is more to compact.
             self.shared.wake();
         }
+        self.wal.set_frugal(room == Room::Full);
         if self.has_begun.get() && (room > Room::Ample || self.wal.is_refusing()) {
             self.relieve_log();
         }
@@ -195,13 +196,13 @@ impl Store {
         self.free_bytes().is_none_or(|free| free > needed)
     }
 
-    /// Makes the reserve when there is so much room that puts are taken all the same.
+    /// Lets the reserve take what it lacks, unless a job may be living on that room.
     pub(crate) async fn make_reserve(&self) {
-        let lacking = self.reserve.lacking();
-        let free = self.free_bytes().unwrap_or(0);
-        let needed = self.needs(&self.state.borrow()).bytes();
-        if lacking > 0 && self.has_begun.get() && free > needed + lacking {
-            self.reserve.make().await;
+        let is_spared = self.jobs.get() == 0 || self.room.get() == Room::Ample;
+        if self.has_begun.get() && is_spared {
+            let needs = self.needs(&self.state.borrow());
+            let free = self.free_bytes().unwrap_or(0);
+            self.reserve.make(needs.leave_of(free)).await;
         }
     }
 }

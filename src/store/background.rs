@@ -47,6 +47,8 @@ pub(crate) enum JobError {
     Damaged(String),
     /// The manifest could not be written: the shard must not go on.
     Manifest(String),
+    /// It found no room, and now there is more: try again at once.
+    Again,
     /// The store is closing.
     Closing,
 }
@@ -238,9 +240,7 @@ impl Store {
         if matches!(&result, Err(JobError::Disk(error)) if is_full(error))
             && self.reserve.give().await
         {
-            // There is still the same to do, and now there is room.
-            self.discard(&made).await;
-            result = Ok(());
+            result = Err(JobError::Again);
         }
         match &result {
             Ok(()) => self.unlink_obsolete().await,

@@ -121,6 +121,8 @@ impl Store {
         let sst = self.dir.join("sst");
         let made = self.rt.create_dir(&sst).await;
         made.map_err(Unreadable::io(&sst))?;
+        // The log must know how much room there is before it takes any.
+        self.regulate();
         let log = self.wal.begin(resume).await;
         log.map_err(Unreadable::io(&wal))
     }

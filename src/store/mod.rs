@@ -403,6 +403,8 @@ impl Store {
             ended && self.jobs.get() == 0
         })
         .await;
+        // The next start needs room, whatever others write until then.
+        self.make_reserve().await;
     }
 
     /// Waits until `done` returns true; it is called again whenever a job or the commit loop ends.

@@ -1,14 +1,15 @@
 //! A file that only takes up room, so that there is some left when others have filled the disk: for a start, for the
 //! log of deletions, and for the flushes and compactions that make them count.
 //!
-//! It goes as soon as one of these finds no room, and is made again when there is enough. Its name ends with
-//! `TMP_SUFFIX`: a program that does not know it removes it at its start.
+//! It goes as soon as one of these finds no room, and takes back what they leave of it, so that others cannot. Its name
+//! ends with `TMP_SUFFIX`: a program that does not know it removes it at its start.
 
 use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use super::format::RESERVE;
+use crate::base::limits::SLICE;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
 
@@ -18,7 +19,10 @@ pub(crate) struct Reserve {
     path: PathBuf,
     /// Its length when it is whole.
     bytes: u64,
-    is_there: Cell<bool>,
+    /// Its length now; 0: there is none.
+    held: Cell<u64>,
+    /// It is being made or removed.
+    is_changing: Cell<bool>,
     /// The file system cannot allocate space without writing to it.
     is_impossible: Cell<bool>,
 }
@@ -26,20 +30,15 @@ pub(crate) struct Reserve {
 impl Reserve {
     /// The one in the folder `dir` of a shard, if there is any. `bytes`: its length when it is whole.
     pub(crate) async fn find(rt: &Rt, dir: &Path, bytes: u64) -> Reserve {
-        let reserve = Reserve {
-            rt: rt.clone(),
-            path: dir.join(RESERVE),
+        let path = dir.join(RESERVE);
+        let file = rt.open(&path, Mode::Read).await;
+        Reserve {
+            path,
             bytes,
-            is_there: Cell::new(false),
+            held: Cell::new(file.map_or(0, |file| file.len())),
             is_impossible: Cell::new(bytes == 0),
-        };
-        if let Ok(file) = rt.open(&reserve.path, Mode::Read).await {
-            reserve.is_there.set(true);
-            if file.len() != bytes {
-                reserve.give().await;
-            }
+            ..Reserve::none(rt)
         }
-        reserve
     }
 
     /// A reserve that is never made.
@@ -48,7 +47,8 @@ impl Reserve {
             rt: rt.clone(),
             path: PathBuf::new(),
             bytes: 0,
-            is_there: Cell::new(false),
+            held: Cell::new(0),
+            is_changing: Cell::new(false),
             is_impossible: Cell::new(true),
         }
     }
@@ -60,36 +60,46 @@ impl Reserve {
 
     /// The room that [`Reserve::give`] would make.
     pub(crate) fn held(&self) -> u64 {
-        if self.is_there.get() { self.bytes } else { 0 }
-    }
-
-    /// What is missing for it to be whole.
-    pub(crate) fn lacking(&self) -> u64 {
-        match self.is_there.get() || self.is_impossible.get() {
-            true => 0,
-            false => self.bytes,
-        }
+        self.held.get()
     }
 
     /// Makes room. False: there was none to give.
     pub(crate) async fn give(&self) -> bool {
+        // Room that another task is making is there for this one too.
+        let has_waited = self.is_changing.get();
+        while self.is_changing.get() {
+            self.rt.sleep(SLICE).await;
+        }
         // The file may be gone, or the disk may refuse to remove it: either way there is nothing more to expect of it.
-        self.is_there.replace(false) && self.rt.remove(&self.path).await.is_ok()
+        if self.held.take() == 0 {
+            return has_waited;
+        }
+        self.is_changing.set(true);
+        let removed = self.rt.remove(&self.path).await;
+        self.is_changing.set(false);
+        removed.is_ok()
     }
 
-    /// Makes the file. A failure leaves none.
-    pub(crate) async fn make(&self) {
+    /// Makes it whole, or as long as `bytes_max` if that is more than it has. A failure leaves no file.
+    pub(crate) async fn make(&self, bytes_max: u64) {
+        let bytes = bytes_max.max(self.held()).min(self.bytes);
+        if bytes == self.held() || self.is_impossible.get() || self.is_changing.replace(true) {
+            return;
+        }
         let made = async {
             let file = self.rt.open(&self.path, Mode::Create).await?;
-            file.allocate(self.bytes).await
+            file.allocate(bytes).await
         };
         match made.await {
-            Ok(()) => self.is_there.set(true),
+            Ok(()) => self.held.set(bytes),
             Err(error) => {
-                self.is_impossible.set(!is_full(&error));
+                self.held.set(0);
+                self.is_impossible
+                    .set(error.kind() == io::ErrorKind::Unsupported);
                 self.rt.remove(&self.path).await.ok();
             }
         }
+        self.is_changing.set(false);
     }
 }
 

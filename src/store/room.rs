@@ -60,6 +60,11 @@ impl Needs {
             + 2 * self.table
             + self.reserve
     }
+
+    /// What the reserve may hold of `free`. It yields to jobs, but not to the small files of the node.
+    pub(crate) fn leave_of(&self, free: u64) -> u64 {
+        whole_pages(free.saturating_sub(self.in_memory + self.promised + self.table))
+    }
 }
 
 impl Room {

@@ -85,6 +85,7 @@ struct State {
     refusing: Option<io::ErrorKind>,
     /// There may be more room since then.
     hopes: bool,
+    is_frugal: bool,
     closed: bool,
 }
 
@@ -121,6 +122,7 @@ impl Pool {
                 grown: first,
                 refusing: None,
                 hopes: false,
+                is_frugal: false,
                 closed: false,
             }),
             keeper: Bell::default(),
@@ -188,6 +190,14 @@ impl Pool {
         state.hopes = state.refusing.take().is_some();
         drop(state);
         self.keeper.ring();
+    }
+
+    /// A frugal pool makes small segments, and none before it is needed. On a full disk that one would take the room of
+    /// the flush that frees the old ones, of which every start leaves one more.
+    pub(crate) fn set_frugal(&self, frugal: bool) {
+        if std::mem::replace(&mut self.state.borrow_mut().is_frugal, frugal) != frugal {
+            self.keeper.ring();
+        }
     }
 
     /// Ends the keeper. Files stay; the next open removes what was not used.
@@ -389,6 +399,11 @@ impl State {
             });
         }
         if self.ready.len() < READY_MIN || !self.is_content() {
+            if self.is_frugal {
+                // Only a segment ends a refusal.
+                let is_needed = self.wanted > 0 || self.refusing.is_some();
+                return is_needed.then(|| Job::Make(first_bytes(segment_bytes).max(self.wanted)));
+            }
             let grown = (self.grown * 4).max(self.wanted).min(segment_bytes);
             return Some(Job::Make(grown));
         }

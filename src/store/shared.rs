@@ -241,6 +241,8 @@ impl Shared {
         let failure = match ended {
             // The shard is closing or has failed, which is reported elsewhere.
             Err(JobError::Closing | JobError::Manifest(_)) => return,
+            // The next attempt tells.
+            Err(JobError::Again) => return,
             Ok(()) => None,
             Err(JobError::Disk(error) | JobError::Release(error)) => {
                 Some((error.to_string(), error.kind().to_string()))

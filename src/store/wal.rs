@@ -469,6 +469,11 @@ impl Wal {
         Ok(())
     }
 
+    /// See [`Pool::set_frugal`].
+    pub(crate) fn set_frugal(&self, frugal: bool) {
+        self.pool.set_frugal(frugal);
+    }
+
     /// Whether there is no room for a further segment.
     pub(crate) fn is_at_its_end(&self) -> bool {
         self.pool.is_refusing()

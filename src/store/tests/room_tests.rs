@@ -1,11 +1,13 @@
 //! A shard on a disk that fills up, by its own doing or by others': there is always a way out.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{LONG, Shard, options, world};
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
+use crate::store::format::RESERVE;
 use crate::store::options::Options;
 use crate::store::{Refused, ScanRange};
 
@@ -23,6 +25,11 @@ fn roomy() -> Options {
 
 fn used(disk: &Disk) -> u64 {
     disk.files().iter().map(|(_, bytes)| bytes).sum()
+}
+
+fn reserve(disk: &Disk) -> Option<(PathBuf, u64)> {
+    let mut files = disk.files().into_iter();
+    files.find(|(path, _)| path.ends_with(RESERVE))
 }
 
 fn key(n: usize) -> String {
@@ -148,11 +155,36 @@ fn a_node_on_a_full_disk_stops_and_starts_again_and_again() {
             shard.store.close().await;
             (shard.hlc, count)
         });
+        let kept = reserve(&disk).map_or(0, |(_, bytes)| bytes);
+        assert!(kept > roomy().wal_segment_bytes, "a reserve of {kept}");
         if others {
             disk.set_capacity(used(&disk));
         }
         lives_on(&world, hlc, count);
     }
+}
+
+/// There is room for two segments of the log, or for one and the table that frees the old one.
+#[test]
+fn a_flush_goes_before_a_segment_that_is_not_needed_yet() {
+    let world = world(36);
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
+    disk.set_capacity(DISK);
+    let hlc = world.run(&rt, async {
+        let mut shard = open(&rt, &roomy(), 0).await;
+        for n in 0..20 {
+            shard.pour(&key(n), VALUE).await.unwrap();
+        }
+        shard.settle(0).await;
+        rt.sleep(LONG).await;
+        shard.store.close().await;
+        shard.hlc
+    });
+    disk.remove(&reserve(&disk).expect("there was room for it").0);
+    let rest = DISK - used(&disk) - roomy().wal_segment_bytes;
+    disk.write(Path::new("/others"), &vec![0; rest as usize]);
+    lives_on(&world, hlc, 20);
 }
 
 #[test]
