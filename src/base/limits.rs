@@ -154,6 +154,24 @@ pub const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
 /// Longest bound of a range in a message: as long as a client can send one, which is longer than a key.
 pub const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
 
+/// Keys of one `GET /mget`, and the length of their values together. More: 400.
+pub const MGET_KEYS_MAX: usize = 100;
+pub const MGET_BYTES_MAX: usize = 16 << 20;
+
+/// Longest name of a backup. Longer: 400.
+pub const BACKUP_NAME_BYTES_MAX: usize = 64;
+/// Backups in one data directory: all are looked at when the node starts. More: 409.
+pub const BACKUPS_MAX: usize = 256;
+/// So much of a backup is read and sent at a time.
+pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
+
+/// Rows and bytes at which `kvstore import` ends a batch, and the number of batches it sends at once.
+pub const IMPORT_BATCH_ROWS: usize = 1000;
+pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
+pub const IMPORT_BATCHES: usize = 4;
+/// Longest line that it reads: one row, spelt as in the body of a put. Longer: it ends there.
+pub const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;
+
 /// Shards of one data directory.
 pub const SHARDS_MAX: u16 = 1024;
 

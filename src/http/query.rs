@@ -29,6 +29,9 @@ pub fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
 /// Decoded values of `N` parameters.
 pub type Values<'a, const N: usize> = [Option<Cow<'a, [u8]>>; N];
 
+/// Decoded values of one parameter.
+pub type Many<'a> = Vec<Cow<'a, [u8]>>;
+
 /// Why [`take`] refuses a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadQuery<'a> {
@@ -50,8 +53,27 @@ pub fn take<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
 ) -> Result<Values<'a, N>, BadQuery<'a>> {
+    take_of(pairs(query), names)
+}
+
+/// As [`take`], but the first of `names` may come many times: its values are returned apart.
+pub fn take_many<'a, const N: usize>(
+    query: Option<&'a [u8]>,
+    names: &[&'static str; N],
+) -> Result<(Many<'a>, Values<'a, N>), BadQuery<'a>> {
+    let (many, others): (Vec<_>, Vec<_>) =
+        pairs(query).partition(|(name, _)| place_of(name, names) == Some(0));
+    let many: Result<_, _> = many.into_iter().map(|(_, value)| decode(value)).collect();
+    Ok((many?, take_of(others.into_iter(), names)?))
+}
+
+#[inline]
+fn take_of<'a, const N: usize>(
+    pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    names: &[&'static str; N],
+) -> Result<Values<'a, N>, BadQuery<'a>> {
     let mut values = [const { None }; N];
-    for (name, value) in pairs(query) {
+    for (name, value) in pairs {
         let place = place_of(name, names).ok_or(BadQuery::Unknown(name))?;
         if values[place].replace(decode(value)?).is_some() {
             return Err(BadQuery::Repeated(names[place]));

@@ -190,6 +190,8 @@ pub enum Kind {
     Text,
     Bytes,
     Json,
+    /// One JSON value in each line.
+    JsonLines,
     /// Prometheus refuses a page whose type differs in one byte.
     Metrics,
 }
@@ -200,6 +202,7 @@ impl Kind {
             Kind::Text => b"Content-Type: text/plain; charset=utf-8\r\n",
             Kind::Bytes => b"Content-Type: application/octet-stream\r\n",
             Kind::Json => b"Content-Type: application/json\r\n",
+            Kind::JsonLines => b"Content-Type: application/x-ndjson\r\n",
             Kind::Metrics => b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n",
         }
     }

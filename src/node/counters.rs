@@ -35,6 +35,8 @@ pub(crate) enum Metric {
     /// Shards that will soon do so, or do.
     ShardsLow,
     WalBytes,
+    /// Length of the files of all backups.
+    BackupBytes,
     CacheHits,
     CacheMisses,
     /// Open now.

@@ -29,6 +29,8 @@ pub(crate) enum Asker {
     OwnHints { at: usize, sent: u64 },
     /// Rows for a gap in this node's own copy, after request number `.0`.
     Refill(u64),
+    /// The backup that is being made or removed, for one of its steps.
+    Backup,
     /// A peer.
     Peer(Job),
     /// A connection with a large request, which waits for room.

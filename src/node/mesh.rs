@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use super::backups::{Order, Report};
 use super::counters::Snapshot;
 use super::outgoing::Outgoing;
 use super::sight::{Reach, View};
@@ -75,6 +76,7 @@ pub(crate) enum Ask {
     Own(OwnCopy),
     /// Counters of the receiving core and its shards.
     Snapshot,
+    Backup(Box<Order>),
 }
 
 /// Something that concerns this node's own copy and no other replica.
@@ -108,6 +110,7 @@ pub(crate) enum Reply {
     Page(Result<Page, Failure>),
     Compared(Result<Compared, Failure>),
     Snapshot(Box<Snapshot>),
+    Backup(Box<Report>),
     /// For a large request; `None`: there was none in time.
     Room(Option<Grant>),
 }

@@ -42,6 +42,7 @@
 //!
 //! Absent: TLS. Replication is decided in `crate::cluster`, and described in docs/architecture.md.
 
+pub(crate) mod backups;
 pub mod client;
 mod core;
 mod core_members;
@@ -59,6 +60,7 @@ mod router;
 mod shards;
 mod sight;
 mod start;
+mod tar;
 
 #[cfg(test)]
 mod cluster_tests;
@@ -205,6 +207,7 @@ async fn serve(
 ) -> Result<(), NodeError> {
     let floor = recall(rt, router).await?;
     let own = open_shards(rt, router, &config.store, floor).await?;
+    router.count_backups().await;
     let open = router.shards.open().count();
     let Some(gathered) = all_open(rt, &mut router.shards.port, own, open).await else {
         tell_drained(&mut router.shards);

@@ -23,8 +23,10 @@ use crate::store::format::compress::Compression;
 use crate::store::format::newborn;
 use crate::store::options::Options;
 
+mod backup_tests;
 mod closing_tests;
 mod damage_tests;
+mod many_tests;
 mod pressure_tests;
 
 const SERVER: u16 = 1;

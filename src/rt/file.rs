@@ -102,6 +102,16 @@ impl Rt {
         either!(&self.0, it => it.remove(path).await)
     }
 
+    /// Gives a file a second name, which must be free, in the same file system. Durable after `sync_dir` of its parent.
+    pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        either!(&self.0, it => it.link(from, to).await)
+    }
+
+    /// Removes an empty directory. Durable after `sync_dir` of the parent.
+    pub async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        either!(&self.0, it => it.remove_dir(dir).await)
+    }
+
     /// Makes creates, renames and removes in `dir` durable.
     pub async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         either!(&self.0, it => it.sync_dir(dir).await)

@@ -52,6 +52,7 @@ pub mod room;
 mod scan;
 mod segments;
 pub mod shared;
+mod snapshot;
 mod table;
 mod table_cursor;
 mod table_write;

@@ -129,9 +129,9 @@ fn what_a_body_says_about_consistency_counts() {
         ),
         (
             "/batch",
-            r#"{"items":[{"key":"a","delete":true}]}"#,
+            r#"{"items":[{"key":"a","value":"x","delete":true}]}"#,
             400,
-            "items[0]: delete is no field of a write",
+            "items[0]: an item has only one of value, base64 and delete",
         ),
         (
             "/batch",

@@ -14,6 +14,7 @@ mod commands;
 mod cores;
 mod crash;
 mod deploy;
+mod described;
 mod edges;
 mod framing;
 mod large;

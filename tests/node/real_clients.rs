@@ -22,21 +22,21 @@ fn client(program: &str, script: &str) -> Command {
     command
 }
 
-fn runs(program: &str, arguments: &[&str]) -> bool {
+pub(crate) fn runs(program: &str, arguments: &[&str]) -> bool {
     let output = Command::new(program).args(arguments).output();
     output.is_ok_and(|it| it.status.success())
 }
 
 /// Whether a client is there; if not, the log says so.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
-fn is_there(what: &str, runs: bool) -> bool {
+pub(crate) fn is_there(what: &str, runs: bool) -> bool {
     if !runs {
         println!("skipped: {what} is not installed");
     }
     runs
 }
 
-fn succeeded(output: &Output, what: &str) {
+pub(crate) fn succeeded(output: &Output, what: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
     let out = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{what}: {errors}{out}");

@@ -14,7 +14,7 @@ const README_LINES_MAX: usize = 100;
 const PAGE_LINES_MAX: usize = 260;
 
 /// The page that lists all error codes, and that of all settings.
-const API: &str = "docs/api.md";
+const ERRORS: &str = "docs/errors.md";
 const CONFIGURATION: &str = "docs/configuration.md";
 
 /// A page in Markdown.
@@ -314,7 +314,7 @@ fn every_error_code_has_a_row() {
     let (_, sources) = crate::repository();
     let numbers = sources.iter().find(|it| it.path == "src/http/status.rs");
     let codes = codes_in(&sources, &numbers.expect("the statuses").text);
-    let complaints = check_codes(named(&pages(), API), &codes);
+    let complaints = check_codes(named(&pages(), ERRORS), &codes);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 

@@ -1,14 +1,4 @@
-//! Pure. The route table: what a request asks for, and who may ask.
-//!
-//! ```text
-//! path      methods            asks for
-//! /put      POST PUT           one write, JSON body        /get      GET HEAD   the bytes of one key
-//! /batch    POST               many writes, JSON body      /scan     GET HEAD   a range as one JSON object
-//! /delete   POST DELETE        a tombstone                 /metrics /health /ready   GET HEAD
-//! /kv/{key} GET HEAD PUT DELETE   one key, with the value as the body: any bytes
-//! /         GET HEAD           the state in a word, and this list
-//! /internal/peer               another member dials
-//! ```
+//! Pure. What a request asks for, by the table in `routes`.
 //!
 //! A request is judged as a whole before any of it is carried out. The order is: who asks (Host, Origin, token), where
 //! (path), how (method), what (parameters, body). The `Content-Type` of a request is ignored: curl and hey send
@@ -20,6 +10,8 @@ use std::str::FromStr;
 use super::admission::{self, Admission};
 use super::body::{self, BadBody, Item};
 use super::refusal::Refusal;
+use super::routes::{self, ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, needs};
+use super::rows::Shown;
 use super::tokens::Right;
 use crate::base::level::Level;
 use crate::base::limits::{
@@ -29,7 +21,10 @@ use crate::base::version::Version;
 use crate::http::parser::UNWANTED_BODY_BYTES_MAX;
 use crate::http::query::{self, BadQuery};
 use crate::http::request::{Method, Request};
-use crate::wire::hello;
+use crate::node::backups::{Name, Order};
+use crate::node::router::batch::Change;
+
+mod many;
 
 /// What a request asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,13 +46,25 @@ pub(crate) enum Op<'a> {
         key: Cow<'a, [u8]>,
         level: Level,
     },
-    Batch(Vec<Item<'a>>, Level),
+    Batch(Vec<Change<'a>>, Level),
     Scan {
         from: Option<Cow<'a, [u8]>>,
         to: Option<Cow<'a, [u8]>>,
         rows_max: Option<u64>,
         level: Level,
+        shown: Shown,
+        /// From the last key down; only with a limit.
+        reverse: bool,
     },
+    /// Reads of some keys, which are in byte order.
+    Several {
+        keys: Vec<Vec<u8>>,
+        level: Level,
+        shown: Shown,
+    },
+    Backup(Box<Order>),
+    /// Of the API, as OpenAPI.
+    Description,
     /// A member dials: the connection is to become its link.
     Peer,
     Metrics {
@@ -79,122 +86,6 @@ pub(crate) enum Op<'a> {
 
 /// How much of an unknown parameter's name an error shows.
 const PARAMETER_BYTES_SHOWN: usize = 64;
-
-/// Below this path, the rest of the path is a key, and the body its value.
-pub(super) const BYTES_PATH: &[u8] = b"/kv/";
-
-struct Route {
-    /// A path that ends with a slash covers everything below it, but for `/` itself.
-    path: &'static [u8],
-    target: Target,
-    allow: &'static str,
-    /// The right a client's token must give, where tokens are set; `None`: no token is needed.
-    needs: Option<Right>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
-    Put,
-    Get,
-    Batch,
-    Scan,
-    Delete,
-    Bytes,
-    Metrics,
-    Health,
-    Ready,
-    Peer,
-    Front,
-}
-
-/// Ordered by how often they are asked for.
-const ROUTES: [Route; 11] = [
-    Route {
-        path: b"/get",
-        target: Target::Get,
-        allow: "GET, HEAD, OPTIONS",
-        needs: Some(Right::Read),
-    },
-    Route {
-        path: b"/put",
-        target: Target::Put,
-        allow: "POST, PUT, OPTIONS",
-        needs: Some(Right::Write),
-    },
-    Route {
-        path: b"/batch",
-        target: Target::Batch,
-        allow: "POST, OPTIONS",
-        needs: Some(Right::Write),
-    },
-    Route {
-        path: b"/delete",
-        target: Target::Delete,
-        allow: "POST, DELETE, OPTIONS",
-        needs: Some(Right::Write),
-    },
-    Route {
-        path: b"/scan",
-        target: Target::Scan,
-        allow: "GET, HEAD, OPTIONS",
-        needs: Some(Right::Read),
-    },
-    Route {
-        path: BYTES_PATH,
-        target: Target::Bytes,
-        allow: "GET, HEAD, PUT, DELETE, OPTIONS",
-        // For reads; writes need more, see the function `needs`.
-        needs: Some(Right::Read),
-    },
-    Route {
-        path: b"/metrics",
-        target: Target::Metrics,
-        allow: "GET, HEAD, OPTIONS",
-        needs: Some(Right::Read),
-    },
-    Route {
-        path: b"/health",
-        target: Target::Health,
-        allow: "GET, HEAD, OPTIONS",
-        // Whatever monitors the nodes asks for it, and has no token.
-        needs: None,
-    },
-    Route {
-        path: b"/ready",
-        target: Target::Ready,
-        allow: "GET, HEAD, OPTIONS",
-        // The same for load balancers.
-        needs: None,
-    },
-    Route {
-        path: hello::PATH.as_bytes(),
-        target: Target::Peer,
-        allow: "GET",
-        // Members prove themselves in the handshake that begins there.
-        needs: None,
-    },
-    Route {
-        path: b"/",
-        target: Target::Front,
-        allow: "GET, HEAD, OPTIONS",
-        // Balancers ask for it unless they are told another path. Who has no token sees the state alone.
-        needs: None,
-    },
-];
-
-/// Every method that some route allows: the answer to `OPTIONS *`.
-const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
-
-/// For people who ask for `/` or for an unknown path.
-pub(crate) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
-  GET  /get?key=k
-  POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
-  GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a
-  POST /delete?key=k
-  GET, PUT, DELETE /kv/k   (bytes)
-  GET  /metrics
-  GET  /health
-  GET  /ready";
 
 /// What a head asks for: a complete operation, or one whose body is still to come.
 enum Asked<'a> {
@@ -290,7 +181,11 @@ fn parameters<'a, const N: usize>(
     request: &Request<'a>,
     known: &'static [&'static str; N],
 ) -> Result<query::Values<'a, N>, Refusal> {
-    query::take(request.query, known).map_err(|bad| match bad {
+    query::take(request.query, known).map_err(|bad| bad_query(bad, known))
+}
+
+fn bad_query(bad: BadQuery<'_>, known: &'static [&'static str]) -> Refusal {
+    match bad {
         BadQuery::Percent => Refusal::Percent,
         BadQuery::Repeated(name) => Refusal::Repeated(name),
         BadQuery::Unknown(name) => {
@@ -298,7 +193,7 @@ fn parameters<'a, const N: usize>(
             let name = String::from_utf8_lossy(shown).into_owned();
             Refusal::Parameter { name, known }
         }
-    })
+    }
 }
 
 /// What an admitted request asks for.
@@ -309,11 +204,11 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
     let op = match (route.target, request.method) {
         (_, Method::Options) => options(request, route.allow),
         (Target::Get, Method::Get | Method::Head) => {
-            let [key, word, copies] = parameters(request, &["key", "consistency", "r"])?;
+            let [key, word, copies] = parameters(request, &routes::OF_GET)?;
             get(request, in_query(key)?, level(word, copies)?)?
         }
         (Target::Bytes, Method::Get | Method::Head) => {
-            let [word, copies] = parameters(request, &["consistency", "r"])?;
+            let [word, copies] = parameters(request, &routes::OF_READ)?;
             get(request, in_path(request.path)?, level(word, copies)?)?
         }
         (Target::Put, Method::Post | Method::Put) => {
@@ -329,7 +224,7 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
             return Ok(Asked::PutBytes(key, level_of_write(request)?));
         }
         (Target::Delete, Method::Post | Method::Delete) => {
-            let [key, word, copies] = parameters(request, &["key", "consistency", "w"])?;
+            let [key, word, copies] = parameters(request, &routes::OF_DELETE)?;
             let level = level(word, copies)?;
             if key.is_none() {
                 return Ok(Asked::Delete(level));
@@ -342,32 +237,18 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
             level: level_of_write(request)?,
         },
         (Target::Peer, Method::Get) => Op::Peer,
-        (Target::Scan, Method::Get | Method::Head) => scan(request)?,
+        (Target::Scan, Method::Get | Method::Head) => many::scan(request)?,
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
             prometheus: wants_prometheus(request)?,
         },
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
-        (
-            Target::Put
-            | Target::Get
-            | Target::Batch
-            | Target::Scan
-            | Target::Delete
-            | Target::Bytes
-            | Target::Metrics
-            | Target::Health
-            | Target::Ready
-            | Target::Peer
-            | Target::Front,
-            Method::Get
-            | Method::Head
-            | Method::Post
-            | Method::Put
-            | Method::Delete
-            | Method::Patch
-            | Method::Trace,
-        ) => return Err(Refusal::Method { allow: route.allow }),
+        (Target::Several, Method::Get | Method::Head) => many::several(request)?,
+        (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
+            backup(request)?
+        }
+        (Target::Description, Method::Get | Method::Head) => Op::Description,
+        _ => return Err(Refusal::Method { allow: route.allow }),
     };
     Ok(Asked::Whole(op))
 }
@@ -378,19 +259,6 @@ fn may_write(request: &Request<'_>) -> Result<(), Refusal> {
         (true, _) => Err(Refusal::Conditional),
         (_, true) => Err(Refusal::Encoded),
         _ => Ok(()),
-    }
-}
-
-/// The right a request needs. Unknown paths need one too, so that strangers cannot find out which paths exist.
-/// `OPTIONS` needs none: a browser sends it before it may send a token.
-fn needs(route: Option<&Route>, method: Method) -> Option<Right> {
-    match (route, method) {
-        (_, Method::Options) => None,
-        (None, _) => Some(Right::Read),
-        (Some(route), Method::Put | Method::Delete) if route.target == Target::Bytes => {
-            Some(Right::Write)
-        }
-        (Some(route), _) => route.needs,
     }
 }
 
@@ -441,13 +309,13 @@ fn wants_prometheus(request: &Request<'_>) -> Result<bool, Refusal> {
         }
         Some(b"prometheus") => Ok(true),
         Some(b"json") => Ok(false),
-        Some(_) => Err(Refusal::BadFormat),
+        Some(_) => Err(Refusal::BadFormat("format is json or prometheus")),
     }
 }
 
 /// Of a write whose key and value are elsewhere.
 fn level_of_write(request: &Request<'_>) -> Result<Level, Refusal> {
-    let [word, copies] = parameters(request, &["consistency", "w"])?;
+    let [word, copies] = parameters(request, &routes::OF_WRITE)?;
     level(word, copies)
 }
 
@@ -477,40 +345,16 @@ fn get<'a>(request: &Request<'_>, key: Cow<'a, [u8]>, level: Level) -> Result<Op
     Ok(Op::Get { key, level, after })
 }
 
-/// `start` and `end` are both inclusive, and count as far as they lie within `prefix`. Empty ones count as absent, as
-/// in the original.
-fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, Refusal> {
-    const KNOWN: [&str; 6] = ["start", "end", "prefix", "limit", "consistency", "r"];
-    let [start, end, prefix, limit, word, copies] = parameters(request, &KNOWN)?;
-    let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
-    let (mut from, mut to) = (present(start), present(end));
-    if let Some(prefix) = present(prefix) {
-        // Above every key with this prefix: keys are UTF-8, in which this byte never occurs.
-        let above: Cow<'_, [u8]> = [&prefix, &b"\xff"[..]].concat().into();
-        from = Some(from.into_iter().fold(prefix, Ord::max));
-        to = Some(to.into_iter().fold(above, Ord::min));
-    }
-    let rows_max = match limit {
-        None => None,
-        Some(limit) => Some(
-            number(&limit)
-                .filter(|rows| *rows > 0)
-                .ok_or(Refusal::BadLimit)?,
-        ),
-    };
-    Ok(Op::Scan {
-        from,
-        to,
-        rows_max,
-        level: level(word, copies)?,
-    })
-}
-
-impl Route {
-    fn leads_to(&self, path: &[u8]) -> bool {
-        let covers = self.path.len() > 1 && self.path.ends_with(b"/");
-        self.path == path || covers && path.starts_with(self.path)
-    }
+fn backup(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
+    let [given] = parameters(request, &routes::OF_BACKUP)?;
+    let name = given.as_deref().and_then(Name::new);
+    let name = name.ok_or(Refusal::BadParameter(Name::RULE));
+    Ok(Op::Backup(Box::new(match request.method {
+        Method::Post => Order::Make(name?),
+        Method::Delete => Order::Remove(name?),
+        _ if given.is_none() => Order::List,
+        _ => Order::Send(name?),
+    })))
 }
 
 impl Op<'_> {
@@ -537,18 +381,27 @@ impl Op<'_> {
                 key: own(key),
                 level,
             },
-            Op::Batch(items, level) => Op::Batch(items.into_iter().map(own_item).collect(), level),
+            Op::Batch(items, level) => {
+                Op::Batch(items.into_iter().map(Change::into_owned).collect(), level)
+            }
             Op::Scan {
                 from,
                 to,
                 rows_max,
                 level,
+                shown,
+                reverse,
             } => Op::Scan {
                 from: from.map(own),
                 to: to.map(own),
                 rows_max,
                 level,
+                shown,
+                reverse,
             },
+            Op::Several { keys, level, shown } => Op::Several { keys, level, shown },
+            Op::Backup(order) => Op::Backup(order),
+            Op::Description => Op::Description,
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
             Op::Health => Op::Health,
@@ -563,18 +416,21 @@ impl Op<'_> {
 
     /// Whether it reads or writes keys.
     pub(crate) fn is_for_data(&self) -> bool {
-        self.access() != Access::None && !matches!(self, Op::Metrics { .. })
+        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
     }
 
     /// How the operation accesses stored data.
     pub(crate) fn access(&self) -> Access {
         match self {
             Op::Get { .. } | Op::Metrics { .. } => Access::Read,
-            Op::Scan { .. } => Access::Scan,
+            Op::Scan { .. } | Op::Several { .. } | Op::Backup(_) => Access::Scan,
             Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
-            Op::Health | Op::Ready | Op::Peer | Op::Front { .. } | Op::Options { .. } => {
-                Access::None
-            }
+            Op::Health
+            | Op::Ready
+            | Op::Description
+            | Op::Peer
+            | Op::Front { .. }
+            | Op::Options { .. } => Access::None,
         }
     }
 }

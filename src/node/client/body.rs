@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! put:    {"key":"a","value":"x"}                     -> Item
-//! batch:  {"items":[{"key":"a","value":"x"}, ...]}    -> [Item], in the order sent
+//! batch:  {"items":[{"key":"a","value":"x"}, ...]}    -> [Change], in the order sent (`items`)
 //! delete: {"key":"a"}                                 -> its key
 //! ```
 //!
@@ -18,9 +18,20 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use crate::base::level::Level;
-use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::status::Status;
-pub use crate::node::router::batch::Item;
+
+mod items;
+
+pub use self::items::batch;
+pub(super) use self::items::batch_at;
+
+/// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item<'a> {
+    pub key: Cow<'a, str>,
+    pub value: Cow<'a, str>,
+}
 
 /// A body we refuse: answer with this status and text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,28 +68,6 @@ pub(super) fn delete_at(body: &[u8]) -> Result<(Cow<'_, str>, Level), BadBody> {
     let level = fields.said.level()?;
     let key = judge_key(fields.key, &fields.said).map_err(|fault| fault.bad)?;
     Ok((key, level))
-}
-
-/// Parses the body of `POST /batch`. Either all items are good, or the error names the first that is not.
-pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
-    batch_at(body).map(|(items, _)| items)
-}
-
-/// As [`batch`], with the consistency that the body asks for.
-pub(super) fn batch_at(body: &[u8]) -> Result<(Vec<Item<'_>>, Level), BadBody> {
-    let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
-    if batch.twice {
-        return Err(BadBody::new("duplicate field: items"));
-    }
-    let level = batch.said.level()?;
-    match batch.items {
-        Value::Good(items) => Ok((items.0?, level)),
-        Value::Absent | Value::Null => Err(BadBody::new(batch.said.absent("items is required"))),
-        other => Err(BadBody::new(format!(
-            "items must be a JSON array (got {})",
-            other.kind()
-        ))),
-    }
 }
 
 /// Parses the one JSON object a body consists of.
@@ -261,6 +250,8 @@ struct Said<'a> {
     w: Value<'a, Skip>,
     /// A field that belongs to another request, and what to do instead.
     strange: Option<&'static str>,
+    /// `"delete":true`, which only an item of a batch may say.
+    deletes: bool,
     /// Some field would be ours in lower case.
     is_capital: bool,
 }
@@ -276,6 +267,7 @@ enum FieldName {
     W,
     R,
     Delete,
+    Base64,
     /// As .NET spells them.
     #[serde(rename = "Key", alias = "Value", alias = "Items")]
     Capital,
@@ -291,9 +283,7 @@ impl<'a> Said<'a> {
             (FieldName::R, value) if !matches!(value, Value::Null) => {
                 self.strange = Some("r counts the copies of a read; of a write it is w");
             }
-            (FieldName::Delete, Value::Flag(true)) => {
-                self.strange = Some("delete is no field of a write; send the key to /delete");
-            }
+            (FieldName::Delete, Value::Flag(true)) => self.deletes = true,
             (FieldName::Capital, _) => self.is_capital = true,
             _ => {}
         }
@@ -302,7 +292,8 @@ impl<'a> Said<'a> {
     fn level(&self) -> Result<Level, BadBody> {
         const LEVELS: &str =
             "consistency is one, quorum or all; instead of it, w may be a number of copies";
-        if let Some(strange) = self.strange {
+        const DELETE: &str = "delete is no field of a write; send the key to /delete";
+        if let Some(strange) = self.strange.or(self.deletes.then_some(DELETE)) {
             return Err(BadBody::new(strange));
         }
         let level = match (&self.consistency, &self.w) {
@@ -327,27 +318,13 @@ impl<'a> Said<'a> {
         };
         format!("{text}{hint}")
     }
-
-    /// An item cannot say more than its key and value.
-    fn judge_item(&self) -> Result<(), Fault> {
-        let has = |value: &Value<'_, Skip>| !matches!(value, Value::Absent | Value::Null);
-        let field = match (has(&self.consistency), has(&self.w)) {
-            (true, _) => "consistency",
-            (_, true) => "w",
-            _ => {
-                let strange = self.strange.map(str::to_owned);
-                return strange.map_or(Ok(()), |text| Err(Fault::new("", text)));
-            }
-        };
-        let text = format!("{field} is for the whole batch; it stands beside items");
-        Err(Fault::new(field, text))
-    }
 }
 
 /// `{"key":...,"value":...}` before its fields are checked.
 struct Fields<'a> {
     key: Value<'a, Skip>,
     value: Value<'a, Skip>,
+    base64: Value<'a, Skip>,
     said: Said<'a>,
     twice: Option<&'static str>,
 }
@@ -357,6 +334,7 @@ impl<'de> Shape<'de> for Fields<'de> {
         let mut fields = Fields {
             key: Value::Absent,
             value: Value::Absent,
+            base64: Value::Absent,
             said: Said::default(),
             twice: None,
         };
@@ -365,6 +343,7 @@ impl<'de> Shape<'de> for Fields<'de> {
             let (slot, name) = match name {
                 FieldName::Key => (&mut fields.key, "key"),
                 FieldName::Value => (&mut fields.value, "value"),
+                FieldName::Base64 => (&mut fields.base64, "base64"),
                 other => {
                     fields.said.take(&other, value);
                     continue;
@@ -408,22 +387,20 @@ impl<'a> Fields<'a> {
             }
             other => return Err(not_a_string("value", other.kind())),
         };
-        if value.len() > VALUE_BYTES_MAX {
-            let text = format!(
-                "value is too long: {} bytes, at most {VALUE_BYTES_MAX}",
-                value.len()
-            );
-            let bad = BadBody {
-                status: Status::ContentTooLarge,
-                text,
-            };
-            return Err(Fault {
-                field: "value",
-                bad,
-            });
-        }
+        judge_length("value", value.len())?;
         Ok(Item { key, value })
     }
+}
+
+fn judge_length(field: &'static str, bytes: usize) -> Result<(), Fault> {
+    if bytes <= VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    let bad = BadBody {
+        status: Status::ContentTooLarge,
+        text: format!("value is too long: {bytes} bytes, at most {VALUE_BYTES_MAX}"),
+    };
+    Err(Fault { field, bad })
 }
 
 fn judge_key<'a>(key: Value<'a, Skip>, said: &Said<'_>) -> Result<Cow<'a, str>, Fault> {
@@ -450,71 +427,6 @@ fn not_a_string(field: &'static str, kind: &str) -> Fault {
         field,
         format!("{field} must be a JSON string (got {kind}); quote it"),
     )
-}
-
-/// `{"items":[...]}` before `items` is checked.
-struct Batch<'a> {
-    items: Value<'a, Items<'a>>,
-    said: Said<'a>,
-    twice: bool,
-}
-
-impl<'de> Shape<'de> for Batch<'de> {
-    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut batch = Batch {
-            items: Value::Absent,
-            said: Said::default(),
-            twice: false,
-        };
-        while let Some(name) = map.next_key::<FieldName>()? {
-            match name {
-                FieldName::Items => {
-                    batch.twice |= !matches!(batch.items, Value::Absent);
-                    batch.items = map.next_value()?;
-                }
-                other => batch.said.take(&other, map.next_value()?),
-            }
-        }
-        Ok(Value::Good(batch))
-    }
-}
-
-/// Each item is checked as it is parsed, so that of a body of 64 MiB only what will be written is kept.
-struct Items<'a>(Result<Vec<Item<'a>>, BadBody>);
-
-impl<'de> Shape<'de> for Items<'de> {
-    fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut items = Vec::new();
-        while let Some(value) = seq.next_element::<Value<'de, Fields<'de>>>()? {
-            let place = items.len();
-            let item = match value {
-                _ if place >= BATCH_ITEMS_MAX => Err(BadBody {
-                    status: Status::ContentTooLarge,
-                    text: format!("more than {BATCH_ITEMS_MAX} items; send several batches"),
-                }),
-                Value::Good(fields) => {
-                    let judged = fields.said.judge_item().and_then(|()| fields.judge());
-                    judged.map_err(|Fault { field, bad }| {
-                        let dot = if field.is_empty() { "" } else { "." };
-                        let text = format!("items[{place}]{dot}{field}: {}", bad.text);
-                        BadBody { text, ..bad }
-                    })
-                }
-                other => Err(BadBody::new(format!(
-                    "items[{place}] must be a JSON object (got {})",
-                    other.kind()
-                ))),
-            };
-            match item {
-                Ok(item) => items.push(item),
-                Err(bad) => {
-                    skip_array(seq)?;
-                    return Ok(Value::Good(Items(Err(bad))));
-                }
-            }
-        }
-        Ok(Value::Good(Items(Ok(items))))
-    }
 }
 
 #[cfg(test)]

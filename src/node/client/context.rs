@@ -49,6 +49,7 @@ impl Context<'_> {
             | Op::PutBytes { level, .. }
             | Op::Delete { level, .. }
             | Op::Scan { level, .. }
+            | Op::Several { level, .. }
             | Op::Put(_, level)
             | Op::Batch(_, level) => *level,
             _ => Level::Default,

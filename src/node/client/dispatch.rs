@@ -1,33 +1,46 @@
 //! From what a request asks for to the router: one arm for each endpoint.
 
 use super::api::Op;
+use super::backup::BackupAnswer;
 use super::context::Context;
 use super::encode::Form;
 use super::pipeline::{Slot, State};
 use super::refusal::Refusal;
 use super::responder::Responder;
-use super::scan::{JSON, ScanAnswer};
+use super::scan::ScanAnswer;
+use super::several::Several;
+use crate::base::level::Level;
 use crate::base::record;
 use crate::base::version::Version;
 use crate::node::counters::{Metric, Written};
 use crate::node::mailbox::Place;
 use crate::node::mesh::Failure;
+use crate::node::router::Router;
+use crate::node::router::outcome::Outcome;
 use crate::node::router::survey::Purpose;
 use crate::node::sight::Reach;
 
 impl Responder {
     /// Carries out a request, or starts it when its answer comes later.
     pub(super) fn perform(&mut self, context: &mut Context<'_>, form: Form, op: Op<'_>) {
-        let place = Place {
-            token: self.token,
-            seq: self.pipeline.next_seq(),
-        };
+        let place = self.next_place();
         let encoder = context.encoder;
         let waiting = match op {
             op if context.reach == Reach::Nobody && op.is_for_data() => Err(Failure::Closed.into()),
             Op::Get { key, level, after } => match context.router.read_needed(level) {
                 Ok(needed) => return self.get(context, form, place, &key, (needed, after)),
                 Err(denied) => Err(denied.into()),
+            },
+            Op::Scan { .. } | Op::Several { .. } if context.full => Err(Failure::Busy.into()),
+            Op::Several { keys, level, shown } => {
+                self.several(context, form, Several::new(keys, shown), level)
+            }
+            Op::Description => {
+                return self.put(context, form, |out| encoder.description(out, form));
+            }
+            Op::Backup(order) => match context.router.backup(place, *order) {
+                Ok(()) => Ok(State::Backup(Box::new(BackupAnswer::new(place)))),
+                Err(failure) => Err(failure.into()),
             },
             Op::Ready => {
                 let reasons = context.router.reasons_against(context.stopping);
@@ -51,6 +64,42 @@ impl Responder {
                 }
             }
             Err(refusal) => self.refuse(context, form, &refusal),
+        }
+    }
+
+    /// Reads each key. Those that have to wait get slots of their own, in front of the one that is returned.
+    fn several(
+        &mut self,
+        context: &mut Context<'_>,
+        form: Form,
+        mut several: Several,
+        level: Level,
+    ) -> Result<State, Refusal> {
+        let wanted = (context.router.read_needed(level)?, Version::ZERO);
+        for at in 0..several.keys.len() {
+            let found = context
+                .router
+                .get(&several.keys[at], wanted, self.next_place(), |entry| {
+                    Outcome::Found(entry.map(|entry| entry.to_owned()))
+                });
+            match found {
+                Some(found) => several.take(at, found.unwrap_or_else(Outcome::Failed)),
+                None => self.pipeline.push(Slot {
+                    form,
+                    state: State::OneOf(at),
+                }),
+            }
+            if several.has_failed() {
+                break;
+            }
+        }
+        Ok(State::Several(Box::new(several)))
+    }
+
+    fn next_place(&self) -> Place {
+        Place {
+            token: self.token,
+            seq: self.pipeline.next_seq(),
         }
     }
 
@@ -118,35 +167,35 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
             router.batch(&items, needed, place);
             Ok(State::Write(now))
         }
-        Op::Scan { .. } if context.full => Err(Failure::Busy.into()),
         Op::Scan {
             from,
             to,
             rows_max,
             level,
+            shown,
+            reverse,
         } => {
             let needed = router.read_needed(level)?;
             counters.count(Metric::Scans);
-            let ticket = router.start_scan(place, [from, to], rows_max, needed, &JSON)?;
-            Ok(State::Scan(ScanAnswer::new(ticket)))
+            let begun = ScanAnswer::start(
+                router,
+                (place, needed),
+                [from, to],
+                rows_max,
+                (shown, reverse),
+            );
+            Ok(State::Scan(begun?))
         }
-        Op::Health => {
-            router.survey(place, Purpose::Health)?;
-            Ok(State::Read(None))
-        }
-        Op::Front { endpoints } => {
-            router.survey(place, Purpose::Front { endpoints })?;
-            Ok(State::Read(None))
-        }
-        Op::Metrics { prometheus } => {
-            let purpose = match prometheus {
-                true => Purpose::Exposition,
-                false => Purpose::Metrics,
-            };
-            router.survey(place, purpose)?;
-            Ok(State::Read(None))
-        }
-        // These have been answered before they could get here.
-        Op::Get { .. } | Op::Ready | Op::Peer | Op::Options { .. } => Err(Refusal::UnknownPath),
+        Op::Health => survey(router, place, Purpose::Health),
+        Op::Front { endpoints } => survey(router, place, Purpose::Front { endpoints }),
+        Op::Metrics { prometheus: true } => survey(router, place, Purpose::Exposition),
+        Op::Metrics { prometheus: false } => survey(router, place, Purpose::Metrics),
+        // The others have been answered before they could get here.
+        _ => Err(Refusal::UnknownPath),
     }
+}
+
+fn survey(router: &mut Router, place: Place, purpose: Purpose) -> Result<State, Refusal> {
+    router.survey(place, purpose)?;
+    Ok(State::Read(None))
 }

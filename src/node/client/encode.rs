@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use super::admission;
-use super::api;
 use super::json;
 use super::metrics;
 use super::refusal::Refusal;
+use super::{openapi, routes};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
 use crate::http::date::Date;
@@ -65,7 +65,7 @@ impl Form {
             frame: Frame::of(request),
             json: request.accept.json,
             is_read,
-            tagged: is_read && request.path.starts_with(api::BYTES_PATH),
+            tagged: is_read && request.path.starts_with(routes::BYTES_PATH),
             only_if: condition("If-Match"),
             unless: condition("If-None-Match"),
         }
@@ -115,6 +115,7 @@ impl Encoder {
                 let refusal = Refusal::Partly((**partly).clone());
                 self.refused(out, form, &refusal);
             }
+            Outcome::Backup(_) => unreachable!("its slot answers by itself"),
             Outcome::Status(Purpose::Health, status) => self.health(out, form, status),
             Outcome::Status(Purpose::Front { endpoints }, status) => {
                 self.front(out, form, status.word(), *endpoints);
@@ -286,6 +287,11 @@ impl Encoder {
         frame.answer(out, date, code, Kind::Json, &[], body.as_bytes());
     }
 
+    pub(crate) fn description(&self, out: &mut Vec<u8>, form: Form) {
+        let (frame, body) = (form.frame, openapi::DESCRIPTION.as_bytes());
+        frame.answer(out, &self.date, Status::Ok, Kind::Json, &[], body);
+    }
+
     /// `wanted`: the header fields that a page of another site wants to send.
     pub(crate) fn options(&self, out: &mut Vec<u8>, form: Form, allow: &str, wanted: &[u8]) {
         let extra: [(&str, &[u8]); 4] = [
@@ -311,7 +317,7 @@ impl Encoder {
         let mut body = format!("kvstore {}: {word}\n", env!("CARGO_PKG_VERSION"));
         if endpoints {
             body.push('\n');
-            body.push_str(api::ENDPOINTS);
+            body.push_str(routes::ENDPOINTS);
             body.push('\n');
         }
         let (frame, date, body) = (form.frame, &self.date, body.as_bytes());
@@ -328,7 +334,7 @@ impl Encoder {
 }
 
 /// Formats a [`Version`] as its `Display` does; by hand, because every hot answer carries one.
-fn spell(version: Version) -> [u8; 25] {
+pub(super) fn spell(version: Version) -> [u8; 25] {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'.'; 25];
     for (digit, place) in text[..16].iter_mut().enumerate() {

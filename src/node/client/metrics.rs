@@ -36,6 +36,7 @@ const NAMES: [&str; METRICS] = [
     "shards_full",
     "shards_low",
     "wal_bytes",
+    "backup_bytes",
     "cache_hits",
     "cache_misses",
     "connections",
@@ -191,6 +192,11 @@ const FAMILIES: &[Family] = &[
         "kvstore_sstable_bytes",
         "Length of all tables.",
         &[("", Metric::SstableBytes)],
+    ),
+    (
+        "kvstore_backup_bytes",
+        "Length of all backups; a table takes space of its own once the node has replaced it.",
+        &[("", Metric::BackupBytes)],
     ),
     (
         "kvstore_index_bytes",

@@ -15,6 +15,7 @@
 
 pub mod admission;
 pub(super) mod api;
+mod backup;
 pub mod body;
 pub(super) mod conn;
 pub(super) mod context;
@@ -22,11 +23,16 @@ mod dispatch;
 pub(super) mod encode;
 pub(super) mod json;
 mod metrics;
+mod openapi;
 pub(super) mod pipeline;
 pub(super) mod refusal;
 mod responder;
+mod reverse;
 mod room;
+mod routes;
+pub(crate) mod rows;
 pub(super) mod scan;
+mod several;
 pub mod tokens;
 
 /// The names that these types had in the first release.

@@ -7,13 +7,16 @@
 //! ```
 //!
 //! A number (`seq`) names a request for the life of its connection, so that an answer finds its request whatever has
-//! left the queue meanwhile. Numbers wrap; at most `PIPELINE_REQUESTS_MAX` of them are in use at once.
+//! left the queue meanwhile. Numbers wrap; at most `PIPELINE_REQUESTS_MAX` of them are in use at once, and those
+//! for the keys of one `/mget`.
 
 use std::collections::VecDeque;
 
 use super::api::{Access, Op};
+use super::backup::BackupAnswer;
 use super::encode::Form;
 use super::scan::ScanAnswer;
+use super::several::Several;
 use crate::base::time::Instant;
 use crate::node::router::outcome::Outcome;
 
@@ -48,6 +51,12 @@ pub(crate) enum State {
     Held(Op<'static>),
     /// A scan; it sends its answer in pieces once it is first.
     Scan(ScanAnswer),
+    /// The same for an order about backups.
+    Backup(Box<BackupAnswer>),
+    /// The read of key number `.0` for the next `Several` behind it.
+    OneOf(usize),
+    /// Its reads, which stand in front of it.
+    Several(Box<Several>),
     /// The slots in front of it.
     Answered(Outcome),
     /// The same, but the answer is already encoded.
@@ -60,8 +69,19 @@ impl State {
         match self {
             State::Encoded(bytes) => bytes.len(),
             State::Answered(answer) => answer.value_bytes(),
-            State::Write(_) | State::Read(_) | State::Held(_) | State::Scan(_) => 0,
+            State::Several(several) => several.bytes,
+            State::Write(_)
+            | State::Read(_)
+            | State::Held(_)
+            | State::Scan(_)
+            | State::Backup(_)
+            | State::OneOf(_) => 0,
         }
+    }
+
+    /// Whether it counts as a read until it leaves the queue.
+    fn reads_to_the_end(&self) -> bool {
+        matches!(self, State::Scan(_) | State::Backup(_) | State::Several(_))
     }
 }
 
@@ -101,7 +121,8 @@ impl Pipeline {
 
     pub(crate) fn push(&mut self, slot: Slot) {
         self.writes += u32::from(matches!(slot.state, State::Write(_)));
-        self.reads += u32::from(matches!(slot.state, State::Read(_) | State::Scan(_)));
+        self.reads +=
+            u32::from(matches!(slot.state, State::Read(_)) || slot.state.reads_to_the_end());
         self.parked_bytes += slot.state.bytes();
         self.slots.push_back(slot);
     }
@@ -125,12 +146,30 @@ impl Pipeline {
         match slot.state {
             State::Write(_) => self.writes -= 1,
             State::Read(_) => self.reads -= 1,
-            State::Held(_) | State::Scan(_) | State::Answered(_) | State::Encoded(_) => {
-                return false;
-            }
+            _ => return self.fill_part(place, outcome),
         }
         slot.state = State::Answered(outcome);
         self.parked_bytes += slot.state.bytes();
+        true
+    }
+
+    /// The same for an answer that is only a part of what the client gets.
+    fn fill_part(&mut self, place: usize, outcome: Outcome) -> bool {
+        match (&mut self.slots[place].state, outcome) {
+            (State::Backup(answer), Outcome::Backup(report)) => answer.report = Some(report),
+            (&mut State::OneOf(at), outcome) => {
+                self.slots[place].state = State::Encoded(Vec::new());
+                for slot in self.slots.range_mut(place..) {
+                    if let State::Several(several) = &mut slot.state {
+                        self.parked_bytes -= several.bytes;
+                        several.take(at, outcome);
+                        self.parked_bytes += several.bytes;
+                        break;
+                    }
+                }
+            }
+            _ => return false,
+        }
         true
     }
 
@@ -140,7 +179,7 @@ impl Pipeline {
 
     pub(crate) fn pop(&mut self) -> Option<Slot> {
         let slot = self.slots.pop_front()?;
-        self.reads -= u32::from(matches!(slot.state, State::Scan(_)));
+        self.reads -= u32::from(slot.state.reads_to_the_end());
         self.parked_bytes -= slot.state.bytes();
         self.first = self.first.wrapping_add(1);
         Some(slot)
@@ -208,6 +247,7 @@ mod tests {
     use super::*;
     use crate::base::level::Level;
     use crate::base::version::Version;
+    use crate::node::client::rows::Shown;
     use std::borrow::Cow;
 
     fn slot(state: State) -> Slot {
@@ -241,7 +281,7 @@ mod tests {
         let mut pipeline = Pipeline::default();
         let read = pipeline.next_seq();
         pipeline.push(slot(State::Read(None)));
-        pipeline.push(slot(State::Scan(ScanAnswer::new(9))));
+        pipeline.push(slot(State::Scan(ScanAnswer::new(9, Shown::Object))));
         let key = Cow::Owned(b"k".to_vec());
         let level = Level::Default;
         let delete = Op::Delete { key, level };

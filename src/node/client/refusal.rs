@@ -2,12 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::api::ENDPOINTS;
 use super::body::BadBody;
+use super::routes::ENDPOINTS;
 use super::tokens::BadToken;
-use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::limits::{BACKUPS_MAX, KEY_BYTES_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX};
 use crate::http::query::BadPercent;
 use crate::http::status::{Reject, Status};
+use crate::node::backups::Trouble;
 use crate::node::mesh::{Failure, Left};
 use crate::node::peer::greet::{STRANGER, TurnedAway};
 use crate::node::router::outcome::{Denied, Partly};
@@ -16,6 +17,10 @@ const FOREIGN_HOST: &str = "this Host is not a name of this node; use localhost,
 
 const CROSS_SITE: &str =
     "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
+
+const LIMIT: &str = "limit must be a whole number above 0";
+
+const AFTER: &str = "X-KV-After must be a version as X-KV-Version spells it";
 
 const UNMATCHED: &str = "the key has no value of the version that If-Match names";
 
@@ -43,7 +48,12 @@ pub(crate) enum Refusal {
     /// A body that is compressed, or encoded in another way.
     Encoded,
     BadLimit,
-    BadFormat,
+    /// These two say what is allowed.
+    BadFormat(&'static str),
+    BadParameter(&'static str),
+    /// A read of several keys is beyond one of its limits.
+    TooManyKeys,
+    Backup(Trouble),
     /// A consistency that cannot be met anywhere.
     BadLevel,
     /// An unknown parameter, refused rather than ignored: it is usually a known one, misspelt.
@@ -265,6 +275,28 @@ fn words_of_turned_away(why: &TurnedAway) -> (Status, &'static str, Cow<'_, str>
     }
 }
 
+fn words_of_backup(trouble: &Trouble) -> (Status, &'static str, Cow<'_, str>) {
+    let text = match trouble {
+        Trouble::Exists => "a backup of this name exists; remove it, or take another name".into(),
+        Trouble::Absent => "there is no whole backup of this name".into(),
+        Trouble::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
+        Trouble::InUse => "a node has been started on this backup, so it is left alone".into(),
+        Trouble::Busy => "a backup is being made or removed; try again after that".into(),
+        Trouble::Full(why) | Trouble::Failed(why) => why.into(),
+    };
+    match trouble {
+        Trouble::Absent => (Status::NotFound, "no_such_backup", text),
+        Trouble::Full(_) => (Status::InsufficientStorage, "disk_full", text),
+        Trouble::Failed(_) => (Status::ServiceUnavailable, "backup_failed", text),
+        _ => (Status::Conflict, "backup_conflict", text),
+    }
+}
+
+fn too_many_keys() -> Cow<'static, str> {
+    let mib = MGET_BYTES_MAX >> 20;
+    format!("one request reads up to {MGET_KEYS_MAX} keys and {mib} MiB; ask for fewer").into()
+}
+
 fn beyond_memory(bytes_max: usize) -> Cow<'static, str> {
     format!("body too large: with its memory limit this node takes up to {bytes_max} bytes").into()
 }
@@ -289,12 +321,11 @@ impl Refusal {
                 "key_too_long",
                 format!("key is too long: {bytes} bytes, at most {KEY_BYTES_MAX}").into(),
             ),
-            Refusal::BadLimit => (
-                bad,
-                "bad_limit",
-                "limit must be a whole number above 0".into(),
-            ),
-            Refusal::BadFormat => (bad, "bad_format", "format is json or prometheus".into()),
+            Refusal::BadLimit => (bad, "bad_limit", LIMIT.into()),
+            Refusal::BadFormat(text) => (bad, "bad_format", (*text).into()),
+            Refusal::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
+            Refusal::TooManyKeys => (bad, "too_many_keys", too_many_keys()),
+            Refusal::Backup(trouble) => words_of_backup(trouble),
             Refusal::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
             Refusal::Conditional => (
                 Status::NotImplemented,
@@ -329,11 +360,7 @@ impl Refusal {
                 let text = format!("query parameter {name} is given more than once");
                 (bad, "repeated_parameter", text.into())
             }
-            Refusal::BadAfter => (
-                bad,
-                "bad_version",
-                "X-KV-After must be a version as X-KV-Version spells it".into(),
-            ),
+            Refusal::BadAfter => (bad, "bad_version", AFTER.into()),
             Refusal::Peer(why) => words_of_turned_away(why),
             Refusal::Partly(partly) => words_of_part(partly),
         };

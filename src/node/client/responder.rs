@@ -142,7 +142,7 @@ impl Responder {
 
     /// Takes a request that has just come.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut form: Form, op: Op<'_>) {
-        if form.frame.http10 && matches!(op, Op::Scan { .. }) {
+        if form.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_)) {
             // To HTTP/1.0, the end of a long scan can be shown only by closing the connection.
             form.frame.keep_alive = false;
         }
@@ -223,7 +223,11 @@ impl Responder {
             let room = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());
             let ready = matches!(
                 slot.state,
-                State::Answered(_) | State::Encoded(_) | State::Scan(_)
+                State::Answered(_)
+                    | State::Encoded(_)
+                    | State::Scan(_)
+                    | State::Several(_)
+                    | State::Backup(_)
             );
             if ready && context.out.len() >= room {
                 self.has_more = true;
@@ -241,7 +245,15 @@ impl Responder {
                     Taken::Cut => return Fate::Close,
                     Taken::Done => {}
                 },
-                State::Write(_) | State::Read(_) | State::Held(_) => return Fate::Keep,
+                State::Backup(answer) => match answer.take(context, form) {
+                    Taken::Waiting | Taken::NoRoom => return Fate::Keep,
+                    Taken::Cut => return Fate::Close,
+                    Taken::Done => {}
+                },
+                State::Several(several) => several.answer(context.encoder, context.out, form),
+                State::Write(_) | State::Read(_) | State::Held(_) | State::OneOf(_) => {
+                    return Fate::Keep;
+                }
             }
             self.pipeline.pop();
         }

@@ -3,30 +3,36 @@
 //! A failure before the first byte is a 5xx; after it the connection is cut without the last chunk, so that a partial
 //! answer never looks complete.
 
+use std::borrow::Cow;
+
 use super::context::Context;
 use super::encode::Form;
-use super::json;
-use crate::base::record::{Row, State};
+use super::reverse::{PROBE, Reverse};
+use super::rows::Shown;
 use crate::http::client::put_query_value;
+use crate::http::date::Date;
 use crate::http::response::{Kind, Stream};
 use crate::http::status::Status;
 use crate::node::counters::Metric;
+use crate::node::mailbox::Place;
+use crate::node::mesh::Failure;
+use crate::node::router::Router;
 use crate::node::router::scan::Piece;
-use crate::node::router::streams::RowWriter;
-
-/// `{"a":"1","b":"2"}` and a line break.
-pub(crate) const JSON: RowWriter = RowWriter {
-    row: put_row,
-    end: put_end,
-    // `\u0000`
-    growth: 6,
-};
 
 /// The answer to a scan, as far as it has left.
 pub(crate) struct ScanAnswer {
     pub ticket: u64,
     /// Set once a first piece has left.
     stream: Option<Stream>,
+    kind: Kind,
+    /// Set if the rows go from last to first.
+    probing: Option<Box<Probing>>,
+}
+
+struct Probing {
+    reverse: Reverse,
+    place: Place,
+    needed: u16,
 }
 
 /// What [`ScanAnswer::take`] did.
@@ -43,11 +49,36 @@ pub(super) enum Taken {
 }
 
 impl ScanAnswer {
-    pub(super) fn new(ticket: u64) -> ScanAnswer {
+    pub(super) fn new(ticket: u64, shown: Shown) -> ScanAnswer {
         ScanAnswer {
             ticket,
+            kind: shown.kind(),
             stream: None,
+            probing: None,
         }
+    }
+
+    /// Starts a scan that reads `needed` replicas.
+    pub(super) fn start(
+        router: &mut Router,
+        (place, needed): (Place, u16),
+        ends: [Option<Cow<'_, [u8]>>; 2],
+        rows_max: Option<u64>,
+        (shown, reverse): (Shown, bool),
+    ) -> Result<ScanAnswer, Failure> {
+        let Some(rows_max) = rows_max.filter(|_| reverse) else {
+            let ticket = router.start_scan(place, ends, rows_max, needed, shown.writer())?;
+            return Ok(ScanAnswer::new(ticket, shown));
+        };
+        let reverse = Reverse::new(ends.each_ref().map(Option::as_deref), rows_max, shown);
+        let probing = Probing {
+            reverse,
+            place,
+            needed,
+        };
+        let mut answer = ScanAnswer::new(probing.start(router)?, shown);
+        answer.probing = Some(Box::new(probing));
+        Ok(answer)
     }
 
     /// Appends the part of the answer that is ready to the out buffer, until that holds `bytes_max` bytes. Only for a
@@ -58,6 +89,9 @@ impl ScanAnswer {
         form: Form,
         bytes_max: usize,
     ) -> Taken {
+        if let Some(probing) = &mut self.probing {
+            return probing.take(context, &mut self.ticket, form, self.kind);
+        }
         let (out, date) = (&mut *context.out, &context.encoder.date);
         let taken = loop {
             match context.router.next_piece(self.ticket) {
@@ -65,7 +99,7 @@ impl ScanAnswer {
                 Piece::Part(rows) => {
                     let stream = *self.stream.get_or_insert_with(|| {
                         let frame = form.frame;
-                        frame.start(out, date, Status::Ok, Kind::Json, &[])
+                        frame.start(out, date, Status::Ok, self.kind, &[])
                     });
                     if form.frame.head_only {
                         break Taken::Done;
@@ -82,10 +116,9 @@ impl ScanAnswer {
                             stream.end(out);
                         }
                         None => {
-                            let next = after.map(next_start);
-                            let extra = next.as_ref().map(|next| ("X-Kv-Next", next.as_bytes()));
-                            let (frame, extra) = (form.frame, extra.as_slice());
-                            frame.answer(out, date, Status::Ok, Kind::Json, extra, rows);
+                            // The smallest key that is greater.
+                            let next = after.map(|key| [key, b"\0"].concat());
+                            put_whole(out, date, (form, self.kind), rows, next.as_deref());
                         }
                     }
                     break Taken::Done;
@@ -105,25 +138,57 @@ impl ScanAnswer {
     }
 }
 
-/// The `start=` of a scan that goes on after this key: the smallest key that is greater.
-fn next_start(key: &[u8]) -> String {
-    let mut next = String::new();
-    put_query_value(&mut next, key);
-    next + "%00"
-}
+impl Probing {
+    /// Starts the next probe, and returns its ticket.
+    fn start(&self, router: &mut Router) -> Result<u64, Failure> {
+        let (ends, rows_max) = self.reverse.probe();
+        let ends = ends.map(|end| (!end.is_empty()).then_some(end.into()));
+        router.start_scan(self.place, ends, Some(rows_max), self.needed, &PROBE)
+    }
 
-fn put_row(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
-    out.push(if first { b'{' } else { b',' });
-    json::put_string(out, row.key);
-    out.push(b':');
-    match row.entry.state {
-        State::Live { value, text: true } => json::put_text(out, value),
-        State::Live { value, text: false } => json::put_string(out, value),
-        // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.
-        State::Deleted => out.extend_from_slice(b"null"),
+    /// As [`ScanAnswer::take`]. `ticket`: that of the probe under way.
+    fn take(
+        &mut self,
+        context: &mut Context<'_>,
+        ticket: &mut u64,
+        form: Form,
+        kind: Kind,
+    ) -> Taken {
+        loop {
+            let is_whole = match context.router.next_piece(*ticket) {
+                Piece::Waiting => return Taken::Waiting,
+                Piece::Last { rows, after } => Ok(self.reverse.take(rows, after)),
+                Piece::Failed(failure) => Err(failure),
+                Piece::Part(_) => unreachable!("a scan with a limit is one piece"),
+            };
+            context.router.end_scan(*ticket);
+            if is_whole == Ok(true) {
+                let (body, next) = (&self.reverse.body, self.reverse.next.as_deref());
+                put_whole(context.out, &context.encoder.date, (form, kind), body, next);
+                return Taken::Done;
+            }
+            match is_whole.and_then(|_| self.start(context.router)) {
+                Ok(next) => *ticket = next,
+                Err(failure) => {
+                    context.encoder.refused(context.out, form, &failure.into());
+                    return Taken::Done;
+                }
+            }
+        }
     }
 }
 
-fn put_end(out: &mut Vec<u8>, empty: bool) {
-    out.extend_from_slice(if empty { b"{}\n" } else { b"}\n" });
+/// Writes an answer in one piece. `next`: the key at which the next request goes on.
+fn put_whole(
+    out: &mut Vec<u8>,
+    date: &Date,
+    (form, kind): (Form, Kind),
+    body: &[u8],
+    next: Option<&[u8]>,
+) {
+    let mut spelt = String::new();
+    put_query_value(&mut spelt, next.unwrap_or_default());
+    let extra = next.map(|_| ("X-Kv-Next", spelt.as_bytes()));
+    form.frame
+        .answer(out, date, Status::Ok, kind, extra.as_slice(), body);
 }

@@ -215,6 +215,17 @@ impl Peers {
         self.config.own_name().to_owned()
     }
 
+    /// This node's name, and the file for a backup: the list alone, because the others' backups have new identities too.
+    /// `None`: this node's copy is incomplete, which the backup would not know.
+    pub(crate) fn for_backup(&self) -> Option<(String, Vec<u8>)> {
+        let recalled = Recalled {
+            before: Some((self.config.topology.clone(), self.own_name())),
+            ..Recalled::default()
+        };
+        let is_whole = self.catch_up.lacking().is_none();
+        is_whole.then(|| (self.own_name(), recalled.encode()))
+    }
+
     /// What the next process must know.
     pub(super) fn to_recall(&self) -> Recalled {
         let members = self.config.topology.members();

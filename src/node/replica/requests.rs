@@ -173,7 +173,7 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => give(&refused(failure)),
         // No request of a peer has such an answer.
-        Reply::Written(_) | Reply::Snapshot(_) | Reply::Room(_) => {
+        Reply::Written(_) | Reply::Snapshot(_) | Reply::Backup(_) | Reply::Room(_) => {
             give(&Message::Refused { why: Why::Unknown })
         }
     }

@@ -23,11 +23,50 @@ use crate::node::counters::Written;
 use crate::node::mailbox::{Asker, Place, Share};
 use crate::node::mesh::Failure;
 
-/// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
+/// One item of a batch, within the limits for keys and values.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item<'a> {
+pub(crate) struct Change<'a> {
     pub key: Cow<'a, str>,
-    pub value: Cow<'a, str>,
+    pub to: Content<'a>,
+}
+
+/// What a key is to hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Content<'a> {
+    Text(Cow<'a, str>),
+    /// Not UTF-8.
+    Bytes(Vec<u8>),
+    Deleted,
+}
+
+impl Change<'_> {
+    pub(crate) fn into_owned(self) -> Change<'static> {
+        Change {
+            key: Cow::Owned(self.key.into_owned()),
+            to: match self.to {
+                Content::Text(text) => Content::Text(Cow::Owned(text.into_owned())),
+                Content::Bytes(bytes) => Content::Bytes(bytes),
+                Content::Deleted => Content::Deleted,
+            },
+        }
+    }
+}
+
+impl Content<'_> {
+    fn state(&self) -> State<'_> {
+        match self {
+            Content::Text(text) => State::text(text),
+            Content::Bytes(value) => State::Live { value, text: false },
+            Content::Deleted => State::Deleted,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        match self.state() {
+            State::Live { value, .. } => value.len(),
+            State::Deleted => 0,
+        }
+    }
 }
 
 /// A batch with parts that have not been answered yet.
@@ -55,7 +94,7 @@ const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Router {
     /// Writes many keys, each shard's part as one atomic record. The answer goes to `place`.
-    pub(crate) fn batch(&mut self, items: &[Item<'_>], needed: u16, place: Place) {
+    pub(crate) fn batch(&mut self, items: &[Change<'_>], needed: u16, place: Place) {
         let kept = self.divide(items);
         let batch = self.waiting.insert(Waiting::Batch(Batch {
             place,
@@ -77,7 +116,7 @@ impl Router {
                 key: items[at].key.as_bytes(),
                 entry: Entry {
                     version: Version::ZERO,
-                    state: State::text(&items[at].value),
+                    state: items[at].to.state(),
                 },
             });
             let mut rows: Vec<Row<'_>> = rows.collect();
@@ -92,9 +131,9 @@ impl Router {
 
     /// Returns the array positions of the items to be written, sorted into parts, each with one shard and one set of
     /// replicas. If a key occurs more than once, only its last item is kept.
-    fn divide(&self, items: &[Item<'_>]) -> Vec<(Portion, usize)> {
+    fn divide(&self, items: &[Change<'_>]) -> Vec<(Portion, usize)> {
         let shards = self.shards.owners.shards();
-        let part_of = |item: &Item<'_>| {
+        let part_of = |item: &Change<'_>| {
             let hash = KeyHash::of(item.key.as_bytes());
             Portion {
                 shard: hash.shard(shards),
@@ -115,7 +154,7 @@ impl Router {
             .map(|n| (order[n].0, order[n].2))
             .collect();
         if self.cluster.is_some() {
-            cut(&mut kept, |at| items[at].key.len() + items[at].value.len());
+            cut(&mut kept, |at| items[at].key.len() + items[at].to.bytes());
         }
         kept
     }

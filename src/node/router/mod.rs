@@ -10,6 +10,7 @@
 //!  one scan             scan        over streams: rows in order
 //!                       readers     who reads which part, and who reads on when a reader is lost
 //!  how is the node      survey      asks every core
+//!  backups              backup      so does this
 //!  what takes too long  due
 //!  what comes of it     outcome
 //! ```
@@ -21,6 +22,7 @@
 //!
 //! Absent: sockets and HTTP (`client`), links and which members are up (`peer`), what a replica has missed (`healing`).
 
+mod backup;
 pub(super) mod batch;
 mod due;
 pub(super) mod outcome;
@@ -76,6 +78,7 @@ pub(crate) struct Router {
     started: Instant,
     /// The data directory.
     dir: PathBuf,
+    backup: Option<Box<backup::Job>>,
     /// Outcomes for connections of this core; the loop hands them out.
     pub answered: Vec<(Place, Outcome)>,
     /// Connections whose scan has something to send.
@@ -136,6 +139,7 @@ impl Router {
             scans: 0,
             surveys: VecDeque::new(),
             dir,
+            backup: None,
             answered: Vec::new(),
             stirred: Vec::new(),
             admitted: Vec::new(),
@@ -156,7 +160,7 @@ impl Router {
 
     /// Whether a connection of ours or another core is still owed an answer.
     pub(crate) fn is_busy(&self) -> bool {
-        self.waiting.len() > 0 || self.shards.is_busy()
+        self.waiting.len() > 0 || self.shards.is_busy() || self.backup.is_some()
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -231,6 +235,7 @@ impl Router {
                 needed,
             } => self.write_for(asker, (shard, needed), rows),
             Ask::Own(ask) => self.shards.serve(asker, ask),
+            Ask::Backup(order) => self.backup_for(asker, *order),
             Ask::Snapshot => {
                 let snapshot = Box::new(self.snapshot());
                 self.reply(asker, Reply::Snapshot(snapshot));
@@ -342,6 +347,7 @@ impl Router {
                     healing.on_refilled(&self.shards, members, asked, done);
                 }
             }
+            Asker::Backup => self.on_backup_step(reply),
             Asker::Peer(job) => self.peer_answers.push((job, false, reply)),
             Asker::PeerDigest(job) => self.peer_answers.push((job, true, reply)),
         }
@@ -357,6 +363,7 @@ impl Router {
             Reply::Written(outcome) => {
                 outcome.map(|version| Outcome::Written(written, Some(version)))
             }
+            Reply::Backup(report) => Ok(Outcome::Backup(report)),
             // Scans and surveys have slots of their own.
             _ => return,
         };

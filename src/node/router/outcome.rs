@@ -3,6 +3,7 @@
 use super::survey::{NodeStatus, Purpose};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
+use crate::node::backups::Report;
 use crate::node::counters::Written;
 use crate::node::mesh::Failure;
 use crate::node::peer::standing::NotServing;
@@ -17,6 +18,7 @@ pub(crate) enum Outcome {
     /// Some parts of a batch are durable, others are not.
     Partly(Box<Partly>),
     Status(Purpose, Box<NodeStatus>),
+    Backup(Box<Report>),
 }
 
 /// A batch that was written in part.
@@ -47,6 +49,7 @@ impl Outcome {
             | Outcome::Written(..)
             | Outcome::Failed(_)
             | Outcome::Partly(_)
+            | Outcome::Backup(_)
             | Outcome::Status(..) => 0,
         }
     }

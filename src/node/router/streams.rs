@@ -25,8 +25,8 @@ use crate::store::ScanRange;
 pub(crate) struct RowWriter {
     /// Appends one row; `first`: none came before it.
     pub row: fn(out: &mut Vec<u8>, row: Row<'_>, first: bool),
-    /// Ends the answer; `empty`: it has no rows.
-    pub end: fn(out: &mut Vec<u8>, empty: bool),
+    /// Ends the answer; `cut`: a limit has ended it, and more rows may follow.
+    pub end: fn(out: &mut Vec<u8>, rows: u64, cut: bool),
     /// The most bytes that one byte of a row becomes.
     pub growth: usize,
 }
@@ -63,7 +63,7 @@ pub(crate) struct Scan {
     merge: Merge,
     writer: &'static RowWriter,
     rows_left: u64,
-    opened: bool,
+    rows_written: u64,
     /// The key of the last row, kept only where the answer may be cut.
     last_key: Vec<u8>,
 }
@@ -114,7 +114,7 @@ impl Scan {
             sources,
             writer,
             rows_left,
-            opened: false,
+            rows_written: 0,
             last_key: Vec::new(),
         }
     }
@@ -221,8 +221,8 @@ impl Scan {
                 Next::Blocked => return Progress::Blocked,
                 Next::Done => return self.end(out, false),
             };
-            (self.writer.row)(out, row, !self.opened);
-            self.opened = true;
+            (self.writer.row)(out, row, self.rows_written == 0);
+            self.rows_written += 1;
             self.rows_left -= 1;
             let full = out.len() >= bytes_max;
             if full || self.rows_left == 0 {
@@ -236,7 +236,7 @@ impl Scan {
     }
 
     fn end(&mut self, out: &mut Vec<u8>, cut: bool) -> Progress {
-        (self.writer.end)(out, !self.opened);
+        (self.writer.end)(out, self.rows_written, cut);
         Progress::Done { cut }
     }
 
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
     use crate::base::record::{Entry, State};
     use crate::base::version::Version;
-    use crate::node::client::scan::JSON;
+    use crate::node::client::rows::Shown;
 
     fn row<'a>(key: &'a str, value: &'a str) -> Row<'a> {
         Row {
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_row_leaves_only_when_every_shard_has_spoken() {
-        let mut scan = Scan::new(None, None, None, Sources::alone(2), &JSON);
+        let mut scan = Scan::new(None, None, None, Sources::alone(2), Shown::Object.writer());
         let mut out = Vec::new();
         assert_eq!(wanted(&mut scan), [0, 1]);
         add(&mut scan, 1, &["b", "d"], true);
@@ -322,7 +322,7 @@ mod tests {
             Some(b"a"[..].into()),
             None,
             Sources::alone(3),
-            &JSON,
+            Shown::Object.writer(),
         );
         assert_eq!(wanted(&mut scan), [0; 0]);
         assert_eq!(scan.write(&mut out, 999), Progress::Done { cut: false });
@@ -335,7 +335,13 @@ mod tests {
             (1, "{\"a\":\"a\"}\n", true),
             (2, "{\"a\":\"a\",\"b\":\"b\"}\n", false),
         ] {
-            let mut scan = Scan::new(None, None, Some(rows_max), Sources::alone(1), &JSON);
+            let mut scan = Scan::new(
+                None,
+                None,
+                Some(rows_max),
+                Sources::alone(1),
+                Shown::Object.writer(),
+            );
             let mut out = Vec::new();
             assert_eq!(wanted(&mut scan), [0]);
             add(&mut scan, 0, &["a", "b"], false);
@@ -348,7 +354,13 @@ mod tests {
     #[test]
     fn a_page_is_no_longer_than_the_limit_needs() {
         for (shards, limit, want) in [(1, Some(100), 101), (4, Some(100), 39), (1, None, 256)] {
-            let mut scan = Scan::new(None, None, limit, Sources::alone(shards), &JSON);
+            let mut scan = Scan::new(
+                None,
+                None,
+                limit,
+                Sources::alone(shards),
+                Shown::Object.writer(),
+            );
             let (_, _, rows_max) = scan.next_wanted().expect("all are wanted");
             assert_eq!(rows_max, want, "{shards} {limit:?}");
         }
@@ -358,7 +370,7 @@ mod tests {
     #[test]
     fn rows_are_written_within_their_bound() {
         let zeros = "\0".repeat(50_000);
-        let mut scan = Scan::new(None, None, None, Sources::alone(1), &JSON);
+        let mut scan = Scan::new(None, None, None, Sources::alone(1), Shown::Object.writer());
         let mut out = Vec::new();
         assert_eq!((wanted(&mut scan), scan.write_bytes_max(9)), (vec![0], 0));
         let rows = ["\0", "\u{1}"].map(|key| row(key, &zeros));
@@ -378,7 +390,7 @@ mod tests {
     #[test]
     fn rows_outside_the_range_are_disorder() {
         let (from, to) = (Some(b"b"[..].into()), Some(b"d"[..].into()));
-        let mut scan = Scan::new(from, to, None, Sources::alone(1), &JSON);
+        let mut scan = Scan::new(from, to, None, Sources::alone(1), Shown::Object.writer());
         assert_eq!(wanted(&mut scan), [0]);
         assert!(
             scan.add(0, [row("a", "1")].into_iter().collect(), None)

@@ -50,6 +50,13 @@ impl Shards {
         self.port.send(core, Msg(Kind::Reply { ticket, reply }));
     }
 
+    /// Runs a task, whose reply goes to the asker.
+    pub(crate) fn reply_later(&self, asker: Asker, task: impl Future<Output = Reply> + 'static) {
+        let mailbox = Rc::clone(&self.mailbox);
+        self.rt
+            .spawn(async move { mailbox.push((asker, task.await)) });
+    }
+
     /// Does what another core asks of our shards. The asker gets its reply when it is ready.
     pub(crate) fn serve(&mut self, asker: Asker, ask: OwnCopy) {
         match ask {

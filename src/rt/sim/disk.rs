@@ -345,9 +345,11 @@ impl Drive {
         let Some(capacity) = self.capacity_bytes else {
             return u64::MAX;
         };
+        let mut counted = BTreeSet::new();
         let used: usize = self
             .names
             .values()
+            .filter(|link| counted.insert(Rc::as_ptr(link)))
             .map(|link| link.borrow().seen().len())
             .sum();
         capacity.saturating_sub(used as u64)
@@ -385,10 +387,17 @@ impl Drive {
             link.borrow_mut().truncate();
             return Ok(Rc::clone(link));
         }
+        self.name(path, Link::default())
+    }
+
+    /// Gives a file a name, its first or a further one.
+    pub(super) fn name(&mut self, path: &Path, link: Link) -> io::Result<Link> {
         if !self.has_dir(parent(path)) {
             return Err(not_found());
         }
-        let link = Link::default();
+        if self.names.contains_key(path) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
         self.names.insert(path.to_path_buf(), Rc::clone(&link));
         self.change(
             parent(path),
@@ -442,7 +451,20 @@ impl Drive {
         self.dirs = dirs.map(|path| exchanged(path, one, other)).collect();
     }
 
+    /// Durable at once, like its creation, and so are the removals in it.
+    pub(super) fn remove_dir(&mut self, dir: &Path) -> io::Result<()> {
+        if !self.list(dir)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.sync_dir(dir, self.stamp);
+        self.dirs.remove(dir);
+        Ok(())
+    }
+
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
+        if self.dirs.contains(path) {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
         let link = self.names.remove(path).ok_or_else(not_found)?;
         self.change(
             parent(path),

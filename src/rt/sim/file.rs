@@ -178,6 +178,17 @@ impl Process {
             .await
     }
 
+    pub(in crate::rt) async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.name_op(Op::Rename, true, |drive| drive.name(to, drive.find(from)?))
+            .await
+            .map(drop)
+    }
+
+    pub(in crate::rt) async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.name_op(Op::Remove, false, |drive| drive.remove_dir(dir))
+            .await
+    }
+
     pub(in crate::rt) async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let fault = self.begin(Op::SyncDir, |_| ()).await;
         let mark = self.drive(|drive| drive.dir_mark(dir))?;

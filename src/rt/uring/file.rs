@@ -311,6 +311,14 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path).map_err(|error| named("remove", path, &error))
 }
 
+pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::hard_link(from, to).map_err(|error| named("link", to, &error))
+}
+
+pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
+    std::fs::remove_dir(dir).map_err(|error| named("remove", dir, &error))
+}
+
 /// fsync, not fdatasync: POSIX does not promise that the latter makes directory entries durable.
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {

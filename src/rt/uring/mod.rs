@@ -270,6 +270,16 @@ impl Core {
         self.blocking(move || file::remove(&path)).await
     }
 
+    pub(in crate::rt) async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (from, to) = (from.to_owned(), to.to_owned());
+        self.blocking(move || file::link(&from, &to)).await
+    }
+
+    pub(in crate::rt) async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        let dir = dir.to_owned();
+        self.blocking(move || file::remove_dir(&dir)).await
+    }
+
     pub(in crate::rt) async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
         self.blocking(move || file::sync_dir(&dir)).await

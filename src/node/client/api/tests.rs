@@ -103,11 +103,11 @@ fn parameters_without_effect_are_refused() {
 fn ranges_and_limits() {
     assert_eq!(
         get("/scan"),
-        "Scan { from: None, to: None, rows_max: None, level: Default }"
+        "Scan { from: None, to: None, rows_max: None, level: Default, shown: Object, reverse: false }"
     );
     assert_eq!(
         get("/scan?start=a&end=&limit=10"),
-        "Scan { from: Some([97]), to: None, rows_max: Some(10), level: Default }"
+        "Scan { from: Some([97]), to: None, rows_max: Some(10), level: Default, shown: Object, reverse: false }"
     );
     for (query, from, to) in [
         ("prefix=b", &b"b"[..], &b"b\xff"[..]),
@@ -115,7 +115,7 @@ fn ranges_and_limits() {
         ("prefix=b&start=b1&end=b2", b"b1", b"b2"),
     ] {
         let want = format!(
-            "Scan {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default }}"
+            "Scan {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default, shown: Object, reverse: false }}"
         );
         assert_eq!(get(&format!("/scan?{query}")), want, "{query}");
     }
@@ -292,7 +292,8 @@ fn a_token_is_asked_for_on_every_route_but_four() {
             let is_open = matches!(path, "/" | "/health" | "/ready" | "/internal/peer")
                 || method == "OPTIONS";
             let writes = matches!(path, "/put" | "/batch" | "/delete")
-                || path == "/kv/" && matches!(method, "PUT" | "DELETE");
+                || path == "/kv/" && matches!(method, "PUT" | "DELETE")
+                || path == "/backup" && matches!(method, "POST" | "DELETE");
             let lets_in = |shown| !matches!(status(method, path, shown), 401 | 403);
             let name = format!("{method} {path}");
             assert!(lets_in(Some(WRITER)), "{name}");

@@ -1,0 +1,344 @@
+//! The backups of a node as files: `backups/NAME` in its data directory is a data directory of its own.
+//!
+//! ```text
+//!  begin ─▶ every shard: Store::snapshot ─▶ conclude: MEMBERS, BACKUP, NODE
+//! ```
+//!
+//! No node starts on shards without NODE. So NODE is written last, sent last and removed first: whatever is interrupted,
+//! a backup is whole or refused. It has a new `node_uuid`, so running members do not take it for the directory that
+//! they know.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::tar;
+use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
+use crate::base::sealed;
+use crate::rt::Rt;
+use crate::rt::file::Mode;
+use crate::store::format::shard_dir;
+
+/// The file in which a backup says what it is.
+pub(crate) const LABEL: &str = "BACKUP";
+/// The newest format of that file.
+const FORMAT: u32 = 1;
+/// The folder of all backups, in the data directory.
+const FOLDER: &str = "backups";
+/// The files that make a directory whole, in the order they are written.
+const IDENTITY: [&str; 2] = ["NODE", "NODE.bak"];
+
+/// The name of a backup, which cannot lead out of the folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Name(String);
+
+/// What is to be done.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Make(Name),
+    Remove(Name),
+    List,
+    /// The first piece of its archive, and the next.
+    Send(Name),
+    SendMore(Archive),
+    /// From core 0, which makes a backup: add the shards of this core to that directory, whose `node_uuid` this is.
+    Link(PathBuf, u128),
+}
+
+/// What has been done.
+#[derive(Debug)]
+pub(crate) enum Done {
+    /// A step on the way to `Made`.
+    Step,
+    Made(Listed),
+    Removed,
+    Listed(Vec<Listed>),
+    /// Bytes of an archive, and what is left of it.
+    Piece(Vec<u8>, Option<Archive>),
+}
+
+/// Why not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    Exists,
+    Absent,
+    TooMany,
+    /// A node has been started on it, in its place.
+    InUse,
+    /// Another one is being made or removed.
+    Busy,
+    Full(String),
+    Failed(String),
+}
+
+pub(crate) type Report = Result<Done, Trouble>;
+
+/// The content of `BACKUP`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Label {
+    format: u32,
+    pub name: String,
+    /// The node's name in its cluster; `None`: it was alone.
+    pub member: Option<String>,
+    /// Every write that was answered before this time is in the backup.
+    pub began_ms: u64,
+    /// Paths below the backup and their lengths, but for `BACKUP` and `NODE`.
+    files: Vec<(String, u64)>,
+}
+
+/// One backup as clients see it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Listed {
+    pub name: String,
+    pub path: String,
+    /// False: it is being made, or that was interrupted. The numbers are 0 then.
+    pub complete: bool,
+    pub began_ms: u64,
+    pub files: u64,
+    pub bytes: u64,
+}
+
+/// A backup in the making.
+pub(crate) struct Plan {
+    pub name: Name,
+    pub node_uuid: u128,
+    pub shards: u16,
+    pub began_ms: u64,
+    /// Of a member: its name, and the content of the backup's `MEMBERS`.
+    pub member: Option<(String, Vec<u8>)>,
+}
+
+/// What is still to be sent of a backup.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Archive {
+    dir: PathBuf,
+    label: Label,
+    files: VecDeque<String>,
+    /// Bytes of the first file that have been sent.
+    sent: u64,
+}
+
+impl Name {
+    pub(crate) const RULE: &str =
+        "the name of a backup has 1 to 64 of A-Z a-z 0-9 . _ - and no dot in front";
+
+    pub(crate) fn new(name: &[u8]) -> Option<Name> {
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
+        let fits = (1..=BACKUP_NAME_BYTES_MAX).contains(&name.len());
+        let is_good = fits && name.iter().all(is_plain) && !name.starts_with(b".");
+        is_good.then(|| Name(String::from_utf8_lossy(name).into_owned()))
+    }
+
+    /// Where the backup lies. `data`: the data directory.
+    pub(crate) fn below(&self, data: &Path) -> PathBuf {
+        data.join(FOLDER).join(&self.0)
+    }
+}
+
+impl From<io::Error> for Trouble {
+    fn from(error: io::Error) -> Trouble {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Trouble::Full(error.to_string()),
+            _ => Trouble::Failed(error.to_string()),
+        }
+    }
+}
+
+impl Label {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Label, sealed::Bad> {
+        sealed::decode(bytes, FORMAT)
+    }
+
+    /// That of a whole backup.
+    async fn read(rt: &Rt, dir: &Path) -> Result<Label, Trouble> {
+        if !has(rt, dir, IDENTITY[0]).await? {
+            return Err(Trouble::Absent);
+        }
+        let path = dir.join(LABEL);
+        Label::decode(&rt.read_whole(&path).await?).map_err(|bad| damaged(&path, &bad))
+    }
+}
+
+impl Listed {
+    fn new(data: &Path, name: &Name, label: Option<Label>) -> Listed {
+        let files = label.iter().flat_map(|label| &label.files);
+        Listed {
+            name: name.0.clone(),
+            path: name.below(data).display().to_string(),
+            complete: label.is_some(),
+            began_ms: label.as_ref().map_or(0, |label| label.began_ms),
+            files: files.clone().count() as u64,
+            bytes: files.map(|(_, bytes)| bytes).sum(),
+        }
+    }
+}
+
+fn damaged(path: &Path, bad: &sealed::Bad) -> Trouble {
+    Trouble::Failed(format!("{}: {bad}", path.display()))
+}
+
+/// The names in a folder; none if it does not exist.
+async fn names(rt: &Rt, dir: &Path) -> io::Result<Vec<String>> {
+    match rt.list(dir).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        names => names,
+    }
+}
+
+async fn has(rt: &Rt, dir: &Path, name: &str) -> io::Result<bool> {
+    Ok(names(rt, dir).await?.iter().any(|found| found == name))
+}
+
+/// A backup has no log. One that has is somebody's data directory by now.
+async fn refuse_used(rt: &Rt, dir: &Path) -> Result<(), Trouble> {
+    match has(rt, &dir.join(shard_dir(0)), "wal").await? {
+        true => Err(Trouble::InUse),
+        false => Ok(()),
+    }
+}
+
+pub(crate) async fn list(rt: &Rt, data: &Path) -> io::Result<Vec<Listed>> {
+    let mut all = Vec::new();
+    for name in names(rt, &data.join(FOLDER)).await? {
+        if let Some(name) = Name::new(name.as_bytes()) {
+            let label = Label::read(rt, &name.below(data)).await;
+            all.push(Listed::new(data, &name, label.ok()));
+        }
+    }
+    Ok(all)
+}
+
+/// Makes sure that the name is free. What an interrupted backup has left under it is removed.
+pub(crate) async fn begin(rt: &Rt, data: &Path, name: &Name) -> Report {
+    let all = names(rt, &data.join(FOLDER)).await?;
+    if all.contains(&name.0) {
+        if has(rt, &name.below(data), IDENTITY[0]).await? {
+            return Err(Trouble::Exists);
+        }
+        remove(rt, data, name).await?;
+    } else if all.len() >= BACKUPS_MAX {
+        return Err(Trouble::TooMany);
+    }
+    Ok(Done::Step)
+}
+
+/// Makes a backup whole whose shards are.
+pub(crate) async fn conclude(rt: &Rt, data: &Path, plan: &Plan) -> Report {
+    let dir = plan.name.below(data);
+    let mut paths = Vec::new();
+    for shard in (0..plan.shards).map(shard_dir) {
+        for folder in [format!("{shard}/sst"), shard] {
+            let names = rt.list(&dir.join(&folder)).await?.into_iter();
+            paths.extend(
+                names
+                    .filter(|name| name != "sst")
+                    .map(|name| format!("{folder}/{name}")),
+            );
+        }
+    }
+    if let Some((_, members)) = &plan.member {
+        rt.replace(&dir.join("MEMBERS"), members).await?;
+        paths.push("MEMBERS".to_owned());
+    }
+    let mut files = Vec::new();
+    for path in paths {
+        let bytes = rt.open(&dir.join(&path), Mode::Read).await?.len();
+        files.push((path, bytes));
+    }
+    let label = Label {
+        format: FORMAT,
+        name: plan.name.0.clone(),
+        member: plan.member.as_ref().map(|(name, _)| name.clone()),
+        began_ms: plan.began_ms,
+        files,
+    };
+    rt.replace(&dir.join(LABEL), &sealed::encode(&label))
+        .await?;
+    // All else that the node's own file says holds for the copy too, its format above all.
+    let own = data.join(IDENTITY[0]);
+    let read = sealed::decode(&rt.read_whole(&own).await?, u32::MAX);
+    let mut identity: serde_json::Map<_, _> = read.map_err(|bad| damaged(&own, &bad))?;
+    identity.insert(
+        "node_uuid".to_owned(),
+        format!("{:032x}", plan.node_uuid).into(),
+    );
+    for name in IDENTITY {
+        rt.replace(&dir.join(name), &sealed::encode(&identity))
+            .await?;
+    }
+    Ok(Done::Made(Listed::new(data, &plan.name, Some(label))))
+}
+
+/// Removes a backup, whole or not.
+pub(crate) async fn remove(rt: &Rt, data: &Path, name: &Name) -> Report {
+    let (all, dir) = (data.join(FOLDER), name.below(data));
+    if !has(rt, &all, &name.0).await? {
+        return Err(Trouble::Absent);
+    }
+    refuse_used(rt, &dir).await?;
+    remove_all(rt, &dir).await?;
+    rt.sync_dir(&all).await?;
+    Ok(Done::Removed)
+}
+
+/// File by file, so that the log's own operations on paths get their turns. A symbolic link is not followed.
+async fn remove_all(rt: &Rt, path: &Path) -> io::Result<()> {
+    match rt.remove(path).await {
+        Err(error) if error.kind() == ErrorKind::IsADirectory => {}
+        removed => return removed,
+    }
+    let names = rt.list(path).await?.into_iter();
+    let (first, rest): (Vec<_>, Vec<_>) = names.partition(|name| IDENTITY.contains(&&**name));
+    for name in first.iter().rev() {
+        rt.remove(&path.join(name)).await?;
+        rt.sync_dir(path).await?;
+    }
+    for name in rest {
+        Box::pin(remove_all(rt, &path.join(name))).await?;
+    }
+    rt.remove_dir(path).await
+}
+
+impl Archive {
+    pub(crate) async fn open(rt: &Rt, dir: PathBuf) -> Result<Archive, Trouble> {
+        let label = Label::read(rt, &dir).await?;
+        refuse_used(rt, &dir).await?;
+        let listed = label.files.iter().map(|(path, _)| &**path);
+        let mut files: VecDeque<_> = listed.chain([LABEL]).map(str::to_owned).collect();
+        let names = rt.list(&dir).await?.into_iter();
+        files.extend(names.filter(|name| IDENTITY.contains(&&**name)));
+        Ok(Archive {
+            dir,
+            label,
+            files,
+            sent: 0,
+        })
+    }
+
+    /// Reads the next piece.
+    pub(crate) async fn next(mut self, rt: &Rt) -> Report {
+        let Some(path) = self.files.front() else {
+            return Ok(Done::Piece(tar::END.to_vec(), None));
+        };
+        let file = rt.open(&self.dir.join(path), Mode::Read).await?;
+        if IDENTITY.contains(&&**path) && Label::read(rt, &self.dir).await? != self.label {
+            // Another backup has taken its name meanwhile.
+            return Err(Trouble::Absent);
+        }
+        let mut piece = Vec::new();
+        if self.sent == 0 {
+            piece.extend(tar::header(path, file.len(), self.label.began_ms / 1000));
+        }
+        let bytes = file.len().saturating_sub(self.sent).min(BACKUP_PIECE_BYTES);
+        piece.extend(file.read_at(self.sent, bytes as usize).await?);
+        self.sent += bytes;
+        if self.sent >= file.len() {
+            piece.extend(tar::padding(self.sent));
+            self.files.pop_front();
+            self.sent = 0;
+        }
+        Ok(Done::Piece(piece, Some(self)))
+    }
+}

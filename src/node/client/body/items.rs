@@ -1,0 +1,173 @@
+//! Pure. The body of `POST /batch`. An item has a key and one of `"value"`, `"base64"` and `"delete":true`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::{MapAccess, SeqAccess};
+
+use super::{
+    BadBody, Fault, FieldName, Fields, Item, Said, Shape, Skip, Value, judge_key, judge_length,
+    object, skip_array,
+};
+use crate::base::level::Level;
+use crate::base::limits::BATCH_ITEMS_MAX;
+use crate::http::status::Status;
+use crate::node::router::batch::{Change, Content};
+
+/// Parses a batch that writes text and nothing else.
+pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
+    let item = |(place, Change { key, to })| match to {
+        Content::Text(value) => Ok(Item { key, value }),
+        _ => Err(BadBody::new(format!("items[{place}] writes no text"))),
+    };
+    batch_at(body)?
+        .0
+        .into_iter()
+        .enumerate()
+        .map(item)
+        .collect()
+}
+
+/// Parses any batch: its items, and the consistency. Either all are good, or the error names the first that is not.
+pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Level), BadBody> {
+    let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
+    if batch.twice {
+        return Err(BadBody::new("duplicate field: items"));
+    }
+    let level = batch.said.level()?;
+    match batch.items {
+        Value::Good(items) => Ok((items.0?, level)),
+        Value::Absent | Value::Null => Err(BadBody::new(batch.said.absent("items is required"))),
+        other => Err(BadBody::new(format!(
+            "items must be a JSON array (got {})",
+            other.kind()
+        ))),
+    }
+}
+
+impl Said<'_> {
+    /// An item cannot say more than its key and value.
+    fn judge_item(&self) -> Result<(), Fault> {
+        let has = |value: &Value<'_, Skip>| !matches!(value, Value::Absent | Value::Null);
+        let field = match (has(&self.consistency), has(&self.w)) {
+            (true, _) => "consistency",
+            (_, true) => "w",
+            _ => {
+                let strange = self.strange.map(str::to_owned);
+                return strange.map_or(Ok(()), |text| Err(Fault::new("", text)));
+            }
+        };
+        let text = format!("{field} is for the whole batch; it stands beside items");
+        Err(Fault::new(field, text))
+    }
+}
+
+impl<'a> Fields<'a> {
+    fn judge_change(self) -> Result<Change<'a>, Fault> {
+        self.said.judge_item()?;
+        let has_value = !matches!(self.value, Value::Absent | Value::Null);
+        let encoded = match &self.base64 {
+            Value::Text(encoded) => Some(encoded),
+            _ => None,
+        };
+        let to = match (has_value, encoded, self.said.deletes, self.twice) {
+            (_, None, false, _) | (.., Some(_)) => {
+                let Item { key, value } = self.judge()?;
+                return Ok(Change {
+                    key,
+                    to: Content::Text(value),
+                });
+            }
+            (false, None, true, _) => Content::Deleted,
+            (false, Some(encoded), false, _) => decoded(encoded)?,
+            _ => {
+                return Err(Fault::new(
+                    "",
+                    "an item has only one of value, base64 and delete".to_owned(),
+                ));
+            }
+        };
+        Ok(Change {
+            key: judge_key(self.key, &self.said)?,
+            to,
+        })
+    }
+}
+
+fn decoded(encoded: &str) -> Result<Content<'static>, Fault> {
+    let bytes = STANDARD.decode(encoded).map_err(|error| {
+        Fault::new(
+            "base64",
+            format!("expected A-Z a-z 0-9 + /, padded with =, in one line: {error}"),
+        )
+    })?;
+    judge_length("base64", bytes.len())?;
+    Ok(match String::from_utf8(bytes) {
+        Ok(text) => Content::Text(text.into()),
+        Err(other) => Content::Bytes(other.into_bytes()),
+    })
+}
+
+/// `{"items":[...]}` before `items` is checked.
+struct Batch<'a> {
+    items: Value<'a, Items<'a>>,
+    said: Said<'a>,
+    twice: bool,
+}
+
+impl<'de> Shape<'de> for Batch<'de> {
+    fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
+        let mut batch = Batch {
+            items: Value::Absent,
+            said: Said::default(),
+            twice: false,
+        };
+        while let Some(name) = map.next_key::<FieldName>()? {
+            match name {
+                FieldName::Items => {
+                    batch.twice |= !matches!(batch.items, Value::Absent);
+                    batch.items = map.next_value()?;
+                }
+                other => batch.said.take(&other, map.next_value()?),
+            }
+        }
+        Ok(Value::Good(batch))
+    }
+}
+
+/// Each item is checked as it is parsed, so that of a body of 64 MiB only what will be written is kept.
+struct Items<'a>(Result<Vec<Change<'a>>, BadBody>);
+
+impl<'de> Shape<'de> for Items<'de> {
+    fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
+        let mut items = Vec::new();
+        while let Some(value) = seq.next_element::<Value<'de, Fields<'de>>>()? {
+            let place = items.len();
+            let item = match value {
+                _ if place >= BATCH_ITEMS_MAX => Err(BadBody {
+                    status: Status::ContentTooLarge,
+                    text: format!("more than {BATCH_ITEMS_MAX} items; send several batches"),
+                }),
+                Value::Good(fields) => {
+                    let judged = fields.judge_change();
+                    judged.map_err(|Fault { field, bad }| {
+                        let dot = if field.is_empty() { "" } else { "." };
+                        let text = format!("items[{place}]{dot}{field}: {}", bad.text);
+                        BadBody { text, ..bad }
+                    })
+                }
+                other => Err(BadBody::new(format!(
+                    "items[{place}] must be a JSON object (got {})",
+                    other.kind()
+                ))),
+            };
+            match item {
+                Ok(item) => items.push(item),
+                Err(bad) => {
+                    skip_array(seq)?;
+                    return Ok(Value::Good(Items(Err(bad))));
+                }
+            }
+        }
+        Ok(Value::Good(Items(Ok(items))))
+    }
+}

@@ -1,0 +1,107 @@
+//! Pure. `/openapi.json`: the route table as OpenAPI 3.1.
+//!
+//! Which paths, methods and parameters of the query there are, and where a token is needed, comes from `routes`. The
+//! words for them and the shapes of bodies are in `openapi.json` beside this file, where limits stand by their names.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value, json};
+
+use super::routes::{ROUTES, Route, Target, needs};
+use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, KEY_BYTES_MAX, MGET_KEYS_MAX};
+use crate::http::request::Method;
+
+/// The answer, made when it is first asked for.
+pub(super) static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", describe()));
+
+/// `HEAD` and `OPTIONS` go without saying.
+const METHODS: [(&str, Method); 4] = [
+    ("GET", Method::Get),
+    ("POST", Method::Post),
+    ("PUT", Method::Put),
+    ("DELETE", Method::Delete),
+];
+
+fn words() -> Value {
+    let mut text = include_str!("openapi.json").to_owned();
+    for (name, limit) in [
+        ("KEY_BYTES_MAX", KEY_BYTES_MAX),
+        ("BATCH_ITEMS_MAX", BATCH_ITEMS_MAX),
+        ("MGET_KEYS_MAX", MGET_KEYS_MAX),
+        ("BACKUP_NAME_BYTES_MAX", BACKUP_NAME_BYTES_MAX),
+    ] {
+        text = text.replace(&format!("\"{name}\""), &limit.to_string());
+    }
+    serde_json::from_str(&text).expect("a test reads this file")
+}
+
+fn describe() -> Value {
+    let words = words();
+    let mut all = words["document"].clone();
+    all["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+    for route in ROUTES.iter().filter(|route| route.target != Target::Peer) {
+        let mut path = String::from_utf8_lossy(route.path).into_owned();
+        if route.target == Target::Bytes {
+            path.push_str("{key}");
+        }
+        for method in METHODS
+            .into_iter()
+            .filter(|(name, _)| route.allow.contains(name))
+        {
+            all["paths"][&path][method.0.to_lowercase()] = operation(&words, route, &path, method);
+        }
+    }
+    all
+}
+
+fn operation(words: &Value, route: &Route, path: &str, (verb, method): (&str, Method)) -> Value {
+    let request = format!("{verb} {path}");
+    let mut operation = words["operations"][&request].clone();
+    // A second method for the same thing names the first.
+    if let Some(same) = operation.as_str() {
+        operation = words["operations"][same].clone();
+        let id = operation["operationId"].as_str().unwrap_or_default();
+        operation["operationId"] = format!("{id}With{verb}").into();
+    }
+    let in_query = route.parameters(method).iter().map(|name| {
+        let titles = [
+            format!("{request} {name}"),
+            format!("{path} {name}"),
+            (*name).to_owned(),
+        ];
+        let found = titles.iter().find_map(|title| words["query"].get(title));
+        let mut parameter = found.cloned().unwrap_or_default();
+        (parameter["name"], parameter["in"]) = (json!(name), json!("query"));
+        parameter
+    });
+    let others = operation["parameters"].as_array().cloned();
+    operation["parameters"] = in_query.chain(others.unwrap_or_default()).collect();
+    operation["responses"]["default"] = json!({"$ref": "#/components/responses/Error"});
+    operation["security"] = match needs(Some(route), method) {
+        // Only where the node has tokens.
+        Some(_) => json!([{"token": []}, {}]),
+        None => json!([]),
+    };
+    operation
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_operation_and_parameter_has_its_words_and_no_operation_is_left_over() {
+        let (all, mut count) = (describe(), 0);
+        for (path, methods) in all["paths"].as_object().unwrap() {
+            for (method, operation) in methods.as_object().unwrap() {
+                count += 1;
+                assert!(operation["summary"].is_string(), "{method} {path}");
+                for it in operation["parameters"].as_array().unwrap() {
+                    let is_told = it["description"].is_string() && it["schema"].is_object();
+                    assert!(is_told || it["$ref"].is_string(), "{method} {path}: {it}");
+                }
+            }
+        }
+        assert_eq!(count, words()["operations"].as_object().unwrap().len());
+    }
+}

@@ -1,0 +1,150 @@
+//! Pure. The route table: paths, methods, parameters, and who may ask. `api` decodes requests by it, and `openapi`
+//! describes it.
+
+use super::tokens::Right;
+use crate::http::request::Method;
+use crate::wire::hello;
+
+/// Below this path, the rest of the path is a key, and the body its value.
+pub(super) const BYTES_PATH: &[u8] = b"/kv/";
+
+pub(super) struct Route {
+    /// A path that ends with a slash covers everything below it, but for `/` itself.
+    pub path: &'static [u8],
+    pub target: Target,
+    pub allow: &'static str,
+    /// The right a client's token must give, where tokens are set; `None`: no token is needed.
+    needs: Option<Right>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Put,
+    Get,
+    Several,
+    Batch,
+    Scan,
+    Delete,
+    Bytes,
+    Backup,
+    Metrics,
+    Health,
+    Ready,
+    Description,
+    Peer,
+    Front,
+}
+
+const READS: &str = "GET, HEAD, OPTIONS";
+const READER: Option<Right> = Some(Right::Read);
+const WRITER: Option<Right> = Some(Right::Write);
+
+/// Ordered by how often they are asked for.
+#[rustfmt::skip]
+pub(super) const ROUTES: &[Route] = &[
+    route(b"/get", Target::Get, READS, READER),
+    route(b"/put", Target::Put, "POST, PUT, OPTIONS", WRITER),
+    route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
+    route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
+    route(b"/scan", Target::Scan, READS, READER),
+    // Here and at /backup writes need more, see the function `needs`.
+    route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
+    route(b"/mget", Target::Several, READS, READER),
+    route(b"/metrics", Target::Metrics, READS, READER),
+    // Monitors and load balancers have no token.
+    route(b"/health", Target::Health, READS, None),
+    route(b"/ready", Target::Ready, READS, None),
+    // Members prove themselves in the handshake that begins there.
+    route(hello::PATH.as_bytes(), Target::Peer, "GET", None),
+    // Balancers ask for it unless they are told another path. Who has no token sees the state alone.
+    route(b"/", Target::Front, READS, None),
+    route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
+    route(b"/openapi.json", Target::Description, READS, READER),
+];
+
+// The parameters of the query; `Route::parameters` says where each list holds.
+pub(super) const OF_GET: [&str; 3] = ["key", "consistency", "r"];
+pub(super) const OF_READ: [&str; 2] = ["consistency", "r"];
+pub(super) const OF_WRITE: [&str; 2] = ["consistency", "w"];
+pub(super) const OF_DELETE: [&str; 3] = ["key", "consistency", "w"];
+pub(super) const OF_SEVERAL: [&str; 4] = ["key", "format", "consistency", "r"];
+pub(super) const OF_SCAN: [&str; 10] = [
+    "start",
+    "end",
+    "prefix",
+    "limit",
+    "consistency",
+    "r",
+    "format",
+    "keys",
+    "count",
+    "reverse",
+];
+pub(super) const OF_BACKUP: [&str; 1] = ["name"];
+
+/// Every method that some route allows: the answer to `OPTIONS *`.
+pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
+
+/// For people who ask for `/` or for an unknown path.
+pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
+  GET  /get?key=k
+  GET  /mget?key=a&key=b
+  POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
+  GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a
+  POST /delete?key=k
+  GET, PUT, DELETE /kv/k   (bytes)
+  GET, POST, DELETE /backup?name=n
+  GET  /openapi.json
+  GET  /metrics
+  GET  /health
+  GET  /ready";
+
+const fn route(
+    path: &'static [u8],
+    target: Target,
+    allow: &'static str,
+    needs: Option<Right>,
+) -> Route {
+    Route {
+        path,
+        target,
+        allow,
+        needs,
+    }
+}
+
+impl Route {
+    pub(super) fn leads_to(&self, path: &[u8]) -> bool {
+        let covers = self.path.len() > 1 && self.path.ends_with(b"/");
+        self.path == path || covers && path.starts_with(self.path)
+    }
+
+    /// The parameters that a query may have.
+    pub(super) fn parameters(&self, method: Method) -> &'static [&'static str] {
+        match (self.target, method) {
+            (Target::Get, _) => &OF_GET,
+            (Target::Bytes, Method::Get) => &OF_READ,
+            (Target::Put | Target::Batch | Target::Bytes, _) => &OF_WRITE,
+            (Target::Delete, _) => &OF_DELETE,
+            (Target::Several, _) => &OF_SEVERAL,
+            (Target::Scan, _) => &OF_SCAN,
+            (Target::Backup, _) => &OF_BACKUP,
+            (Target::Metrics, _) => &["format"],
+            (
+                Target::Health | Target::Ready | Target::Description | Target::Peer | Target::Front,
+                _,
+            ) => &[],
+        }
+    }
+}
+
+/// The right a request needs. Unknown paths need one too, so that strangers cannot find out which paths exist.
+/// `OPTIONS` needs none: a browser sends it before it may send a token.
+pub(super) fn needs(route: Option<&Route>, method: Method) -> Option<Right> {
+    match (route.map(|route| route.target), method) {
+        (_, Method::Options) => None,
+        (Some(Target::Bytes), Method::Put | Method::Delete)
+        | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
+        _ => route.map_or(READER, |route| route.needs),
+    }
+}

@@ -1,0 +1,108 @@
+//! Pure. The forms in which an answer shows many rows.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::encode::spell;
+use super::json;
+use crate::base::record::{Row, State};
+use crate::http::response::Kind;
+use crate::node::router::streams::RowWriter;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shown {
+    /// `{"a":"1","b":"2"}`
+    Object,
+    /// `["a","b"]`
+    Keys,
+    /// `{"key":"a","value":"1","version":".."}` for each row, with `base64` for a value that is not text; and
+    /// `{"end":true,"rows":2}` unless a limit has cut them off.
+    Lines,
+    /// The same without values.
+    KeyLines,
+    /// `{"count":2}`
+    Count,
+}
+
+/// `\u0000`
+const GROWTH: usize = 6;
+
+impl Shown {
+    pub(crate) fn writer(self) -> &'static RowWriter {
+        match self {
+            Shown::Object => &RowWriter {
+                row: put_member,
+                end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"{}\n" } else { b"}\n" }),
+                growth: GROWTH,
+            },
+            Shown::Keys => &RowWriter {
+                row: |out, row, first| {
+                    out.push(if first { b'[' } else { b',' });
+                    json::put_string(out, row.key);
+                },
+                end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"[]\n" } else { b"]\n" }),
+                growth: GROWTH,
+            },
+            Shown::Lines => &RowWriter {
+                row: |out, row, _| put_line(out, row, true),
+                end: put_last_line,
+                growth: GROWTH,
+            },
+            Shown::KeyLines => &RowWriter {
+                row: |out, row, _| put_line(out, row, false),
+                end: put_last_line,
+                growth: GROWTH,
+            },
+            Shown::Count => &RowWriter {
+                row: |_, _, _| {},
+                end: |out, rows, _| out.extend(format!("{{\"count\":{rows}}}\n").bytes()),
+                growth: 0,
+            },
+        }
+    }
+
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Shown::Object | Shown::Keys | Shown::Count => Kind::Json,
+            Shown::Lines | Shown::KeyLines => Kind::JsonLines,
+        }
+    }
+}
+
+fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
+    out.push(if first { b'{' } else { b',' });
+    json::put_string(out, row.key);
+    out.push(b':');
+    match row.entry.state {
+        State::Live { value, text: true } => json::put_text(out, value),
+        State::Live { value, text: false } => json::put_string(out, value),
+        // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.
+        State::Deleted => out.extend_from_slice(b"null"),
+    }
+}
+
+/// The version comes last: `kvstore scan` cuts it off.
+pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
+    out.extend_from_slice(b"{\"key\":");
+    json::put_string(out, row.key);
+    match row.entry.state {
+        State::Live { value, text: true } if with_value => {
+            out.extend_from_slice(b",\"value\":");
+            json::put_text(out, value);
+        }
+        State::Live { value, text: false } if with_value => {
+            out.extend_from_slice(b",\"base64\":");
+            json::put_text(out, STANDARD.encode(value).as_bytes());
+        }
+        _ => {}
+    }
+    out.extend_from_slice(b",\"version\":\"");
+    out.extend_from_slice(&spell(row.entry.version));
+    out.extend_from_slice(b"\"}\n");
+}
+
+pub(crate) fn put_last_line(out: &mut Vec<u8>, rows: u64, cut: bool) {
+    if !cut {
+        out.extend(format!("{{\"end\":true,\"rows\":{rows}}}\n").bytes());
+    }
+}

@@ -1,0 +1,75 @@
+//! Pure. `/mget`: each key is a read of its own, and the answer is written when the last has come.
+
+use super::encode::{Encoder, Form};
+use super::refusal::Refusal;
+use super::rows::Shown;
+use crate::base::limits::MGET_BYTES_MAX;
+use crate::base::record::{OwnedEntry, Row};
+use crate::http::status::Status;
+use crate::node::router::outcome::Outcome;
+
+/// The reads of one request.
+pub(crate) struct Several {
+    /// In byte order, each once.
+    pub keys: Vec<Vec<u8>>,
+    shown: Shown,
+    /// The values so far, by the places of their keys. One failure is that of all: a key that is left out has no value.
+    found: Result<Vec<Option<OwnedEntry>>, Refusal>,
+    /// Their length.
+    pub bytes: usize,
+}
+
+impl Several {
+    pub(super) fn new(keys: Vec<Vec<u8>>, shown: Shown) -> Several {
+        Several {
+            found: Ok(vec![None; keys.len()]),
+            keys,
+            shown,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.found.is_err()
+    }
+
+    /// Takes in what the read of key number `at` has come to.
+    pub(super) fn take(&mut self, at: usize, outcome: Outcome) {
+        let Ok(found) = &mut self.found else {
+            return;
+        };
+        self.bytes += outcome.value_bytes();
+        let refusal = match outcome {
+            Outcome::Found(entry) if self.bytes <= MGET_BYTES_MAX => {
+                found[at] = entry.filter(|entry| entry.as_entry().value().is_some());
+                return;
+            }
+            Outcome::Failed(failure) => failure.into(),
+            _ => Refusal::TooManyKeys,
+        };
+        (self.found, self.bytes) = (Err(refusal), 0);
+    }
+
+    pub(super) fn answer(&self, encoder: &Encoder, out: &mut Vec<u8>, form: Form) {
+        let found = match &self.found {
+            Ok(found) => found,
+            Err(refusal) => return encoder.refused(out, form, refusal),
+        };
+        let (writer, mut body, mut rows) = (self.shown.writer(), Vec::new(), 0);
+        for (key, entry) in self.keys.iter().zip(found) {
+            if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry) {
+                (writer.row)(&mut body, Row { key, entry }, rows == 0);
+                rows += 1;
+            }
+        }
+        (writer.end)(&mut body, rows, false);
+        form.frame.answer(
+            out,
+            &encoder.date,
+            Status::Ok,
+            self.shown.kind(),
+            &[],
+            &body,
+        );
+    }
+}

@@ -1,0 +1,194 @@
+//! Orders about backups. Core 0 makes and removes them, one at a time; any core lists and sends them.
+//!
+//! ```text
+//!  Make ─▶ Beginning ─▶ Linking: every core, its own shards ─▶ Ending: conclude, or remove what was begun ─▶ answer
+//! ```
+//!
+//! Each step is a task, whose report comes back through the loop. The files are `node::backups`.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use super::Router;
+use crate::node::backups::{self, Archive, Done, Name, Order, Plan, Report, Trouble};
+use crate::node::counters::{Counters, Metric, Written};
+use crate::node::mailbox::{Asker, Place};
+use crate::node::mesh::{Ask, Failure, Reply};
+use crate::rt::Rt;
+
+/// The backup that is being made or removed.
+pub(super) struct Job {
+    client: Asker,
+    step: Step,
+}
+
+enum Step {
+    Beginning(Plan),
+    /// So many cores have still to report; the first trouble of the others.
+    Linking(Plan, usize, Option<Trouble>),
+    Ending,
+}
+
+impl Router {
+    /// Carries out a client's order. The outcome goes to `place`.
+    pub(crate) fn backup(&mut self, place: Place, order: Order) -> Result<(), Failure> {
+        // It answers no write, so it does not matter which.
+        let written = Written::Put;
+        let core = match order {
+            Order::Make(_) | Order::Remove(_) => 0,
+            _ => self.shards.rt.core(),
+        };
+        self.shards.may_ask(core)?;
+        self.order_from(core, Asker::Client { place, written }, order);
+        Ok(())
+    }
+
+    /// Sets the gauge for the backups that earlier runs have made.
+    pub(crate) async fn count_backups(&self) {
+        if self.shards.rt.core() == 0 {
+            count(&self.shards.rt, &self.dir, &self.shards.counters).await;
+        }
+    }
+
+    fn order_from(&mut self, core: usize, asker: Asker, order: Order) {
+        match core == self.shards.rt.core() {
+            true => self.backup_for(asker, order),
+            false => self.shards.ask(core, asker, Ask::Backup(Box::new(order))),
+        }
+    }
+
+    /// Carries out an order on this core.
+    pub(super) fn backup_for(&mut self, asker: Asker, order: Order) {
+        match order {
+            Order::Make(_) | Order::Remove(_) if self.backup.is_some() => {
+                self.tell_backup(asker, Err(Trouble::Busy));
+            }
+            Order::Make(name) => match self.plan_backup(name.clone()) {
+                Ok(plan) => {
+                    self.enter(asker, Step::Beginning(plan));
+                    self.on_files(Asker::Backup, async move |rt, data| {
+                        backups::begin(rt, data, &name).await
+                    });
+                }
+                Err(trouble) => self.tell_backup(asker, Err(trouble)),
+            },
+            Order::Remove(name) => {
+                self.end_backup(asker, async move |rt, data| {
+                    backups::remove(rt, data, &name).await
+                });
+            }
+            Order::List => self.on_files(asker, async |rt, data| {
+                Ok(Done::Listed(backups::list(rt, data).await?))
+            }),
+            Order::Send(name) => self.on_files(asker, async move |rt, data| {
+                Archive::open(rt, name.below(data)).await?.next(rt).await
+            }),
+            Order::SendMore(rest) => self.on_files(asker, async |rt, _| rest.next(rt).await),
+            Order::Link(dir, node_uuid) => self.link_shards(asker, dir, node_uuid),
+        }
+    }
+
+    fn plan_backup(&self, name: Name) -> Result<Plan, Trouble> {
+        const PARTIAL: &str = "this node is still being sent rows that it lacks";
+        let member = self.cluster.as_ref().map(|cluster| {
+            let member = cluster.members.peers.for_backup();
+            member.ok_or_else(|| Trouble::Failed(PARTIAL.to_owned()))
+        });
+        let rt = &self.shards.rt;
+        Ok(Plan {
+            name,
+            node_uuid: u128::from(rt.entropy()) << 64 | u128::from(rt.entropy()),
+            shards: self.shards.owners.shards(),
+            began_ms: rt.wall_ms(),
+            member: member.transpose()?,
+        })
+    }
+
+    fn link_shards(&self, asker: Asker, dir: PathBuf, node_uuid: u128) {
+        let closed = self.shards.closed().next().map(|(_, shut)| shut.why);
+        let stores: Vec<_> = self.shards.open().map(|(_, it)| Rc::clone(it)).collect();
+        self.on_files(asker, async move |_, _| {
+            if let Some(why) = closed {
+                return Err(Trouble::Failed(format!("a shard is damaged: {why}")));
+            }
+            for store in stores {
+                store.snapshot(&dir, node_uuid).await?;
+            }
+            Ok(Done::Step)
+        });
+    }
+
+    /// Takes in the report of a step, and begins the next.
+    pub(super) fn on_backup_step(&mut self, reply: Reply) {
+        let (Reply::Backup(report), Some(job)) = (reply, self.backup.take()) else {
+            return;
+        };
+        let Job { client, step } = *job;
+        match (step, *report) {
+            (Step::Beginning(plan), Ok(_)) => {
+                let cores = self.shards.owners.cores();
+                for core in 0..cores {
+                    let link = Order::Link(plan.name.below(&self.dir), plan.node_uuid);
+                    self.order_from(core, Asker::Backup, link);
+                }
+                self.enter(client, Step::Linking(plan, cores, None));
+            }
+            (Step::Linking(plan, left @ 2.., trouble), report) => {
+                self.enter(
+                    client,
+                    Step::Linking(plan, left - 1, trouble.or(report.err())),
+                );
+            }
+            (Step::Linking(plan, _, trouble), report) => {
+                self.end_backup(client, async move |rt, data| {
+                    let made = match trouble.or(report.err()) {
+                        None => backups::conclude(rt, data, &plan).await,
+                        Some(trouble) => Err(trouble),
+                    };
+                    if made.is_err() {
+                        // What stays is listed, and can be removed later.
+                        backups::remove(rt, data, &plan.name).await.ok();
+                    }
+                    made
+                })
+            }
+            (Step::Beginning(_) | Step::Ending, report) => self.tell_backup(client, report),
+        }
+    }
+
+    fn enter(&mut self, client: Asker, step: Step) {
+        self.backup = Some(Box::new(Job { client, step }));
+    }
+
+    fn end_backup(
+        &mut self,
+        client: Asker,
+        last: impl AsyncFnOnce(&Rt, &Path) -> Report + 'static,
+    ) {
+        self.enter(client, Step::Ending);
+        let counters = Rc::clone(&self.shards.counters);
+        self.on_files(Asker::Backup, async move |rt, data| {
+            let report = last(rt, data).await;
+            count(rt, data, &counters).await;
+            report
+        });
+    }
+
+    /// Runs `work` on the data directory as a task. Its report goes to the asker.
+    fn on_files(&self, asker: Asker, work: impl AsyncFnOnce(&Rt, &Path) -> Report + 'static) {
+        let (rt, data) = (self.shards.rt.clone(), self.dir.clone());
+        self.shards.reply_later(asker, async move {
+            Reply::Backup(Box::new(work(&rt, &data).await))
+        });
+    }
+
+    fn tell_backup(&mut self, asker: Asker, report: Report) {
+        self.reply(asker, Reply::Backup(Box::new(report)));
+    }
+}
+
+async fn count(rt: &Rt, data: &Path, counters: &Counters) {
+    if let Ok(all) = backups::list(rt, data).await {
+        counters.set(Metric::BackupBytes, all.iter().map(|it| it.bytes).sum());
+    }
+}

@@ -1,0 +1,139 @@
+//! A backup under writes, flushes and compactions, with a fault at each of its disk operations.
+
+use std::path::Path;
+
+use super::*;
+use crate::base::sealed;
+
+const SHARDS: u16 = 2;
+const COPY: &str = "/data/backups/b";
+const REMOVE: &str = "DELETE /backup?name=b HTTP/1.1\r\nHost: node\r\n\r\n";
+
+/// Starts the server anew on this directory. Each flush is followed by a compaction.
+fn restart(town: &Town, dir: &str, node_uuid: u128) {
+    town.world.crash(SERVER);
+    town.world.disk(SERVER).heal();
+    let config = || {
+        let mut config = config(SHARDS);
+        (config.store.dir, config.store.node_uuid) = (dir.into(), node_uuid);
+        (config.store.memtable_bytes, config.store.l0_files_max) = (4096, 1);
+        config
+    };
+    let announced = start(town.world.boot(SERVER, 2), config, &town.log, &town.ended);
+    until_announced(&town.world, &announced);
+}
+
+fn ask(town: &Town, request: &str) -> String {
+    town.client(async |client: &mut Client| client.ask(request).await)
+}
+
+/// A node with rows in tables and in memory, and what it says they are.
+fn filled(seed: u64) -> (Town, String) {
+    let town = Town::new(seed, 2, SHARDS);
+    let identity = sealed::encode(&serde_json::json!({"format": 1, "node_uuid": "7"}));
+    town.world
+        .disk(SERVER)
+        .write(Path::new("/data/NODE"), &identity);
+    restart(&town, "/data", 7);
+    for n in 0..12 {
+        let value = "v".repeat(if n < 8 { 2500 } else { 1 });
+        assert_eq!(ask(&town, &put(&format!("k{n}"), &value)), "200 OK");
+    }
+    assert_eq!(ask(&town, &post("/delete?key=k0", "")), "200 Deleted");
+    let rows = ask(&town, &get("/scan?prefix=k"));
+    (town, rows)
+}
+
+/// Sends a request while another client writes. The answer is empty if none comes.
+fn amid_writes(town: &Town, request: String) -> String {
+    let answer = Rc::new(RefCell::new(String::new()));
+    let connect = || Client::connect(&town.client, town.server(), town.world.seed());
+    let (mut asking, mut writing, told) = (connect(), connect(), Rc::clone(&answer));
+    town.client
+        .spawn(async move { drop(told.replace(asking.ask(&request).await)) });
+    town.client.spawn(async move {
+        for n in 0..4 {
+            writing.ask(&put(&format!("a{n}"), &"w".repeat(2500))).await;
+        }
+    });
+    town.world.run_for(Duration::from_secs(3));
+    answer.take()
+}
+
+/// Cuts the power and looks at the node and its copy. Returns whether a node would start on the copy.
+fn is_copied(town: &Town, rows: &str, case: &str) -> bool {
+    restart(town, "/data", 7);
+    assert!(
+        ask(town, &get("/scan?prefix=k")) == rows,
+        "the node, {case}"
+    );
+    let read = |name| town.world.disk(SERVER).read(&Path::new(COPY).join(name));
+    let Some(identity) = read("NODE").or(read("NODE.bak")) else {
+        return false;
+    };
+    let identity: serde_json::Value = sealed::decode(&identity, 1).unwrap();
+    let node_uuid = u128::from_str_radix(identity["node_uuid"].as_str().unwrap(), 16).unwrap();
+    assert_ne!(node_uuid, 7);
+    restart(town, COPY, node_uuid);
+    assert!(
+        ask(town, &get("/scan?prefix=k")) == rows,
+        "the copy, {case}"
+    );
+    true
+}
+
+/// Each operation has a seed of its own, so that the backup meets compactions in ever other places.
+#[test]
+fn power_lost_at_any_operation_leaves_the_node_whole_and_the_copy_whole_or_refused() {
+    let (mut op, mut made) = (0, 0);
+    while made < 20 {
+        let (town, rows) = filled(op);
+        let disk = town.world.disk(SERVER);
+        disk.crash_at(disk.ops() + op);
+        let answer = amid_writes(&town, post("/backup?name=b", ""));
+        let is_made = answer.starts_with("200 ");
+        assert!(
+            is_made || ["", "reset", "closed"].contains(&&*answer),
+            "{op}: {answer}"
+        );
+        if !is_copied(&town, &rows, &op.to_string()) {
+            assert!(!is_made, "{op}");
+            let again = ask(&town, &post("/backup?name=b", ""));
+            assert!(again.starts_with("200 "), "{op}: {again}");
+        }
+        (op, made) = (op + 1, made + u32::from(is_made));
+    }
+    assert!(op > 80, "a backup has more operations than {op}");
+}
+
+#[test]
+fn power_lost_during_a_removal_leaves_no_half_that_starts() {
+    for op in 0.. {
+        let (town, rows) = filled(op);
+        assert!(amid_writes(&town, post("/backup?name=b", "")).starts_with("200 "));
+        let disk = town.world.disk(SERVER);
+        disk.crash_at(disk.ops() + op);
+        let answer = amid_writes(&town, REMOVE.to_owned());
+        is_copied(&town, &rows, &op.to_string());
+        if answer == "200 Deleted" {
+            return assert_eq!(ask(&town, &get("/backup")), "200 []\n");
+        }
+        assert!(op < 500, "{answer}");
+    }
+}
+
+#[test]
+fn on_a_full_disk_what_was_begun_is_removed() {
+    for op in (0..70).step_by(5) {
+        let (town, _) = filled(op);
+        town.world.run_for(Duration::from_secs(1));
+        let disk = town.world.disk(SERVER);
+        disk.fail_from(disk.ops() + op, Fault::Full);
+        let answer = amid_writes(&town, post("/backup?name=b", ""));
+        // A manifest that cannot be written ends the node.
+        if town.ended.borrow().is_empty() {
+            assert!(answer.starts_with("507 "), "{op}: {answer}");
+            assert_eq!(ask(&town, &get("/backup")), "200 []\n", "{op}");
+        }
+    }
+}
