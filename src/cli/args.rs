@@ -103,6 +103,9 @@ pub fn help() -> String {
          kvstore put KEY [VALUE]      (stores a value: kvstore put -help)\n       \
          kvstore del KEY..            (deletes keys: kvstore del -help)\n       \
          kvstore scan [PREFIX]        (lists keys and values: kvstore scan -help)\n       \
+         kvstore export > FILE        (prints all rows: kvstore export -help)\n       \
+         kvstore import < FILE        (stores them: kvstore import -help)\n       \
+         kvstore backup NAME [URL...] (copies nodes while they serve: kvstore backup -help)\n       \
          kvstore bench [flags] URL... (loads a server: kvstore bench -help)\n       \
          kvstore status [URL...]      (how nodes are: kvstore status -help)\n       \
          kvstore verify URL...        (watches a cluster keep its promises)\n       \
@@ -110,6 +113,7 @@ pub fn help() -> String {
          kvstore salvage DIR OUT      (copies what is left of them to a new directory)\n       \
          kvstore sim -seed <number>   (replays a simulated cluster)\n       \
          kvstore sim -seeds <first>..<end> [-jobs <threads>]   (many of them)\n       \
+         kvstore completion SHELL     (completion for bash, zsh or fish)\n       \
          kvstore help [COMMAND]       (how a command is used)\n       \
          kvstore version\n\n\
          Flags (one dash or two; -name value or -name=value):\n",

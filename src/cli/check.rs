@@ -30,6 +30,9 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     let (dir, json) = parse(argv)?;
     uring::preflight()?;
     let stopped = Stopped::open(Path::new(&dir))?;
+    if let Some(origin) = super::identity::origin(&stopped.dir).filter(|_| !json) {
+        say(out, &format!("{}\n", escape(&origin)));
+    }
     let mut report = Report { json, damages: 0 };
     stopped
         .damages

@@ -25,6 +25,7 @@ use super::StartError;
 use super::settings::Source;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::sealed;
+use crate::node::backups::{LABEL, Label};
 use crate::rt::early;
 use crate::rt::uring::{random_u64, remedy};
 use crate::store::format::{CURRENT, TMP_SUFFIX, newborn};
@@ -140,6 +141,17 @@ pub(super) fn look(dir: &Path) -> Result<Copies, StartError> {
         identity,
         wrong: wrong.collect(),
     })
+}
+
+/// What a directory that began as a backup says about that.
+pub(super) fn origin(dir: &Path) -> Option<String> {
+    let label = Label::decode(&early::read_small(&dir.join(LABEL)).ok()??).ok()?;
+    let member = label.member.as_deref().unwrap_or("a single node");
+    let (name, time) = (&label.name, super::log::time(label.began_ms));
+    Some(format!(
+        "{} began as the backup {name} of {member}, made at {time}",
+        dir.display()
+    ))
 }
 
 fn strangers(paths: &[PathBuf; 2]) -> StartError {

@@ -13,6 +13,8 @@
 //!                        `check` ─▶ check: what is damaged in the files of a stopped node
 //!                      `salvage` ─▶ salvage: a copy of what is left of them
 //!     `get`, `put`, `del`, `scan` ─▶ client: reads and writes through a node that runs
+//!    `export`, `import`, `backup` ─▶ client too: all of the data at once
+//!                   `completion` ─▶ completion: a script for the shell
 //! ```
 //!
 //! Exit codes of `sim`: 0 all promises were kept, 1 not, 2 usage. Those of `bench` are in its help, those of `verify`,
@@ -27,6 +29,7 @@ pub mod check;
 mod client;
 pub mod cluster;
 pub mod compare;
+mod completion;
 mod damage;
 pub mod env_file;
 mod gather;
@@ -153,6 +156,7 @@ fn start() -> Result<ExitCode, StartError> {
         Some(("bench", rest)) => return bench::bench(rest),
         Some(("verify", rest)) => return verify::verify(rest, out),
         Some(("status", rest)) => return status::status(rest, out),
+        Some(("completion", rest)) => return completion::completion(rest, out),
         Some(("check", rest)) => return check::check(rest, out),
         Some(("salvage", rest)) => return salvage::salvage(rest, out),
         _ => {}

@@ -246,6 +246,9 @@ fn run(
         identity.shards,
         cpus.len()
     ));
+    if let Some(origin) = identity::origin(dir) {
+        log.tell(&origin);
+    }
     let config = config(
         settings,
         identity,

@@ -3,11 +3,15 @@
 use std::ffi::OsString;
 
 /// The commands, each with other words that people try for it.
-const COMMANDS: [(&str, &[&str]); 12] = [
+const COMMANDS: [(&str, &[&str]); 16] = [
     ("get", &["read", "fetch", "show", "cat"]),
     ("put", &["set", "write", "store", "add", "insert"]),
     ("del", &["delete", "remove", "rm", "unset", "erase"]),
     ("scan", &["list", "ls", "keys", "range", "find"]),
+    ("export", &["dump"]),
+    ("import", &["restore"]),
+    ("backup", &["snapshot"]),
+    ("completion", &["complete"]),
     ("status", &["state", "health", "ping"]),
     ("bench", &["benchmark", "load"]),
     ("verify", &[]),

@@ -115,6 +115,34 @@ pub fn check_named(path: &Path) -> io::Result<()> {
     fs::remove_file(&tmp)
 }
 
+/// A plain file named on the command line, which is read and then added to.
+pub struct Appended(fs::File);
+
+impl Appended {
+    pub fn open(path: &Path) -> io::Result<Appended> {
+        let file = fs::OpenOptions::new().read(true).append(true).open(path)?;
+        match file.metadata()?.is_file() {
+            true => Ok(Appended(file)),
+            false => Err(io::Error::other("not a plain file")),
+        }
+    }
+
+    /// What it holds; to be read once.
+    #[must_use]
+    pub fn content(&self) -> impl Read {
+        &self.0
+    }
+
+    /// Keeps so many bytes.
+    pub fn cut(&self, bytes: u64) -> io::Result<()> {
+        self.0.set_len(bytes)
+    }
+
+    pub fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+}
+
 /// The temporary file of `path`. Appended, because `run.tmp` may be somebody's file beside `run.json`.
 fn beside(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();

@@ -18,6 +18,7 @@ mod client;
 #[expect(dead_code, reason = "starts that fail and stops: tests/node looks at")]
 mod process;
 
+mod backup;
 mod damage;
 mod load;
 mod namespaces;

@@ -141,6 +141,11 @@ impl Trio {
 
     /// Starts a node that is not running.
     pub(crate) fn begin(&mut self, at: usize) {
+        self.begin_with(at, &[]);
+    }
+
+    /// The same with further flags.
+    pub(crate) fn begin_with(&mut self, at: usize, more: &[&str]) {
         let others: Vec<u16> = (0..3)
             .filter(|other| *other != at)
             .map(|other| self.ports[other])
@@ -152,6 +157,7 @@ impl Trio {
             .collect();
         let peers = list(&others);
         let mut flags = vec!["-peers", &peers];
+        flags.extend(more);
         // Members may have different numbers of cores.
         if at == 2 {
             flags.extend(["-cores", "1"]);

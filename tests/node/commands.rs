@@ -14,7 +14,7 @@ use crate::start::refused;
 const TOKEN: &str = "a-token-of-all-clients";
 
 /// Runs a command on the node that KVSTORE_URL names, with `input` as its standard input.
-fn run_with(dir: &Path, urls: &str, words: &[&[u8]], input: &[u8]) -> Output {
+pub(crate) fn run_with(dir: &Path, urls: &str, words: &[&[u8]], input: &[u8]) -> Output {
     let file = dir.join("input");
     std::fs::write(&file, input).expect("a scratch file");
     command(dir)
@@ -25,19 +25,19 @@ fn run_with(dir: &Path, urls: &str, words: &[&[u8]], input: &[u8]) -> Output {
         .expect("the program starts")
 }
 
-fn run(dir: &Path, urls: &str, line: &str) -> Output {
+pub(crate) fn run(dir: &Path, urls: &str, line: &str) -> Output {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     run_with(dir, urls, &words, b"")
 }
 
 /// What it printed, if it ended with this exit code and said nothing else.
-fn printed(run: &Output, exit: i32) -> String {
+pub(crate) fn printed(run: &Output, exit: i32) -> String {
     assert_eq!(run.status.code(), Some(exit), "{run:?}");
     assert!(run.stderr.is_empty(), "{run:?}");
     String::from_utf8_lossy(&run.stdout).into_owned()
 }
 
-fn url(node: &Node) -> String {
+pub(crate) fn url(node: &Node) -> String {
     format!("http://localhost:{}", node.port)
 }
 
@@ -163,6 +163,10 @@ fn scans_print_a_line_a_row_however_many_pages_they_take() {
         "n:0007\nn:0008\n"
     );
     assert_eq!(ask("scan -keys -start n:1 n:0"), "");
+    assert_eq!(
+        ask("scan -keys -reverse -limit 2 -end n:2000"),
+        "n:2000\nn:1999\n"
+    );
     let odd = run_with(dir.path(), &url(&node), &[b"put", b"x\"1", b"\xff\n"], b"");
     printed(&odd, 0);
     printed(&run(dir.path(), &url(&node), "put x2 \u{fffd}\""), 0);
@@ -181,7 +185,7 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
         &run_with(dir.path(), &url(&node), &[b"put", b"k"], &long),
         0,
     );
-    for line in ["get k", "scan", "scan -keys"] {
+    for line in ["get k", "scan", "scan -keys", "export"] {
         let mut reading = command(dir.path());
         reading.env("KVSTORE_URL", url(&node)).args(line.split(' '));
         reading.stderr(Stdio::piped()).stdout(Stdio::piped());
@@ -197,7 +201,7 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
 }
 
 /// Takes one request and closes the connection without an answer.
-fn drop_one_request(listener: &TcpListener) {
+pub(crate) fn drop_one_request(listener: &TcpListener) {
     let (mut stream, _) = listener.accept().expect("the command connects");
     let read = stream.read(&mut [0; 4096]).expect("it sends a request");
     assert!(read > 0);
@@ -211,7 +215,15 @@ fn the_next_node_is_asked_unless_a_write_may_have_been_done() {
     let both = format!("{down},{}", url(&node));
     assert_eq!(printed(&run(dir.path(), &both, "put k 1"), 0), "");
     assert_eq!(printed(&run(dir.path(), &both, "get k"), 0), "1");
-    for line in ["get k", "put k 2", "del k", "scan", "del -prefix k"] {
+    for line in [
+        "get k",
+        "put k 2",
+        "del k",
+        "scan",
+        "del -prefix k",
+        "export",
+        "backup b",
+    ] {
         let (error, hint) = refused(&run(dir.path(), &down, line), 3);
         assert!(error.contains(&format!("no answer from {down}")), "{error}");
         assert!(hint.contains("KVSTORE_URL"), "{hint}");
@@ -249,7 +261,7 @@ fn node_and_token_come_from_the_settings_around_it() {
     };
     printed(&ask(TOKEN, "put k 1"), 0);
     assert_eq!(printed(&ask(TOKEN, "get k"), 0), "1");
-    for line in ["get k", "put k 2", "del k", "scan"] {
+    for line in ["get k", "put k 2", "del k", "scan", "export", "backup b"] {
         let (error, hint) = refused(&ask("a-token-that-is-wrong", line), 3);
         assert!(!error.contains("-token-"), "{error}");
         assert!(hint.contains("CLIENT_TOKEN"), "{hint}");

@@ -11,6 +11,7 @@
 mod bench;
 mod client;
 mod commands;
+mod copies;
 mod cores;
 mod crash;
 mod deploy;

@@ -18,6 +18,8 @@ pub(super) enum Kind {
 const AGAIN: &str =
     "it may have been done or not; do it again, unless somebody else has changed the key since";
 
+const BACKUPS: &str = "kvstore backup -list shows which there are, and -rm NAME removes one";
+
 fn failed(exit: u8, error: String, hint: &str) -> StartError {
     StartError {
         exit,
@@ -57,6 +59,13 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
             NOT_FOUND,
             error,
             "kvstore scan -keys lists the keys that have a value",
+        ),
+        ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS),
+        ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS),
+        ("unknown_parameter" | "no_such_endpoint", _) => failed(
+            NOT_DONE,
+            error,
+            "the node may be older than this program: kvstore status shows its version",
         ),
         _ if told["outcome"] == "unknown" => failed(UNKNOWN, error, AGAIN),
         (_, 401 | 403) => failed(

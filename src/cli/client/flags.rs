@@ -2,17 +2,22 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
 use super::Command;
+use super::backup::Backup;
+use super::export::Export;
+use super::import::Import;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::{command_of, is_on, matches, switch, valued};
 use crate::cli::bench::url;
 use crate::cli::values::{duration, whole};
+use crate::node::backups::Name;
 
 /// What a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,18 +53,23 @@ pub(super) enum Act {
         /// Print only the keys.
         keys: bool,
     },
+    Export(Export),
+    Import(Import),
+    Backup(Backup),
 }
 
 /// Which keys a scan reads; what is empty does not count.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Range {
     pub(super) prefix: Vec<u8>,
     pub(super) start: Vec<u8>,
     pub(super) end: Vec<u8>,
+    /// From the last key down.
+    pub(super) reverse: bool,
 }
 
 /// What all commands can be told.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct How {
     /// `host:port` of each node; empty: not said.
     pub(super) nodes: Vec<String>,
@@ -71,6 +81,8 @@ pub(super) struct How {
 }
 
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Of export, import and backup: a node may have to flush or compact first.
+const BULK_PATIENCE: Duration = Duration::from_secs(60);
 const PATIENCE_MS_MAX: u64 = 3_600_000;
 
 /// Parses what follows the word of the command.
@@ -80,20 +92,32 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
         Command::Get => (&["version"], &["after"]),
         Command::Put => (&["version"], &[]),
         Command::Del => (&["yes"], &["prefix"]),
-        Command::Scan => (&["keys"], &["limit", "start", "end"]),
+        Command::Scan => (&["keys", "reverse"], &["limit", "start", "end"]),
+        Command::Export => (&[], &["prefix", "start", "end", "dir", "continue"]),
+        Command::Import => (&["partial"], &["skip"]),
+        Command::Backup => (&["rm", "list"], &[]),
     };
     let words = Arg::new(WORDS)
         .num_args(0..)
         .action(ArgAction::Append)
         .value_parser(bytes.clone());
     let texts = texts.iter().chain(&["url", "w", "r", "timeout"]);
+    let action = |name| match name {
+        "dir" => ArgAction::Append,
+        _ => ArgAction::Set,
+    };
     let known = command_of([switch("help"), switch("q"), words])
         .args(switches.iter().map(|name| switch(name)))
-        .args(texts.map(|name| valued(name).value_parser(bytes.clone())));
-    let hint = format!(
-        "kvstore {} -help; a KEY or VALUE that begins with a dash follows --",
-        command.name()
-    );
+        .args(texts.map(|name| {
+            valued(name)
+                .action(action(name))
+                .value_parser(bytes.clone())
+        }));
+    let dash = match command {
+        Command::Export | Command::Import | Command::Backup => "",
+        _ => "; a KEY or VALUE that begins with a dash follows --",
+    };
+    let hint = format!("kvstore {} -help{dash}", command.name());
     let matches = matches(&known, argv, &hint)?;
     let given = Given {
         matches: &matches,
@@ -102,7 +126,9 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
     if given.is_on("help")? {
         return Ok(Asked::Help);
     }
-    Ok(Asked::Do(act(command, &given)?, how(&given)?))
+    let act = act(command, &given)?;
+    let how = how(&act, &given)?;
+    Ok(Asked::Do(act, how))
 }
 
 const WORDS: &str = "words";
@@ -144,6 +170,15 @@ impl Given<'_> {
         words.map(OsString::into_vec).collect()
     }
 
+    fn range(&self, prefix: Option<Vec<u8>>) -> Range {
+        Range {
+            prefix: prefix.unwrap_or_default(),
+            start: self.bytes("start").unwrap_or_default(),
+            end: self.bytes("end").unwrap_or_default(),
+            reverse: false,
+        }
+    }
+
     fn refused(&self, error: impl Into<String>) -> StartError {
         StartError::usage(error, self.hint)
     }
@@ -179,14 +214,21 @@ fn act(command: Command, given: &Given<'_>) -> Result<Act, StartError> {
         (Command::Del, keys) => delete(keys, given),
         (Command::Scan, [] | [_]) => Ok(Act::Scan {
             range: Range {
-                prefix: words.first().cloned().unwrap_or_default(),
-                start: given.bytes("start").unwrap_or_default(),
-                end: given.bytes("end").unwrap_or_default(),
+                reverse: given.is_on("reverse")?,
+                ..given.range(words.first().cloned())
             },
             rows_max: given.value("limit", |text| whole(text, 1..=u64::MAX))?,
             keys: given.is_on("keys")?,
         }),
         (Command::Scan, _) => Err(given.refused("scan takes one PREFIX")),
+        (Command::Export, _) => export(given).map(Act::Export),
+        (Command::Import, _) => Ok(Act::Import(Import {
+            skip: given
+                .value("skip", |text| whole(text, 0..=u64::MAX))?
+                .unwrap_or(0),
+            partial: given.is_on("partial")?,
+        })),
+        (Command::Backup, words) => backup(words.first(), given).map(Act::Backup),
     }
 }
 
@@ -218,15 +260,64 @@ fn after(text: &str) -> Result<Option<Version>, String> {
     }
 }
 
-fn how(given: &Given<'_>) -> Result<How, StartError> {
+fn export(given: &Given<'_>) -> Result<Export, StartError> {
+    let paths = |name| {
+        given
+            .matches
+            .get_many::<OsString>(name)
+            .unwrap_or_default()
+            .map(PathBuf::from)
+    };
+    let dirs: Vec<_> = paths("dir").collect();
+    if !dirs.is_empty() && (given.bytes("url").is_some() || !given.words().is_empty()) {
+        return Err(
+            given.refused("export reads nodes or directories, each after a -dir of its own")
+        );
+    }
+    Ok(Export {
+        range: given.range(given.bytes("prefix")),
+        dirs,
+        file: paths("continue").next(),
+    })
+}
+
+fn backup(name: Option<&Vec<u8>>, given: &Given<'_>) -> Result<Backup, StartError> {
+    let name = match name {
+        Some(name) if Name::new(name).is_some() => Ok(String::from_utf8_lossy(name).into_owned()),
+        Some(_) => Err(given.refused(Name::RULE)),
+        None => Err(given.refused("backup needs a NAME, or -list")),
+    };
+    match (given.is_on("list")?, given.is_on("rm")?) {
+        (true, true) => Err(given.refused("backup takes -list or -rm, not both")),
+        (true, false) => Ok(Backup::List),
+        (false, true) => name.map(Backup::Remove),
+        (false, false) => name.map(Backup::Make),
+    }
+}
+
+fn how(act: &Act, given: &Given<'_>) -> Result<How, StartError> {
     let copies = |text: &str| whole(text, 1..=255);
     let patience = |text: &str| duration(text, 1, PATIENCE_MS_MAX, "5s");
-    let urls = given.value("url", |text| Ok(text.to_owned()))?;
+    // From which word on nodes are named.
+    let (first, usual) = match act {
+        Act::Export(_) | Act::Import(_) | Act::Backup(Backup::List) => (0, BULK_PATIENCE),
+        Act::Backup(_) => (1, BULK_PATIENCE),
+        _ => (usize::MAX, PATIENCE),
+    };
+    let urls: Vec<_> = given
+        .words()
+        .into_iter()
+        .skip(first)
+        .chain(given.bytes("url"))
+        .collect();
     Ok(How {
-        nodes: urls.map_or(Ok(Vec::new()), |urls| nodes(&urls))?,
+        nodes: match urls.is_empty() {
+            true => Vec::new(),
+            false => nodes(&String::from_utf8_lossy(&urls.join(&b',')))?,
+        },
         w: given.value("w", copies)?,
         r: given.value("r", copies)?,
-        patience: given.value("timeout", patience)?.unwrap_or(PATIENCE),
+        patience: given.value("timeout", patience)?.unwrap_or(usual),
         quiet: given.is_on("q")?,
     })
 }
@@ -324,6 +415,10 @@ mod tests {
             ("del", "del needs a KEY"),
             ("del -prefix= -yes", "that would be every key"),
             ("del -prefix a b", "not both"),
+            ("export -dir a b", "a -dir of its own"),
+            ("backup", "needs a NAME"),
+            ("backup localhost:8081", "the name of a backup"),
+            ("backup -rm -list", "not both"),
             ("scan a b", "one PREFIX"),
             ("scan -limit 0", "-limit \"0\""),
             ("scan -r all", "-r \"all\""),

@@ -1,4 +1,5 @@
 //! `kvstore get`, `put`, `del` and `scan`: reads and writes through a node that runs, for people and for scripts.
+//! `export`, `import` and `backup` do the same with all of the data.
 //!
 //! ```text
 //!  flags ─▶ what to do, and whom to ask ─▶ nodes: one request after the other ─▶ answer: good, or which exit code
@@ -8,20 +9,26 @@
 //! found, 2 usage, 3 not done (refused, or nobody answers), 4 unknown: a write that may have been done or not.
 
 mod answer;
+mod backup;
+mod export;
 mod flags;
+mod import;
+mod lines;
 mod nodes;
 mod pages;
+mod progress;
 mod usage;
+mod waves;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 
-use self::flags::{Act, Asked, Range};
+use self::flags::{Act, Asked, How, Range};
 use self::nodes::{Nodes, put_parameter};
-use self::pages::{Pages, line, target_of};
+use self::pages::Pages;
 use super::{StartError, deliver_bytes, say};
-use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::limits::{IMPORT_BATCH_ROWS, VALUE_BYTES_MAX};
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
@@ -38,21 +45,38 @@ pub(super) enum Command {
     Put,
     Del,
     Scan,
+    Export,
+    Import,
+    Backup,
 }
 
 impl Command {
+    const ALL: [Command; 7] = [
+        Command::Get,
+        Command::Put,
+        Command::Del,
+        Command::Scan,
+        Command::Export,
+        Command::Import,
+        Command::Backup,
+    ];
+
     fn name(self) -> &'static str {
         match self {
             Command::Get => "get",
             Command::Put => "put",
             Command::Del => "del",
             Command::Scan => "scan",
+            Command::Export => "export",
+            Command::Import => "import",
+            Command::Backup => "backup",
         }
     }
 
     fn named(word: &OsStr) -> Option<Command> {
-        let all = [Command::Get, Command::Put, Command::Del, Command::Scan];
-        all.into_iter().find(|command| word == command.name())
+        Command::ALL
+            .into_iter()
+            .find(|command| word == command.name())
     }
 }
 
@@ -72,33 +96,49 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
         Asked::Do(act, how) => (act, how),
     };
     let quiet = how.quiet;
-    let done = Nodes::new(how).and_then(|mut nodes| match act {
+    match perform(act, how) {
+        Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
+        done => done.map(ExitCode::from),
+    }
+}
+
+/// Returns the exit code.
+fn perform(act: Act, how: How) -> Result<u8, StartError> {
+    let quiet = how.quiet;
+    match act {
         Act::Get {
             key,
             version,
             after,
-        } => get(&mut nodes, &key, version, after),
+        } => return get(&mut Nodes::new(how)?, &key, version, after),
         Act::Put {
             key,
             value,
             version,
         } => {
+            let mut nodes = Nodes::new(how)?;
             let value = value.map_or_else(|| typed(quiet), Ok)?;
-            put(&mut nodes, &key, value, version).map(|()| DONE)
+            put(&mut nodes, &key, value, version)?;
         }
-        Act::Delete(keys) => delete(&mut nodes, &keys).map(|()| DONE),
+        Act::Delete(keys) => delete(&mut Nodes::new(how)?, &keys)?,
         Act::DeletePrefix { prefix, yes } => {
-            delete_prefix(&mut nodes, prefix, yes, quiet).map(|()| DONE)
+            delete_prefix(&mut Nodes::new(how)?, prefix, yes, quiet)?
         }
         Act::Scan {
             range,
             rows_max,
             keys,
-        } => scan(&mut nodes, &range, rows_max, keys).map(|()| DONE),
-    });
-    match done {
-        Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
-        done => done.map(ExitCode::from),
+        } => scan(&mut Nodes::new(how)?, &range, rows_max, keys)?,
+        Act::Export(export) => export::export(export, how)?,
+        Act::Import(import) => import::import(&import, &how)?,
+        Act::Backup(backup) => backup::backup(&backup, how)?,
+    }
+    Ok(DONE)
+}
+
+fn warn(quiet: bool, text: &str) {
+    if !quiet {
+        say(&mut std::io::stderr(), &format!("warning: {text}\n"));
     }
 }
 
@@ -123,7 +163,9 @@ fn get(
     after: Option<Version>,
 ) -> Result<u8, StartError> {
     let after = after.map(|after| after.to_string());
-    let answered = match nodes.read(target_of(key), after.as_deref()) {
+    let mut target = "/get".to_owned();
+    put_parameter(&mut target, "key", key);
+    let answered = match nodes.read(target, after.as_deref()) {
         Err(failure) if failure.exit == NOT_FOUND && version => {
             return print(b"absent\n").map(|_| NOT_FOUND);
         }
@@ -178,24 +220,24 @@ fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     }
 }
 
-fn delete(nodes: &mut Nodes, keys: &[impl AsRef<[u8]>]) -> Result<(), StartError> {
+fn delete(nodes: &mut Nodes, keys: &[Vec<u8>]) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
         let mut target = "/delete".to_owned();
-        put_parameter(&mut target, "key", key.as_ref());
+        put_parameter(&mut target, "key", key);
         let deleted = nodes.write(Method::Post, target, None);
-        deleted.map_err(|failure| match at {
-            0 => failure,
-            _ => StartError {
-                hint: format!(
-                    "{at} of {} keys were deleted before; {}",
-                    keys.len(),
-                    failure.hint
-                ),
-                ..failure
-            },
-        })?;
+        deleted.map_err(after_deleting(at, keys.len()))?;
     }
     Ok(())
+}
+
+fn after_deleting(done: usize, all: usize) -> impl FnOnce(StartError) -> StartError {
+    move |failure| match done {
+        0 => failure,
+        _ => StartError {
+            hint: format!("{done} of {all} keys were deleted before; {}", failure.hint),
+            ..failure
+        },
+    }
 }
 
 fn delete_prefix(
@@ -209,9 +251,9 @@ fn delete_prefix(
         ..Range::default()
     };
     // All are known before the first is deleted: who agreed to a number of keys did not agree to later ones.
-    let (mut keys, mut pages) = (Vec::new(), Pages::new(&range, None));
-    while let Some(rows) = pages.next(nodes)? {
-        keys.extend(rows.into_keys());
+    let (mut keys, mut pages) = (Vec::new(), Pages::new(&range, None, true));
+    while let Some(page) = pages.next(nodes)? {
+        keys.extend(page.keys()?);
     }
     let count = match keys.len() {
         1 => "1 key".to_owned(),
@@ -223,7 +265,11 @@ fn delete_prefix(
             "y deletes them, and with -yes there is no question",
         )));
     }
-    delete(nodes, &keys)?;
+    for (at, some) in keys.chunks(IMPORT_BATCH_ROWS).enumerate() {
+        let item = |key| serde_json::json!({"key": key, "delete": true});
+        let deleted = nodes.batch(&some.iter().map(item).collect::<Vec<_>>());
+        deleted.map_err(after_deleting(at * IMPORT_BATCH_ROWS, keys.len()))?;
+    }
     match quiet {
         true => Ok(()),
         false => print(format!("{count} deleted\n").as_bytes()).map(drop),
@@ -244,15 +290,12 @@ fn scan(
     rows_max: Option<u64>,
     keys: bool,
 ) -> Result<(), StartError> {
-    let mut pages = Pages::new(range, rows_max);
-    while let Some(rows) = pages.next(nodes)? {
-        let mut text = String::new();
-        for (key, value) in rows {
-            match keys {
-                true => text.extend([&key, "\n"]),
-                false => text.extend(line(nodes, &key, value)?),
-            }
-        }
+    let mut pages = Pages::new(range, rows_max, keys);
+    while let Some(page) = pages.next(nodes)? {
+        let text = match keys {
+            true => page.keys()?.into_iter().map(|key| key + "\n").collect(),
+            false => page.without_versions()?,
+        };
         if !print(text.as_bytes())? {
             return Ok(());
         }

@@ -1,10 +1,12 @@
 //! The nodes a command asks: the first that answers gets all further requests.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use super::answer::{Kind, judge, may_go_on, silence};
 use super::flags::{How, nodes};
-use super::not_done;
+use super::{NOT_DONE, UNKNOWN, not_done};
 use crate::cli::{StartError, status, tokens};
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
@@ -13,6 +15,10 @@ use crate::remote::{Request, Server};
 use crate::rt::early;
 use crate::rt::plain::Clock;
 
+/// The first and the longest pause before a request is repeated.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
 pub(super) struct Nodes {
     how: How,
     /// The node in `how` that is asked next.
@@ -20,25 +26,19 @@ pub(super) struct Nodes {
     /// The address at which it has answered.
     found: Option<Server>,
     line: Line,
+    is_bulk: bool,
+    /// Some node has answered.
+    has_heard: bool,
     authorization: Option<String>,
 }
 
 impl Nodes {
-    /// Finds out whom to ask: nodes that the command line names, else the settings around it.
-    pub(super) fn new(mut how: How) -> Result<Nodes, StartError> {
-        if how.nodes.is_empty() {
-            let settings = status::settings_around()?;
-            how.nodes = match &settings.url {
-                Some(urls) => nodes(urls).map_err(|refused| StartError {
-                    error: format!("KVSTORE_URL: {}", refused.error),
-                    ..refused
-                })?,
-                None => vec![status::node_of(&settings)],
-            };
-        }
+    pub(super) fn new(how: How) -> Result<Nodes, StartError> {
         let line = Line::new(Clock::start());
         Ok(Nodes {
-            how,
+            how: with_nodes(how)?,
+            is_bulk: false,
+            has_heard: false,
             at: 0,
             found: None,
             line: line
@@ -47,13 +47,37 @@ impl Nodes {
         })
     }
 
+    /// One for each node, with its name, which asks no other.
+    pub(super) fn each(how: How) -> Result<Vec<(String, Nodes)>, StartError> {
+        let how = with_nodes(how)?;
+        let one = |name: &String| {
+            Ok((
+                name.clone(),
+                Nodes::new(How {
+                    nodes: vec![name.clone()],
+                    ..how.clone()
+                })?,
+            ))
+        };
+        how.nodes.iter().map(one).collect()
+    }
+
+    /// For a run over all data: a majority of the copies takes part unless the command line says otherwise, and what
+    /// fails for a passing reason is repeated for as long as an answer is waited for.
+    pub(super) fn for_bulk(self) -> Nodes {
+        Nodes {
+            is_bulk: true,
+            ..self
+        }
+    }
+
     /// Sends a read. `target`: path and query, encoded.
     pub(super) fn read(
         &mut self,
         target: String,
         after: Option<&str>,
     ) -> Result<Answered, StartError> {
-        let target = with_copies(target, "r", self.how.r);
+        let target = self.with_copies(target, "r", self.how.r);
         let request = Request::new(Method::Get, target).with("X-KV-After", after);
         self.ask(request, Kind::Read)
     }
@@ -64,25 +88,84 @@ impl Nodes {
         target: String,
         body: Option<Vec<u8>>,
     ) -> Result<Answered, StartError> {
-        let mut request = Request::new(method, with_copies(target, "w", self.how.w));
+        let mut request = Request::new(method, self.with_copies(target, "w", self.how.w));
         request.body = body;
         self.ask(request, Kind::Write)
     }
 
-    fn ask(&mut self, request: Request, kind: Kind) -> Result<Answered, StartError> {
+    /// Sends the items of a batch, if there are any.
+    pub(super) fn batch(&mut self, items: &[impl serde::Serialize]) -> Result<(), StartError> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
+        let body = body.expect("items are words and numbers");
+        self.write(Method::Post, "/batch".to_owned(), Some(body))
+            .map(drop)
+    }
+
+    fn with_copies(&self, mut target: String, name: &str, copies: Option<u8>) -> String {
+        match copies {
+            Some(copies) => put_parameter(&mut target, name, copies.to_string().as_bytes()),
+            None if self.is_bulk => put_parameter(&mut target, "consistency", b"quorum"),
+            None => {}
+        }
+        target
+    }
+
+    pub(super) fn ask(&mut self, request: Request, kind: Kind) -> Result<Answered, StartError> {
         let request = request
             .with("Accept", Some("application/json"))
             .with("Authorization", self.authorization.as_deref());
+        let (clock, mut pause, mut deadline) = (Clock::start(), PAUSE_MIN, None);
+        let mut is_in_doubt = false;
+        loop {
+            let heard = self.hear(&request, kind);
+            let may_pass = match &heard {
+                Ok(answered) => matches!(answered.status, 502..=504),
+                // Where nobody has ever been, nobody is waited for.
+                Err(failure) => self.has_heard || is_in_doubt || failure.exit == UNKNOWN,
+            };
+            let is_refused = heard.is_ok();
+            let failure = match heard.and_then(|it| judge(it, kind, &self.how.nodes[self.at])) {
+                Ok(answered) => return Ok(answered),
+                Err(failure) => failure,
+            };
+            let deadline = *deadline.get_or_insert(clock.now() + self.how.patience);
+            if !self.is_bulk || !may_pass || clock.now() >= deadline {
+                let exit = if is_in_doubt && failure.exit == NOT_DONE {
+                    UNKNOWN
+                } else {
+                    failure.exit
+                };
+                return Err(StartError { exit, ..failure });
+            }
+            is_in_doubt |= failure.exit == UNKNOWN;
+            if is_refused {
+                self.turn_to_next();
+            }
+            // A pause that fails is a short one.
+            self.line.rest(pause).unwrap_or_default();
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    fn turn_to_next(&mut self) {
+        self.found = None;
+        self.at = (self.at + 1) % self.how.nodes.len();
+    }
+
+    /// Gets an answer, whatever it says.
+    fn hear(&mut self, request: &Request, kind: Kind) -> Result<Answered, StartError> {
         let mut asked = Vec::new();
         loop {
             let node = self.how.nodes[self.at].clone();
-            let trouble = match self.ask_one(&node, &request) {
-                Ok(answered) => return judge(answered, kind, &node),
+            let trouble = match self.ask_one(&node, request) {
+                Ok(answered) => return Ok(answered),
                 Err(trouble) => trouble,
             };
             asked.push(node);
-            self.found = None;
-            self.at = (self.at + 1) % self.how.nodes.len();
+            self.turn_to_next();
             if asked.len() == self.how.nodes.len() || !may_go_on(&trouble, kind) {
                 return Err(silence(&trouble, kind, &asked.join(", ")));
             }
@@ -107,7 +190,7 @@ impl Nodes {
         for server in servers {
             match self.line.ask(&server, request, self.how.patience) {
                 Ok(answered) => {
-                    self.found = Some(server);
+                    (self.found, self.has_heard) = (Some(server), true);
                     return Ok(answered);
                 }
                 Err(trouble) if trouble.sent => return Err(trouble),
@@ -126,9 +209,17 @@ pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
     put_query_value(target, value);
 }
 
-fn with_copies(mut target: String, name: &str, copies: Option<u8>) -> String {
-    if let Some(copies) = copies {
-        put_parameter(&mut target, name, copies.to_string().as_bytes());
+/// Finds out whom to ask: nodes that the command line names, else the settings around it.
+fn with_nodes(mut how: How) -> Result<How, StartError> {
+    if how.nodes.is_empty() {
+        let settings = status::settings_around()?;
+        how.nodes = match &settings.url {
+            Some(urls) => nodes(urls).map_err(|refused| StartError {
+                error: format!("KVSTORE_URL: {}", refused.error),
+                ..refused
+            })?,
+            None => vec![status::node_of(&settings)],
+        };
     }
-    target
+    Ok(how)
 }

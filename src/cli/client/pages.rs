@@ -1,96 +1,92 @@
 //! A scan, page by page.
 
-use std::collections::BTreeMap;
-
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-
 use super::flags::Range;
 use super::nodes::{Nodes, put_parameter};
-use super::{NOT_FOUND, not_done};
+use super::{lines, not_done};
 use crate::cli::StartError;
+use crate::http::client::put_query_value;
 
 /// Most rows of one request. The node ends a page earlier if it grows long.
-const PAGE_ROWS_MAX: u64 = 1000;
+const PAGE_ROWS_MAX: u64 = 10_000;
 
 /// Where a scan is.
 pub(super) struct Pages {
-    /// The range without its start, as parameters.
-    range: String,
+    /// The request, up to the `=` of the end of the range that moves.
+    target: String,
     /// Where the next page begins, encoded; `None`: there is none.
     next: Option<String>,
     rows_left: u64,
 }
 
+/// Rows, a line of JSON each.
+pub(super) struct Page {
+    pub(super) text: String,
+    pub(super) rows: u64,
+}
+
 impl Pages {
-    pub(super) fn new(range: &Range, rows_max: Option<u64>) -> Pages {
-        let mut target = "/scan".to_owned();
-        for (name, value) in [("prefix", &range.prefix), ("end", &range.end)] {
+    /// `keys`: without values.
+    pub(super) fn new(range: &Range, rows_max: Option<u64>, keys: bool) -> Pages {
+        let mut ends = [("start", &range.start), ("end", &range.end)];
+        if range.reverse {
+            ends.reverse();
+        }
+        let [moving, fixed] = ends;
+        let mut target = format!("/scan?format=ndjson&keys={keys}&reverse={}", range.reverse);
+        for (name, value) in [("prefix", &range.prefix), fixed, (moving.0, &Vec::new())] {
             put_parameter(&mut target, name, value);
         }
-        let mut start = String::new();
-        crate::http::client::put_query_value(&mut start, &range.start);
+        let mut next = String::new();
+        put_query_value(&mut next, moving.1);
         Pages {
-            range: target,
-            next: Some(start),
+            target,
+            next: Some(next),
             rows_left: rows_max.unwrap_or(u64::MAX),
         }
     }
 
     /// The next rows, in order; `None`: that was all.
-    pub(super) fn next(
-        &mut self,
-        nodes: &mut Nodes,
-    ) -> Result<Option<BTreeMap<String, String>>, StartError> {
-        let Some(start) = self.next.take().filter(|_| self.rows_left > 0) else {
+    pub(super) fn next(&mut self, nodes: &mut Nodes) -> Result<Option<Page>, StartError> {
+        let Some(next) = self.next.take().filter(|_| self.rows_left > 0) else {
             return Ok(None);
         };
         let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
-        let target = format!("{}&start={start}&limit={rows_max}", self.range);
-        let answered = nodes.read(target, None)?;
-        let rows: BTreeMap<String, String> =
-            serde_json::from_slice(&answered.body).map_err(|error| {
-                let error = format!("the answer to a scan is not one: {error}");
-                not_done(StartError::new(
-                    error,
-                    "kvstore status shows how the nodes are",
-                ))
-            })?;
+        let answered = nodes.read(format!("{}{next}&limit={rows_max}", self.target), None)?;
+        let mut text = String::from_utf8(answered.body).map_err(|_| no_page())?;
         self.next = answered.next;
-        self.rows_left -= (rows.len() as u64).min(self.rows_left);
-        Ok(Some(rows))
+        if self.next.is_none() {
+            // Without this line, somebody on the way has dropped X-Kv-Next, and rows are missing.
+            text.truncate(text.rfind("{\"end\":true,").ok_or_else(no_page)?);
+        }
+        let rows = text.lines().count() as u64;
+        self.rows_left -= rows.min(self.rows_left);
+        Ok(Some(Page { text, rows }))
     }
 }
 
-/// A row as a line of JSON; `None`: it has been deleted meanwhile.
-pub(super) fn line(
-    nodes: &mut Nodes,
-    key: &str,
-    value: String,
-) -> Result<Option<String>, StartError> {
-    let spelt = |text: &str| serde_json::Value::from(text).to_string();
-    let value = match value.contains(char::REPLACEMENT_CHARACTER) {
-        false => Ok(value),
-        // A scan shows bytes that are not text so. What they are, the value itself tells.
-        true => match nodes.read(target_of(key.as_bytes()), None) {
-            Ok(answered) => String::from_utf8(answered.body),
-            Err(refused) if refused.exit == NOT_FOUND => return Ok(None),
-            Err(refused) => return Err(refused),
-        },
-    };
-    let (name, value) = match &value {
-        Ok(text) => ("value", spelt(text)),
-        Err(bytes) => ("base64", spelt(&STANDARD.encode(bytes.as_bytes()))),
-    };
-    Ok(Some(format!(
-        "{{\"key\":{},\"{name}\":{value}}}\n",
-        spelt(key)
-    )))
+impl Page {
+    pub(super) fn keys(&self) -> Result<Vec<String>, StartError> {
+        self.text
+            .lines()
+            .map(|line| lines::key(line.as_bytes()).ok_or_else(no_page))
+            .collect()
+    }
+
+    pub(super) fn without_versions(&self) -> Result<String, StartError> {
+        let mut text = String::with_capacity(self.text.len());
+        for line in self.text.lines() {
+            text.extend([
+                line.rsplit_once(",\"version\":").ok_or_else(no_page)?.0,
+                "}\n",
+            ]);
+        }
+        Ok(text)
+    }
 }
 
-/// Where the value of a key is read.
-pub(super) fn target_of(key: &[u8]) -> String {
-    let mut target = "/get".to_owned();
-    put_parameter(&mut target, "key", key);
-    target
+fn no_page() -> StartError {
+    not_done(StartError::new(
+        "the answer to a scan is not one",
+        "a proxy must pass on the body and X-Kv-Next as they are",
+    ))
 }

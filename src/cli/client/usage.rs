@@ -4,7 +4,11 @@ use super::Command;
 
 /// The whole help text of a command.
 pub(super) fn usage(command: Command) -> String {
-    format!("Usage: {}\n{COMMON}", own(command))
+    let common = match command {
+        Command::Export | Command::Import | Command::Backup => BULK,
+        _ => COMMON,
+    };
+    format!("Usage: {}\n{common}", own(command))
 }
 
 fn own(command: Command) -> &'static str {
@@ -34,10 +38,42 @@ fn own(command: Command) -> &'static str {
              \x20 -keys         only the keys, one a line, as they are\n\
              \x20 -limit N      at most N\n\
              \x20 -start K      from this key on\n\
-             \x20 -end K        up to this key, which is included\n"
+             \x20 -end K        up to this key, which is included\n\
+             \x20 -reverse      the same keys, from the last one down\n"
         }
+        Command::Export => EXPORT,
+        Command::Import => IMPORT,
+        Command::Backup => BACKUP,
     }
 }
+
+const EXPORT: &str = "kvstore export [flags] [URL..] > FILE\n\n\
+    Prints all rows in byte order, a line of JSON each, and a last line that counts them. kvstore import reads that.\n\n\
+    \x20 -dir D        read a backup or the directory of a stopped node instead; once for each member\n\
+    \x20 -prefix P     only keys that begin with P\n\
+    \x20 -start K      from this key on\n\
+    \x20 -end K        up to this key, which is included\n\
+    \x20 -continue F   complete the file of a run that broke off, with the same flags, instead of printing\n\
+    \x20 -r N          copies that are read [a majority]\n";
+
+const IMPORT: &str = "kvstore import [flags] [URL..] < FILE\n\n\
+    Stores the rows of an export, as new writes. It ends at the first bad line, and says how to go on.\n\n\
+    \x20 -skip N       leave out the first N lines\n\
+    \x20 -partial      the lines are no whole export: the last one, which counts the rows, may be missing or wrong\n\
+    \x20 -w N          copies a write waits for [a majority]\n";
+
+const BACKUP: &str = "kvstore backup [flags] NAME [URL..]\n\n\
+    Has each node copy its data to backups/NAME in its data directory, by hard links, while it serves. Name all members\n\
+    of a cluster. The copy is a data directory: take it to another disk.\n\n\
+    \x20 -rm           remove it instead; exit code 1 if there is none\n\
+    \x20 -list         without NAME: list the backups\n";
+
+const BULK: &str = "\
+    \x20 -url U[,U]    the same as URL.. [KVSTORE_URL, or the node that a start here would run]\n\
+    \x20 -timeout 60s  longest wait for an answer; for as long, export and import repeat what fails\n\
+    \x20 -q            no progress, errors and hints: the exit code tells\n\n\
+    The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.\n\n\
+    Exit codes: 0 done, 2 usage, 3 not done or only in part, 4 unknown: the last request is perhaps done\n";
 
 const COMMON: &str = "\
     \x20 -url U[,U]    nodes to ask, the next one if the first does not answer; a write only goes to the next if the\n\
@@ -56,7 +92,7 @@ mod tests {
 
     #[test]
     fn golden_help() {
-        for command in [Command::Get, Command::Put, Command::Del, Command::Scan] {
+        for command in Command::ALL {
             let file = format!("help/{}.txt", command.name());
             golden::check(&file, &usage(command));
         }

@@ -3,7 +3,11 @@
 use std::path::Path;
 
 use super::*;
+use crate::base::record::Row;
 use crate::base::sealed;
+use crate::node::client::rows::{put_last_line, put_line};
+use crate::store::format::Owner;
+use crate::store::rescue::{self, Tree};
 
 const SHARDS: u16 = 2;
 const COPY: &str = "/data/backups/b";
@@ -134,6 +138,59 @@ fn on_a_full_disk_what_was_begun_is_removed() {
         if town.ended.borrow().is_empty() {
             assert!(answer.starts_with("507 "), "{op}: {answer}");
             assert_eq!(ask(&town, &get("/backup")), "200 []\n", "{op}");
+        }
+    }
+}
+
+/// The lines of `kvstore export -dir`, after a loss of power.
+fn exported(town: &Town) -> String {
+    town.world.crash(SERVER);
+    town.world.disk(SERVER).heal();
+    let rt = town.world.boot(SERVER, 1).remove(0);
+    let tree = |shard| Tree {
+        dir: "/data".into(),
+        below: PathBuf::new(),
+        owner: Owner { node: 7, shard },
+    };
+    let trees: Vec<Tree> = (0..SHARDS).map(tree).collect();
+    let (mut text, mut rows, files) = (Vec::new(), 0, town.world.disk(SERVER).files());
+    let mut take = |row: Row<'_>| {
+        if row.entry.value().is_some() {
+            put_line(&mut text, row, true);
+            rows += 1;
+        }
+        true
+    };
+    town.world
+        .run(&rt, rescue::rows(&rt, &trees, b"", &mut take))
+        .unwrap();
+    assert_eq!(town.world.disk(SERVER).files(), files);
+    put_last_line(&mut text, rows, false);
+    String::from_utf8(text).unwrap()
+}
+
+#[test]
+fn after_power_lost_in_an_import_the_directory_exports_what_its_node_does() {
+    let item = |n| format!(r#"{{"key":"k{n}","base64":"{}"}}"#, "////".repeat(500));
+    let items: Vec<String> = (4..16).map(item).collect();
+    let batch = post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
+    for op in 0.. {
+        let (town, _) = filled(op);
+        let disk = town.world.disk(SERVER);
+        disk.crash_at(disk.ops() + op);
+        let is_stored = amid_writes(&town, batch.clone()).starts_with("200 ");
+        let (was_spared, lines) = (town.world.is_up(SERVER), exported(&town));
+        assert!(
+            !is_stored || lines.matches("base64").count() == items.len(),
+            "{op}"
+        );
+        restart(&town, "/data", 7);
+        assert!(
+            ask(&town, &get("/scan?format=ndjson"))[4..] == lines,
+            "{op}"
+        );
+        if was_spared {
+            return assert!(is_stored && op > 20, "{op}");
         }
     }
 }

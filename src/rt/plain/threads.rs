@@ -31,6 +31,25 @@ pub fn run<M: Send>(
     });
 }
 
+/// Runs `work` for each item on a thread of its own, and `meanwhile` on this one. The results keep the order.
+pub fn each<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+    meanwhile: impl FnOnce(),
+) -> Vec<R> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = items
+            .into_iter()
+            .map(|item| scope.spawn(|| work(item)))
+            .collect();
+        meanwhile();
+        let ended = threads.into_iter().map(|thread| thread.join());
+        ended
+            .map(|end| end.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
 /// Lets other threads run on this CPU, if any are ready.
 pub fn give_way() {
     std::thread::yield_now();

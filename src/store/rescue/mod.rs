@@ -17,12 +17,14 @@ mod log;
 mod parts;
 mod salvage;
 mod tables;
+mod whole;
 
 use std::io;
 use std::ops::{AddAssign, Bound};
 use std::path::{Path, PathBuf};
 
 pub use self::salvage::{Layout, salvage};
+pub use self::whole::rows;
 use super::format::edit::TableMeta;
 use super::format::frame::{BadHeader, Header, Log};
 use super::format::{Owner, manifest_id, segment_id, shard_dir, table_name};

@@ -1,0 +1,224 @@
+//! `kvstore export`: all rows as lines, from a cluster that serves or from directories that no node uses.
+//!
+//! The line that counts the rows is written last and only after success, so a file without it is known to be cut off.
+
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use super::flags::{How, Range};
+use super::lines::{self, Line};
+use super::nodes::Nodes;
+use super::pages::Pages;
+use super::progress::Progress;
+use super::{not_done, print, warn};
+use crate::base::limits::SCAN_BUFFER_BYTES;
+use crate::base::record::Row;
+use crate::base::sealed;
+use crate::cli::StartError;
+use crate::cli::stopped::{self, Stopped};
+use crate::cluster::ring::Topology;
+use crate::node::client::rows::{put_last_line, put_line};
+use crate::rt::early::{self, Appended};
+use crate::rt::{Rt, uring};
+use crate::store::format::Owner;
+use crate::store::rescue::{self, Tree};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Export {
+    pub(super) range: Range,
+    /// Read instead of a cluster.
+    pub(super) dirs: Vec<PathBuf>,
+    /// An export that broke off, to be completed instead of printing.
+    pub(super) file: Option<PathBuf>,
+}
+
+/// Where the lines go.
+struct Output {
+    file: Option<(PathBuf, Appended)>,
+    /// The rows that were in it.
+    rows_before: u64,
+    progress: Progress,
+}
+
+const CHECK: &str = "kvstore check names all damage, and kvstore salvage copies what is left";
+
+pub(super) fn export(mut export: Export, how: How) -> Result<(), StartError> {
+    let quiet = how.quiet;
+    if !export.dirs.is_empty() {
+        return from_dirs(export, quiet).map_err(not_done);
+    }
+    let mut nodes = Nodes::new(how)?.for_bulk();
+    let mut output = Output::open(&mut export, quiet)?;
+    let mut pages = Pages::new(&export.range, None, false);
+    loop {
+        match pages.next(&mut nodes) {
+            Ok(Some(page)) if output.add(page.text.as_bytes(), page.rows)? => {}
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => return output.end(),
+            Err(failure) if output.progress.rows == 0 => return Err(failure),
+            Err(failure) => {
+                let hint = format!(
+                    "-continue FILE completes what was written; {}",
+                    failure.hint
+                );
+                return Err(StartError { hint, ..failure });
+            }
+        }
+    }
+}
+
+fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
+    uring::preflight()?;
+    let held = export.dirs.iter().map(|dir| Stopped::open(dir));
+    let held = held.collect::<Result<Vec<_>, _>>()?;
+    let mut trees = Vec::new();
+    for Stopped { dir, identity, .. } in &held {
+        let Some(identity) = identity else {
+            let error = format!(
+                "{} has no good NODE: it is damaged, or a backup that is not whole",
+                dir.display()
+            );
+            return Err(StartError::new(error, CHECK));
+        };
+        trees.extend((0..identity.shards).map(|shard| Tree {
+            dir: dir.clone(),
+            below: PathBuf::new(),
+            owner: Owner {
+                node: identity.node_uuid,
+                shard,
+            },
+        }));
+    }
+    if let Some(members) = members(&held[0].dir).filter(|members| *members > held.len()) {
+        warn(
+            quiet,
+            &format!(
+                "this reads {} of {members} members; rows that only others have are missing",
+                held.len()
+            ),
+        );
+    }
+    stopped::run(&held[0].dir, None, move |rt| {
+        let (export, trees) = (export.clone(), trees.clone());
+        async move { Ok(from_trees(&rt, &trees, export, quiet).await) }
+    })?
+}
+
+/// The size of the cluster that a directory belongs to.
+fn members(dir: &Path) -> Option<usize> {
+    let bytes = early::read_small(&dir.join("MEMBERS")).ok()??;
+    let file: serde_json::Value = sealed::decode(&bytes, u32::MAX).ok()?;
+    Some(
+        Topology::of_fields(file["topology"].as_str()?)?
+            .members()
+            .len(),
+    )
+}
+
+async fn from_trees(
+    rt: &Rt,
+    trees: &[Tree],
+    mut export: Export,
+    quiet: bool,
+) -> Result<(), StartError> {
+    let mut output = Output::open(&mut export, quiet)?;
+    let Range {
+        prefix, start, end, ..
+    } = &export.range;
+    let (mut text, mut rows, mut is_read) = (Vec::new(), 0, Ok(true));
+    let mut take = |row: Row<'_>| {
+        if !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
+            return false;
+        }
+        if row.entry.value().is_some() {
+            put_line(&mut text, row, true);
+            rows += 1;
+        }
+        if text.len() >= SCAN_BUFFER_BYTES {
+            is_read = output.add(&text, std::mem::take(&mut rows));
+            text.clear();
+        }
+        is_read == Ok(true)
+    };
+    let read = rescue::rows(rt, trees, start.max(prefix), &mut take).await;
+    read.map_err(|error| StartError::new(error.to_string(), CHECK))?;
+    match is_read? && output.add(&text, rows)? {
+        true => output.end(),
+        false => Ok(()),
+    }
+}
+
+impl Output {
+    /// Moves the start of the range behind the rows that the file has.
+    fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
+        let (mut file, mut rows_before) = (None, 0);
+        if let Some(path) = export.file.take() {
+            let hint =
+                "-continue takes the file of an export that broke off; this one is left as it is";
+            let refused =
+                |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
+            let (opened, rows) = reopen(&path, &mut export.range.start).map_err(refused)?;
+            (file, rows_before) = (Some((path, opened)), rows);
+        }
+        Ok(Output {
+            file,
+            rows_before,
+            progress: Progress::start(quiet),
+        })
+    }
+
+    /// Writes whole lines. Returns whether anybody still reads them.
+    fn add(&mut self, text: &[u8], rows: u64) -> Result<bool, StartError> {
+        match &mut self.file {
+            None if print(text)? => {}
+            None => return Ok(false),
+            Some((path, file)) => file.add(text).map_err(|error| {
+                not_done(StartError::new(
+                    format!("{}: {error}", path.display()),
+                    "is the disk full?",
+                ))
+            })?,
+        };
+        let last = text
+            .rsplit(|byte| *byte == b'\n')
+            .nth(1)
+            .and_then(lines::key);
+        self.progress
+            .add(rows, text.len(), &last.unwrap_or_default());
+        Ok(true)
+    }
+
+    fn end(mut self) -> Result<(), StartError> {
+        let mut line = Vec::new();
+        put_last_line(&mut line, self.rows_before + self.progress.rows, false);
+        if self.add(&line, 0)? {
+            self.progress.end("exported", "");
+        }
+        Ok(())
+    }
+}
+
+/// Reads an export that broke off, cuts away half a line, and returns the number of its rows. `start` is raised to the
+/// first key that it lacks.
+fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(Appended, u64)> {
+    let file = Appended::open(path)?;
+    let mut input = BufReader::new(file.content());
+    let (mut line, mut last, mut rows, mut bytes) = (Vec::new(), String::new(), 0, 0);
+    while lines::read(&mut input, &mut line)? && !lines::is_torn(&line) {
+        let why = match lines::parse(&line) {
+            Ok(Line::Row(_) | Line::End(_)) if !line.ends_with(b"\n") => break,
+            Ok(Line::Row(row)) if row.key > last => {
+                (last, rows, bytes) = (row.key, rows + 1, bytes + line.len() as u64);
+                continue;
+            }
+            Ok(Line::End(_)) => "this export is complete".into(),
+            Ok(_) => "an export has a row in each line, in the order of their keys".into(),
+            Err(why) => why,
+        };
+        return Err(std::io::Error::other(format!("line {}: {why}", rows + 1)));
+    }
+    drop(input);
+    file.cut(bytes)?;
+    *start = std::mem::take(start).max((last + "\0").into_bytes());
+    Ok((file, rows))
+}

@@ -1,0 +1,84 @@
+//! `kvstore completion SHELL`: a script that completes commands and flags.
+//!
+//! The scripts hold no names. They take them from `kvstore help` at each completion, so they fit every version.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use super::{StartError, deliver, help};
+
+const USAGE: &str = "kvstore completion bash|zsh|fish\n\n\
+    Prints a script that completes commands and flags. To use it, add to\n\n\
+    \x20 ~/.bashrc                    source <(kvstore completion bash)\n\
+    \x20 ~/.zshrc, after compinit     source <(kvstore completion zsh)\n\
+    \x20 ~/.config/fish/config.fish   kvstore completion fish | source";
+
+/// Filters of a help text, the same in every shell. Flags begin an entry or stand in the line of usage.
+const COMMANDS: &str = r"sed -nE 's/^ +kvstore ([a-z]+).*/\1/p' | uniq";
+const FLAGS: &str =
+    "grep -oE '^Usage.*|^  -[^ ]+' | grep -oE '[[ ]-[A-Za-z][A-Za-z0-9-]*' | cut -c2- | sort -u";
+
+const BASH: &str = r#"_kvstore() {
+    local word=${COMP_WORDS[COMP_CWORD]} program=${1/#\~/$HOME} first=${COMP_WORDS[1]} names=
+    [[ $first == -* ]] && first=help
+    if [[ $word == -* ]]; then
+        names=$("$program" help "$first" 2>/dev/null | @flags)
+    elif ((COMP_CWORD == 1)) || [[ ${COMP_WORDS[1]} == help ]]; then
+        names=$("$program" help | @commands)
+    fi
+    mapfile -t COMPREPLY < <(compgen -W "$names" -- "$word")
+}
+complete -o default -F _kvstore kvstore
+"#;
+
+const ZSH: &str = r#"#compdef kvstore
+_kvstore() {
+    local first=$words[2]
+    [[ $first == -* ]] && first=help
+    if [[ $words[CURRENT] == -* ]]; then
+        compadd -- $(${~words[1]} help $first 2>/dev/null | @flags)
+    elif ((CURRENT == 2)) || [[ $words[2] == help ]]; then
+        compadd -- $(${~words[1]} help | @commands)
+    else
+        _files
+    fi
+}
+if [[ $funcstack[1] == _kvstore ]]; then _kvstore "$@"; else compdef _kvstore kvstore; fi
+"#;
+
+const FISH: &str = r#"function __kvstore_names
+    set -l words (commandline -opc | string replace -r '^~' $HOME)
+    if string match -q -- '-*' (commandline -ct)
+        $words[1] help (string match -v -- '-*' $words[2]) 2>/dev/null | @flags
+    else if test (count $words) = 1; or test $words[2] = help
+        $words[1] help | @commands
+    end
+end
+complete -c kvstore -a '(__kvstore_names)'
+complete -c kvstore -n __fish_is_first_arg -f
+"#;
+
+/// Runs `kvstore completion` with the arguments after that word.
+pub(super) fn completion(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help(argv, USAGE, out) {
+        return Ok(code);
+    }
+    let script = match &*argv.join(" ") {
+        "bash" => BASH,
+        "zsh" => ZSH,
+        "fish" => FISH,
+        _ => {
+            return Err(StartError::usage(
+                "completion needs bash, zsh or fish",
+                "kvstore completion -help",
+            ));
+        }
+    };
+    deliver(
+        out,
+        &script
+            .replace("@commands", COMMANDS)
+            .replace("@flags", FLAGS),
+    )?;
+    Ok(ExitCode::SUCCESS)
+}

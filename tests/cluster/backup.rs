@@ -1,0 +1,145 @@
+//! The steps of docs/backup.md, with a backup that three nodes have made under load.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::process::{Node, command, scratch};
+use crate::trio::{Trio, get, is, list, member, ports, put, until};
+
+/// Runs a command that must succeed, with the file `all` as its input if there is one.
+fn run(dir: &Path, line: &str) -> String {
+    let mut command = command(dir);
+    if let Ok(file) = File::open(dir.join("all")) {
+        command.stdin(file);
+    }
+    let output = command.args(line.split(' ')).output().expect("it starts");
+    assert!(
+        output.status.success(),
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// Stops a node and puts a copy in the place of its data.
+fn replace(trio: &mut Trio, at: usize, copy: &Path) {
+    let data = trio.node(at).cwd.join("data");
+    trio.kill(at);
+    fs::remove_dir_all(&data).expect("it is ours");
+    fs::rename(copy, data).expect("one file system");
+}
+
+/// Makes the backups `0`, `1` and `2` in `dir` while keys are written; returns how many were answered before.
+fn back_up(trio: &Trio, dir: &Path) -> usize {
+    let written = AtomicUsize::new(0);
+    let nodes = list(&[0, 1, 2].map(|at| trio.port(at)));
+    let before = std::thread::scope(|scope| {
+        let backup = scope.spawn(|| {
+            let count = || written.load(Ordering::SeqCst);
+            until("under load", || {
+                (count() > 50).then_some(()).ok_or_else(String::new)
+            });
+            let before = count();
+            assert_eq!(run(dir, &format!("backup b {nodes}")).lines().count(), 3);
+            before
+        });
+        for n in (0..).take_while(|_| !backup.is_finished()) {
+            trio.put(n % 3, &format!("load{n}"), "v");
+            written.store(n + 1, Ordering::SeqCst);
+        }
+        backup.join().expect("it is made")
+    });
+    for at in 0..3 {
+        fs::rename(
+            trio.node(at).cwd.join("data/backups/b"),
+            dir.join(at.to_string()),
+        )
+        .expect("it is there");
+    }
+    before
+}
+
+#[test]
+fn backups_become_the_same_cluster_again_or_one_of_another_size() {
+    // No node has all keys.
+    let (mut trio, scratch) = (
+        Trio::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]),
+        scratch(),
+    );
+    let (dir, first) = (scratch.path(), list(&[trio.port(0)]));
+    let rows: String = (0..3000)
+        .map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n"))
+        .collect();
+    fs::write(dir.join("all"), &rows).expect("a scratch file");
+    run(dir, &format!("import -partial {first}"));
+    let before = back_up(&trio, dir);
+    let all = run(dir, "export -dir 0 -dir 1 -dir 2");
+    assert!((0..before).all(|n| all.contains(&format!("\"load{n}\""))));
+    run(dir, &format!("del -prefix k -url {first}"));
+    (0..3).for_each(|at| replace(&mut trio, at, &dir.join(at.to_string())));
+    (0..3).for_each(|at| trio.begin(at));
+    trio.is_whole();
+    assert!(run(dir, &format!("export {first}")) == all);
+    let want = run(dir, &format!("scan -r 2 -url {first}"));
+    assert!(want.starts_with(&rows));
+    assert!(
+        run(dir, &format!("scan -reverse -r 2 -url {first}"))
+            .lines()
+            .eq(want.lines().rev())
+    );
+    let several = get(trio.node(1), "/mget?key=load0&key=none&key=load1&r=2").1;
+    assert_eq!(several, "{\"load0\":\"v\",\"load1\":\"v\"}\n");
+    drop(trio);
+    fs::write(dir.join("all"), all).expect("a scratch file");
+    for ports in [&ports::<1>()[..], &ports::<5>()] {
+        let peers = list(ports);
+        let start = |port: &u16| {
+            member(
+                dir,
+                &port.to_string(),
+                *port,
+                &[],
+                &["-cores", "1", "-peers", &peers],
+            )
+        };
+        let nodes: Vec<Node> = ports.iter().map(start).collect();
+        nodes.iter().for_each(|node| is(node, 200, "ok"));
+        run(dir, &format!("import {peers}"));
+        assert!(run(dir, &format!("scan -r {} -url {peers}", ports.len().min(2))) == want);
+    }
+}
+
+#[test]
+fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_to_date() {
+    let (mut trio, scratch) = (Trio::start(&[]), scratch());
+    let (dir, third) = (scratch.path(), list(&[trio.port(2)]));
+    back_up(&trio, dir);
+    put(trio.node(0), "/put?w=3", "load0", "new");
+    run(dir, &format!("del -w 3 load1 -url {third}"));
+    run(dir, &format!("backup later {third}"));
+    fs::rename(
+        trio.node(2).cwd.join("data/backups/later"),
+        dir.join("later"),
+    )
+    .expect("it is there");
+    let merged = run(dir, "export -dir 0 -dir later -dir 1 -end load1");
+    assert!(
+        merged.contains("\"new\"") && !merged.contains("load1"),
+        "{merged}"
+    );
+    replace(&mut trio, 2, &dir.join("2"));
+    trio.begin(2);
+    is(trio.node(0), 503, "mismatch");
+    assert_eq!(trio.get(2, "load0").0, 503);
+    for at in 0..2 {
+        trio.stop(at);
+        trio.begin_with(at, &["-accept-member", &third]);
+    }
+    until("up to date", || {
+        let found = get(trio.node(2), "/scan?end=load1&r=1").1;
+        (found == "{\"load0\":\"new\"}\n")
+            .then_some(())
+            .ok_or(found)
+    });
+}
