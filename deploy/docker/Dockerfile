@@ -6,11 +6,7 @@ FROM rust:1-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends git && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# A static program. The target is named so that the flag does not apply to build scripts.
-RUN target=$(rustc -vV | sed -n 's/^host: //p') \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked --target "$target" \
-    && cp "target/$target/release/kvstore" /kvstore \
-    && mkdir /data
+RUN program=$(deploy/static.sh) && cp "$program" /kvstore && mkdir /data
 
 FROM scratch
 COPY --from=build /kvstore /kvstore

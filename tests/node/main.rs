@@ -18,6 +18,7 @@ mod deploy;
 mod described;
 mod edges;
 mod framing;
+mod install;
 mod large;
 mod machine;
 mod memory;
