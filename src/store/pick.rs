@@ -217,7 +217,14 @@ fn pays(levels: &[Vec<&TableMeta>], level: usize, upper: &[&TableMeta], policy: 
     let (Some(last_change), Some(range)) = (last_change, Range::of(upper)) else {
         return false;
     };
-    let below = range.below(levels, level).unwrap_or_default();
+    // Tables that hold nothing but tombstones are only on the way to the values.
+    let mut below: Vec<&TableMeta> = Vec::new();
+    for level in level + 1..LEVELS {
+        if below.iter().all(|table| table.tombstones == table.entries) {
+            below.extend(range.within(levels, level));
+        }
+    }
+    let below = below.as_slice();
     let mut gain = hidden(upper, below);
     if last_change < policy.purge_before {
         gain.entries = tombstones;
