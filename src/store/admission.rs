@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::background::Lane;
 use super::room::{Needs, Room};
 use super::throttle::Throttle;
-use super::wal::Gate;
+use super::wal_queue::Gate;
 use super::{FROZEN_MAX, Refused, State, Store};
 use crate::base::limits::L0_FILES_WAIT_MIN;
 use crate::base::planted::{self, Bug};
@@ -47,7 +47,8 @@ impl Store {
     pub(crate) fn regulate(&self) {
         self.looked.set((self.rt.now(), self.wal.stats().bytes));
         let needs = self.needs(&self.state.borrow());
-        let room = match self.free_bytes() {
+        let free = self.free_bytes();
+        let room = match free {
             Some(free) => self.room.get().judge(free, &needs),
             None => Room::Ample,
         };
@@ -55,7 +56,9 @@ impl Store {
             // With less room there is more to compact.
             self.shared.wake();
         }
-        self.wal.set_frugal(room == Room::Full);
+        let queued = self.wal.queued_bytes() as u64;
+        let puts = free.map_or(u64::MAX, |free| needs.put_bytes_max(free + queued));
+        self.wal.set_room(puts, room == Room::Full);
         if self.has_begun.get() && (room > Room::Ample || self.wal.is_refusing()) {
             self.relieve_log();
         }
@@ -117,10 +120,15 @@ impl Store {
             };
         }
         let steep = self.compacts() && state.levels.level(0).len() >= self.l0_files_wait();
-        if crammed || steep {
-            return Gate::Wait;
-        }
         let is_full = self.room.get() == Room::Full;
+        // What has waited is written. If each flush let more puts wait, they would take the room that is kept.
+        let wait = match is_full && self.wal.gate().refuses_puts() {
+            true => Gate::DeletionsWait,
+            false => Gate::Wait,
+        };
+        if crammed || steep {
+            return wait;
+        }
         if !is_full && !self.wal.is_at_its_end() {
             return Gate::Open;
         }
@@ -128,7 +136,7 @@ impl Store {
         // One that found no room may find some next time.
         let compacts = !self.rests[Lane::Compact as usize].borrow().is_hopeless();
         if flushes || compacts && self.next_compaction(state).is_some() {
-            return Gate::Wait;
+            return wait;
         }
         if is_full { Gate::Deletions } else { Gate::Open }
     }
@@ -156,10 +164,11 @@ impl Store {
     /// What this shard must be able to write.
     pub(crate) fn needs(&self, state: &State) -> Needs {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
+        let tables = state.levels.with_levels().map(|(_, it)| it.meta().bytes);
         Needs {
             in_memory: memtables.sum::<u64>() + self.wal.queued_bytes() as u64,
             promised: self.promised.get(),
-            table: self.table_bytes_target(),
+            table: tables.fold(self.table_bytes_target(), u64::max),
             reserve: self.reserve.bytes(),
         }
     }

@@ -24,6 +24,8 @@ const MEMTABLES_PER_DISK: u64 = 32;
 const RESERVES_PER_DISK: u64 = 16;
 /// And its manifest this part, which becomes two when a new one is begun.
 const MANIFESTS_PER_DISK: u64 = 64;
+/// No disk makes segments of the log shorter than this.
+const SEGMENT_BYTES_MIN: u64 = 256 << 10;
 /// Index and filter of a table take about this part of its data.
 const DATA_PER_INDEX: u64 = 16;
 
@@ -45,7 +47,7 @@ pub(crate) struct Needs {
     pub(crate) in_memory: u64,
     /// What the compaction under way has yet to write.
     pub(crate) promised: u64,
-    /// The length of one table.
+    /// The length of the longest table: long values make it more than was aimed at.
     pub(crate) table: u64,
     /// What the reserve has when it is whole.
     pub(crate) reserve: u64,
@@ -59,6 +61,12 @@ impl Needs {
             + self.promised
             + 2 * self.table
             + self.reserve
+    }
+
+    /// Bytes of puts that may wait for the log, which has them beside their table for a while. Those of one table may
+    /// wait for room that is being made.
+    pub(crate) fn put_bytes_max(&self, free: u64) -> u64 {
+        (free.saturating_sub(self.bytes()) / 2).max(self.table)
     }
 
     /// What the reserve may hold of `free`. It yields to jobs, but not to the small files of the node.
@@ -87,7 +95,7 @@ impl Room {
 pub(crate) fn fit(options: Options, disk: Option<Space>, parts: u64) -> Options {
     let part = disk.map_or(u64::MAX, |disk| disk.total_bytes / parts.max(1));
     let most = (part / MEMTABLES_PER_DISK).max(1);
-    let segment = whole_pages(most).max(first_bytes(options.wal_segment_bytes));
+    let segment = whole_pages(most).max(SEGMENT_BYTES_MIN);
     Options {
         memtable_bytes: options.memtable_bytes.min(most),
         wal_segment_bytes: options.wal_segment_bytes.min(segment),

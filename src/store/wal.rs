@@ -37,7 +37,7 @@ use super::reserve::Reserve;
 use super::segments::{Pool, Ready, Spare};
 use super::tape::Tape;
 use super::throttle::Brake;
-use super::wal_queue::{Pending, Queue};
+use super::wal_queue::{Gate, Pending, Queue};
 use crate::base::bell::Bell;
 use crate::base::durations::Durations;
 use crate::base::planted::{self, Bug};
@@ -100,6 +100,8 @@ pub struct Wal {
     pool: Rc<Pool>,
     queue: RefCell<Queue>,
     gate: Cell<Gate>,
+    /// What the disk has room for: no put makes the queue longer.
+    put_bytes_max: Cell<u64>,
     brake: Cell<Brake>,
     /// Rung when `queue` or `gate` changes.
     work: Bell,
@@ -110,18 +112,6 @@ pub struct Wal {
     /// Segments no longer written to, oldest first.
     held: RefCell<VecDeque<OldSegment>>,
     stats: Cell<WalStats>,
-}
-
-/// Whether the committer may go on: how a store that cannot flush slows its writers down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gate {
-    Open,
-    /// Memory is full and being flushed, or space is being freed: records wait in the queue.
-    Wait,
-    /// There is no room for more data: puts are refused. What was accepted before is written.
-    Deletions,
-    /// Memory is full and cannot be flushed: all records, even waiting ones, are refused as certainly not written.
-    Full,
 }
 
 /// What the committer does next.
@@ -165,6 +155,7 @@ impl Wal {
         Rc::new(Wal {
             queue: RefCell::new(Queue::new(policy.records_per_group_max)),
             gate: Cell::new(Gate::Full),
+            put_bytes_max: Cell::new(u64::MAX),
             brake: Cell::default(),
             work: Bell::default(),
             relief: RefCell::default(),
@@ -204,10 +195,23 @@ impl Wal {
 
     /// Copies `rows` as one atomic record into the queue; `run` reports `ticket` once. Refused: nothing was queued.
     pub fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
-        match self.gate.get() {
-            Gate::Open | Gate::Wait => {}
-            Gate::Deletions if rows.iter().all(|row| row.entry.value().is_none()) => {}
-            Gate::Deletions | Gate::Full => return Err(Refused::Full),
+        let gate = self.gate.get();
+        let adds_data = !rows.iter().all(|row| row.entry.value().is_none());
+        if gate == Gate::Full || adds_data && gate.refuses_puts() {
+            return Err(Refused::Full);
+        }
+        let (queued, values) = (
+            self.queued_bytes(),
+            rows.iter().map(|row| row.entry.value()),
+        );
+        let bytes: usize = values.flatten().map(<[u8]>::len).sum();
+        if adds_data && (queued + bytes) as u64 > self.put_bytes_max.get() {
+            let may_fit = queued > 0 || gate.waits();
+            return Err(if may_fit {
+                Refused::Busy
+            } else {
+                Refused::Full
+            });
         }
         self.queue.borrow_mut().push(rows, ticket)?;
         self.work.ring();
@@ -228,6 +232,10 @@ impl Wal {
         self.queue.borrow().is_half_full()
     }
 
+    pub(crate) fn gate(&self) -> Gate {
+        self.gate.get()
+    }
+
     pub(crate) fn set_gate(&self, gate: Gate) {
         if self.gate.replace(gate) != gate {
             self.work.ring();
@@ -243,7 +251,7 @@ impl Wal {
 
     /// Whether records wait for background work.
     pub(crate) fn holds_back(&self) -> bool {
-        self.gate.get() == Gate::Wait || self.brake.get().is_on()
+        self.gate.get().waits() || self.brake.get().is_on()
     }
 
     /// Waits as long as the rate demands. What comes meanwhile is written together.
@@ -325,7 +333,7 @@ impl Wal {
             } else {
                 self.gate.get()
             };
-            if gate != Gate::Wait
+            if !gate.waits()
                 && let Some(group) = queue.take()
             {
                 return Poll::Ready(if gate == Gate::Full {
@@ -469,8 +477,9 @@ impl Wal {
         Ok(())
     }
 
-    /// See [`Pool::set_frugal`].
-    pub(crate) fn set_frugal(&self, frugal: bool) {
+    /// Says how many bytes of puts may wait, and whether the pool must be frugal ([`Pool::set_frugal`]).
+    pub(crate) fn set_room(&self, put_bytes_max: u64, frugal: bool) {
+        self.put_bytes_max.set(put_bytes_max);
         self.pool.set_frugal(frugal);
     }
 
@@ -481,7 +490,7 @@ impl Wal {
 
     /// The same, or whether there is none for the tables that would free this one.
     pub(crate) fn is_refusing(&self) -> bool {
-        self.is_at_its_end() || matches!(self.gate.get(), Gate::Deletions | Gate::Full)
+        self.is_at_its_end() || self.gate.get().refuses_puts()
     }
 
     /// Length of all segments that wait for a release.

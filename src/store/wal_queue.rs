@@ -21,6 +21,30 @@ const GROUP_BYTES_MAX: usize = 1 << 20;
 /// Emptied groups kept for use again.
 const IDLE_GROUPS_MAX: usize = 2;
 
+/// Whether the committer may go on: how a store that cannot flush slows its writers down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gate {
+    Open,
+    /// Memory is full and being flushed, or space is being freed: records wait in the queue.
+    Wait,
+    /// There is no room for more data: puts are refused. What was accepted before is written.
+    Deletions,
+    /// Both: puts are still refused, and deletions wait in the queue.
+    DeletionsWait,
+    /// Memory is full and cannot be flushed: all records, even waiting ones, are refused as certainly not written.
+    Full,
+}
+
+impl Gate {
+    pub(crate) fn waits(self) -> bool {
+        matches!(self, Gate::Wait | Gate::DeletionsWait)
+    }
+
+    pub(crate) fn refuses_puts(self) -> bool {
+        !matches!(self, Gate::Open | Gate::Wait)
+    }
+}
+
 /// A group in the making, or being written.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {

@@ -122,6 +122,32 @@ fn a_disk_filled_by_others_is_emptied_by_deletions() {
     });
 }
 
+/// Writers who do not wait for each other, and go on when they are refused. Their deletions keep flushes going.
+#[test]
+fn a_crowd_that_insists_leaves_the_room_that_is_kept() {
+    let world = world(37);
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
+    disk.set_capacity(DISK / 2);
+    world.run(&rt, async {
+        let mut shard = open(&rt, &roomy(), 0).await;
+        for round in 0..40 {
+            for n in 0..20 {
+                shard.pour(&key(n * 40 + round), 100_000).await.ok();
+            }
+            shard.settle(0).await;
+            shard.write(&[("other", None)]).await;
+            shard.store.freeze();
+        }
+        assert!(shard.store.stats().full);
+        shard.delete(0..800).await;
+        rt.sleep(LONG).await;
+        let stats = shard.store.stats();
+        assert!(!stats.full && stats.table_bytes < DISK / 20, "{stats:?}");
+        shard.store.close().await;
+    });
+}
+
 /// Starts and stops `world` ten times. Each time everything can be read and something deleted.
 fn lives_on(world: &World, mut hlc: u64, count: usize) {
     for boot in 0..10 {
