@@ -49,7 +49,7 @@ pub const HELD_BYTES_FREE: usize = 256 << 10;
 /// How often the body of a request is in memory at once, on its way to the log: so much room is taken before it is
 /// read.
 pub const BODY_COPIES: usize = 2;
-/// How long a large request waits for memory. Longer: 503.
+/// How long a large request waits for memory while nobody gets any. Longer: 503.
 pub const ROOM_PATIENCE: Duration = Duration::from_secs(10);
 /// One turn serves sockets for about this long before the rest of the core gets its turn.
 pub const TURN_BUDGET: Duration = Duration::from_millis(1);

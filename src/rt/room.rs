@@ -19,8 +19,11 @@ use std::time::Duration;
 use super::Rt;
 use crate::base::budget::Turns;
 
-/// The size until [`Room::resize`] sets it, which the simulator never exceeds.
+/// The size until [`Room::resize`] sets it.
 const SIZE: u64 = 2 << 30;
+
+/// How often in the time of its patience somebody who waits looks whether the queue has moved.
+const LOOKS: u32 = 10;
 
 /// Shared by all cores of a node; clones are handles on one room.
 #[derive(Clone, Debug)]
@@ -39,6 +42,8 @@ struct Book {
     turns: Turns,
     /// By ticket: whom to wake. `None`: its turn has come.
     waiting: BTreeMap<u64, Option<Waker>>,
+    /// The ticket that was called last.
+    called: u64,
 }
 
 /// Room that a request has taken; it is given back when this is dropped.
@@ -56,6 +61,7 @@ impl Default for Room {
             book: Mutex::new(Book {
                 turns: Turns::new(SIZE),
                 waiting: BTreeMap::new(),
+                called: 0,
             }),
         }))
     }
@@ -91,7 +97,8 @@ impl Room {
         taken.then(|| self.grant(bytes))
     }
 
-    /// Takes room when its turn has come. `None`: it has not come in time.
+    /// Takes room when its turn has come. `None`: nobody's has come for as long as `patience`. A queue that moves
+    /// is worth waiting in: nobody overtakes, and whoever left it would come back to its end.
     pub async fn wait(&self, rt: &Rt, bytes: u64, patience: Duration) -> Option<Grant> {
         if let Some(grant) = self.take(bytes) {
             return Some(grant);
@@ -110,8 +117,22 @@ impl Room {
         };
         // What was given back before the ticket was drawn has called nobody.
         self.change(|_| ());
-        let mut late = pin!(rt.sleep(patience));
-        let called = poll_fn(|cx| {
+        let mut looks = 0;
+        while looks < LOOKS {
+            let before = self.book().called;
+            if self.is_called(rt, ticket, patience / LOOKS).await {
+                return Some(place.enter());
+            }
+            let stands = self.book().called == before;
+            looks = if stands { looks + 1 } else { 0 };
+        }
+        None
+    }
+
+    /// Waits for the turn of this ticket, for `time` at most.
+    async fn is_called(&self, rt: &Rt, ticket: u64, time: Duration) -> bool {
+        let mut late = pin!(rt.sleep(time));
+        poll_fn(|cx| {
             let called = match self.book().waiting.get_mut(&ticket) {
                 Some(Some(waker)) => {
                     waker.clone_from(cx.waker());
@@ -123,11 +144,8 @@ impl Room {
                 return Poll::Ready(true);
             }
             late.as_mut().poll(cx).map(|()| false)
-        });
-        match called.await {
-            true => Some(place.enter()),
-            false => None,
-        }
+        })
+        .await
     }
 
     fn grant(&self, bytes: u64) -> Grant {
@@ -147,6 +165,7 @@ impl Room {
         let mut book = self.book();
         let outcome = change(&mut book.turns);
         while let Some(ticket) = book.turns.call() {
+            book.called = ticket;
             called.extend(book.waiting.get_mut(&ticket).and_then(Option::take));
         }
         self.0.held.store(book.turns.held(), Ordering::Relaxed);
@@ -211,6 +230,24 @@ mod tests {
     use crate::rt::sim::World;
 
     #[test]
+    fn nobody_gives_up_in_a_queue_that_moves() {
+        let world = World::new(3);
+        let rt = world.boot(1, 1).remove(0);
+        rt.room().resize(100);
+        let served: Rc<RefCell<Vec<bool>>> = Rc::default();
+        for _ in 0..64 {
+            let (own, served) = (rt.clone(), Rc::clone(&served));
+            rt.spawn(async move {
+                let grant = own.room().wait(&own, 60, Duration::from_secs(10)).await;
+                served.borrow_mut().push(grant.is_some());
+                own.sleep(Duration::from_secs(1)).await;
+            });
+        }
+        world.run_for(Duration::from_secs(70));
+        assert_eq!(*served.borrow(), [true; 64]);
+    }
+
+    #[test]
     fn who_waits_is_called_in_turn_or_gives_up() {
         let world = World::new(3);
         let rts = world.boot(1, 2);
@@ -236,7 +273,9 @@ mod tests {
         assert_eq!(room.held(), 60);
         drop(first);
         world.run_for(Duration::from_millis(1));
-        assert_eq!(*ends.borrow(), [(70, false), (60, true), (10, true)]);
+        // Both are called at once, on different cores.
+        ends.borrow_mut().sort_unstable();
+        assert_eq!(*ends.borrow(), [(10, true), (60, true), (70, false)]);
         assert_eq!(room.held(), 70);
         world.run_for(Duration::from_secs(2));
         assert_eq!(room.held(), 0);
