@@ -4,16 +4,18 @@
 //! cargo bench --bench engine                                        1 million keys in target/tmp, all phases: a minute
 //! cargo bench --bench engine -- /data/bench keys=10000000 load settle cold
 //! cargo bench --bench engine -- compression=lz4
+//! cargo bench --bench engine -- value=65536 keys=16000 load settle
 //! ```
 //!
 //! One shard on one core, with a memtable of 8 MiB and a cache of 32 MiB. Values can be compressed to about half, as those
 //! of `db_bench`. Phases, in the order given:
 //!
-//! - `load`: random writes of 16 byte keys and 100 byte values in durable batches of 1000, one after the other
-//! - `settle`: waits until background work is done
+//! - `load`: random writes of 16 byte keys and 100 byte values in durable batches of 1000, one after the other;
+//!   of longer values a batch has as many bytes, or one
+//! - `settle`: waits until background work is done, and tells all bytes written for each one of the load
 //! - `cold`, `absent`: reads of any key, and of keys that were never written
 //! - `scan10`, `scan100`: so many rows from anywhere
-//! - `hot`, `hotscan`: reads and scans of 10 rows within the first hundredth of the keys
+//! - `hot`, `hot10`, `hot100`: reads and scans within the first hundredth of the keys
 //!
 //! A folder that a `load` has filled can be measured again without it. Keys are those of RocksDB's `db_bench`, so that it
 //! can run beside this; docs/performance.md says how.
@@ -40,11 +42,11 @@ use kvstore::store::options::Options;
 use kvstore::store::shared::Shared;
 use kvstore::store::{Got, ScanRange, Store};
 
-const BATCH: u64 = 1000;
-const VALUE_BYTES: usize = 100;
+/// Bytes of the values of one batch.
+const BATCH_BYTES: usize = 100_000;
 const CACHE_BYTES: u64 = 32 << 20;
-const PHASES: [&str; 8] = [
-    "load", "settle", "cold", "absent", "scan10", "scan100", "hot", "hotscan",
+const PHASES: [&str; 9] = [
+    "load", "settle", "cold", "absent", "scan10", "scan100", "hot", "hot10", "hot100",
 ];
 /// How long each phase of reads takes.
 const ROUND: Duration = Duration::from_secs(5);
@@ -52,6 +54,7 @@ const ROUND: Duration = Duration::from_secs(5);
 struct Wanted {
     dir: PathBuf,
     keys: u64,
+    value_bytes: usize,
     compression: Compression,
     phases: Vec<String>,
 }
@@ -61,12 +64,16 @@ impl Wanted {
         let mut wanted = Wanted {
             dir: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("bench-engine"),
             keys: 1_000_000,
+            value_bytes: 100,
             compression: Compression::Off,
             phases: Vec::new(),
         };
         for arg in args.filter(|arg| arg != "--bench") {
             if let Some(keys) = arg.strip_prefix("keys=") {
                 wanted.keys = keys.parse().map_err(|_| format!("not a number: {keys}"))?;
+            } else if let Some(bytes) = arg.strip_prefix("value=") {
+                let even = bytes.parse().ok().filter(|it| *it > 0 && it % 2 == 0);
+                wanted.value_bytes = even.ok_or(format!("not an even number above 0: {bytes}"))?;
             } else if arg == "compression=lz4" {
                 wanted.compression = Compression::Lz4;
             } else if PHASES.contains(&arg.as_str()) {
@@ -75,7 +82,7 @@ impl Wanted {
                 wanted.dir = PathBuf::from(arg);
             } else {
                 return Err(format!(
-                    "{arg} is neither a folder, keys=N, compression=lz4 nor one of {PHASES:?}"
+                    "{arg} is neither a folder, keys=N, value=BYTES, compression=lz4 nor one of {PHASES:?}"
                 ));
             }
         }
@@ -143,6 +150,7 @@ async fn measure(rt: &Rt, wanted: &Wanted) {
         shared: &shared,
         dir: &wanted.dir,
         keys: wanted.keys,
+        value_bytes: wanted.value_bytes,
     };
     for phase in &wanted.phases {
         bench.run(phase).await;
@@ -156,6 +164,7 @@ struct Bench<'a> {
     shared: &'a Shared,
     dir: &'a Path,
     keys: u64,
+    value_bytes: usize,
 }
 
 /// Bytes that the process has read from the disk and written to it.
@@ -166,10 +175,7 @@ fn disk_bytes() -> (u64, u64) {
         line.and_then(|value| value.trim().parse().ok())
             .unwrap_or(0)
     };
-    (
-        field("read_bytes:"),
-        field("\nwrite_bytes:").max(field("write_bytes:")),
-    )
+    (field("read_bytes:"), field("write_bytes:"))
 }
 
 impl Bench<'_> {
@@ -183,16 +189,18 @@ impl Bench<'_> {
             "scan10" => self.scans(phase, self.keys, 10).await,
             "scan100" => self.scans(phase, self.keys, 100).await,
             "hot" => self.reads(phase, hundredth, b'0').await,
-            _ => self.scans(phase, hundredth, 10).await,
+            "hot10" => self.scans(phase, hundredth, 10).await,
+            _ => self.scans(phase, hundredth, 100).await,
         }
     }
 
     async fn load(&self) {
         let mut rng = fastrand::Rng::with_seed(1);
-        let values = values(&mut rng);
+        let values = values(&mut rng, self.value_bytes);
+        let batch = (BATCH_BYTES / self.value_bytes).max(1) as u64;
         let mut batches = 0;
         let work = async |meter: &mut Meter| {
-            while batches < self.keys / BATCH {
+            while batches < self.keys / batch {
                 batches += 1;
                 let version = Version {
                     hlc: batches,
@@ -202,11 +210,11 @@ impl Bench<'_> {
                     version,
                     state: State::Live { value, text: false },
                 };
-                let keys: Vec<[u8; 16]> = (0..BATCH)
+                let keys: Vec<[u8; 16]> = (0..batch)
                     .map(|_| key(rng.u64(..self.keys), b'0'))
                     .collect();
                 let values = values
-                    .chunks(VALUE_BYTES)
+                    .chunks(self.value_bytes)
                     .cycle()
                     .skip(batches as usize % 997);
                 let rows = keys.iter().zip(values);
@@ -225,7 +233,7 @@ impl Bench<'_> {
                 meter.add(self.rt.now().since(begun));
             }
         };
-        self.meter("load", BATCH, work).await;
+        self.meter("load", batch, work).await;
         self.tell_tables();
     }
 
@@ -243,6 +251,9 @@ impl Bench<'_> {
         };
         self.meter("settle", 1, work).await;
         self.tell_tables();
+        let loaded = self.keys * (16 + self.value_bytes as u64);
+        let written = disk_bytes().1 as f64 / loaded as f64;
+        println!("        {written:.1} bytes written for each one loaded");
     }
 
     fn tell_tables(&self) {
@@ -296,7 +307,7 @@ impl Bench<'_> {
                 };
                 let begun = self.rt.now();
                 let page = self.store.scan(&range, rows, 1 << 20).await;
-                assert!(!page.expect("readable").rows.is_empty() || keys > 0);
+                page.expect("readable");
                 meter.add(self.rt.now().since(begun));
             }
         };
@@ -343,10 +354,12 @@ impl Bench<'_> {
 }
 
 /// Values one after the other, each of random bytes that come twice.
-fn values(rng: &mut fastrand::Rng) -> Vec<u8> {
+fn values(rng: &mut fastrand::Rng, bytes: usize) -> Vec<u8> {
     let half =
-        |rng: &mut fastrand::Rng| -> Vec<u8> { (0..VALUE_BYTES / 2).map(|_| rng.u8(..)).collect() };
-    (0..10_000).flat_map(|_| half(rng).repeat(2)).collect()
+        |rng: &mut fastrand::Rng| -> Vec<u8> { (0..bytes / 2).map(|_| rng.u8(..)).collect() };
+    (0..(10 * BATCH_BYTES).div_ceil(bytes))
+        .flat_map(|_| half(rng).repeat(2))
+        .collect()
 }
 
 /// Durations of the steps of a phase, in nanoseconds.

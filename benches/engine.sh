@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The storage engine beside RocksDB, on the same disk and one CPU, taking turns: the same keys, values and batches, the
 # same memory, filters of 10 bits, no compression, direct I/O. One line for each phase, as benches/engine.rs explains.
+# Ours runs once more with compression.
 #
 #   apt-get install rocksdb-tools
 #   benches/engine.sh [-keys 3000000] [-rounds 3]
@@ -42,13 +43,20 @@ rocksdb() { # phase benchmark operations [arguments]
 
 for round in $(seq "$rounds"); do
     echo "== round $round: kvstore"
-    phases=(cold absent scan10 scan100)
+    phases=(cold absent scan10 scan100 hot hot10 hot100)
     [ "$round" -gt 1 ] || phases=(load settle "${phases[@]}")
     taskset -c 0 "$ours" "$dir/kvstore/" keys="$keys" "${phases[@]}"
+    echo "== round $round: kvstore with lz4"
+    taskset -c 0 "$ours" "$dir/lz4/" keys="$keys" compression=lz4 "${phases[@]::${#phases[@]}-3}"
     echo "== round $round: RocksDB"
     [ "$round" -gt 1 ] || rocksdb load fillrandom "$keys" --batch_size=1000 --sync
     rocksdb cold readrandom 50000 --use_existing_db --reads=50000
     rocksdb absent readmissing 200000 --use_existing_db --reads=200000
     rocksdb scan10 seekrandom 20000 --use_existing_db --reads=20000 --seek_nexts=10
     rocksdb scan100 seekrandom 10000 --use_existing_db --reads=10000 --seek_nexts=100
+    # Twice, and the second counts: the first fills the cache.
+    hot=(--use_existing_db --num=$((keys / 100)))
+    rocksdb hot readrandom,readrandom 1000000 "${hot[@]}" --reads=500000
+    rocksdb hot10 seekrandom,seekrandom 200000 "${hot[@]}" --reads=100000 --seek_nexts=10
+    rocksdb hot100 seekrandom,seekrandom 60000 "${hot[@]}" --reads=30000 --seek_nexts=100
 done
