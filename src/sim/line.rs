@@ -155,6 +155,22 @@ impl Line {
     }
 }
 
+/// A request for `/kv/` and this `rest`. Only a put has a `value`.
+pub(super) fn plain_request(
+    method: Method,
+    rest: &str,
+    value: impl FnOnce() -> Vec<u8>,
+) -> Vec<u8> {
+    let body = match method {
+        Method::Put => value(),
+        _ => Vec::new(),
+    };
+    let (method, bytes) = (method.name(), body.len());
+    let head =
+        format!("{method} /kv/{rest} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
+    [head.into_bytes(), body].concat()
+}
+
 /// What to do next.
 enum Turn {
     Wait(Token),

@@ -8,6 +8,7 @@
 //!
 //! clients and nemesis ─▶ heal ─▶ wait ─▶ read every key at every node, once and, after a read of all, again
 //!                                  ─▶ in some worlds, restart node by node under load: `rolling`
+//!                                  ─▶ in some, use up memory and disks: `shortage`
 //! ```
 //!
 //! The nodes are the production server, `node::run` on each core. A seed replays exactly; a failure reports the seed,
@@ -21,7 +22,9 @@ mod line;
 mod nemesis;
 pub mod plan;
 mod rolling;
+mod shortage;
 mod town;
+pub mod wide;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +34,7 @@ pub use self::book::Report;
 use self::client::{Client, machine};
 use self::nemesis::Nemesis;
 use self::plan::Plan;
-use self::town::Town;
+use self::town::{Machine, Town};
 use crate::base::level::Level;
 use crate::judge::ask::{Ask, Asking, Rows};
 use crate::judge::history::{self, How};
@@ -59,7 +62,7 @@ const MENDS_WITHIN: Duration = Duration::from_secs(60);
 pub fn run(plan: &Plan) -> Result<Report, Violation> {
     let book = Rc::new(Book::default());
     let plan = Rc::new(plan.clone());
-    let mut town = Town::new(&plan, &book);
+    let mut town = Town::new(&plan, Machine::of(&plan), &book);
     let lived = live(&mut town, &plan, &book);
     let mut report = book.sums();
     report.rotten = town.rotten_reads();
@@ -96,10 +99,13 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
     let auditor = Client::new(&rt, plan.clients, plan, book);
     rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(book)));
     until_idle(town, book, |_| {})?;
-    match plan.rolling {
-        true => rolling::roll(town, plan, book),
-        false => Ok(()),
+    if plan.rolling {
+        rolling::roll(town, plan, book)?;
     }
+    if plan.has_shortage() {
+        shortage::live(plan, book)?;
+    }
+    Ok(())
 }
 
 fn until_whole(town: &mut Town) -> Result<(), Violation> {

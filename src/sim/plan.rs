@@ -233,6 +233,12 @@ impl Plan {
         self
     }
 
+    /// Whether clients use up memory and disks in the end: in one of a hundred plans, as that takes many megabytes.
+    #[must_use]
+    pub fn has_shortage(&self) -> bool {
+        self.seed % 100 == 99
+    }
+
     /// Whether no hint is lost: a hint is lost with the node that keeps it, and a victim keeps none.
     #[must_use]
     pub fn keeps_all_hints(&self) -> bool {

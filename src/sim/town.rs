@@ -9,6 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use crate::node::client::hosts::Door;
 use crate::node::peer::cluster::{Cluster, Comparing};
 use crate::node::{self, Config, Started};
 use crate::rt::mesh::mesh;
+use crate::rt::room::Room;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::format::compress::Compression;
@@ -38,10 +40,31 @@ const ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// for this long has a node that spins.
 const BUSY_MAX: Duration = Duration::from_millis(100);
 
+/// What each node runs on. `None`: more than it will ever need.
+pub(super) struct Machine {
+    /// Drawn at each start.
+    pub(super) cores: RangeInclusive<usize>,
+    /// Memory for all requests together.
+    pub(super) request_bytes: Option<u64>,
+    pub(super) disk_bytes: Option<u64>,
+}
+
+impl Machine {
+    /// Every other plan has so little memory that queues of logs and links are short.
+    pub(super) fn of(plan: &Plan) -> Machine {
+        Machine {
+            cores: 1..=plan.cores_max,
+            request_bytes: (plan.seed % 2 == 1).then_some(4 << 20),
+            disk_bytes: None,
+        }
+    }
+}
+
 /// All nodes, numbered from 1 as in the world.
 pub(super) struct Town {
     pub(super) world: World,
     plan: Rc<Plan>,
+    machine: Machine,
     book: Rc<Book>,
     rng: fastrand::Rng,
     nodes: Vec<Node>,
@@ -49,6 +72,7 @@ pub(super) struct Town {
 
 struct Node {
     cores: usize,
+    room: Room,
     /// When it starts again; `None` while it runs.
     down_until: Option<Instant>,
     /// When it was asked to stop, or a core of it gave up.
@@ -79,9 +103,10 @@ pub(super) fn address(node: u16) -> SocketAddr {
 }
 
 impl Town {
-    pub(super) fn new(plan: &Rc<Plan>, book: &Rc<Book>) -> Town {
+    pub(super) fn new(plan: &Rc<Plan>, machine: Machine, book: &Rc<Book>) -> Town {
         let fresh = || Node {
             cores: 1,
+            room: Room::default(),
             down_until: None,
             ending_since: None,
             paused_until: None,
@@ -96,6 +121,7 @@ impl Town {
         let mut town = Town {
             world: World::new(plan.seed),
             plan: Rc::clone(plan),
+            machine,
             book: Rc::clone(book),
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x746f_776e),
             nodes: (0..plan.nodes).map(|_| fresh()).collect(),
@@ -146,7 +172,7 @@ impl Town {
         String::from_utf8_lossy(&bytes).contains(&uuid)
     }
 
-    pub(super) fn names(&self) -> std::ops::RangeInclusive<u16> {
+    pub(super) fn names(&self) -> RangeInclusive<u16> {
         1..=self.plan.nodes
     }
 
@@ -158,6 +184,12 @@ impl Town {
     pub(super) fn is_whole(&self) -> bool {
         self.names()
             .all(|node| self.is_running(node) && self.node(node).announced.get())
+    }
+
+    /// The most memory that the requests of any node hold.
+    pub(super) fn request_bytes_max(&self) -> u64 {
+        let held = self.nodes.iter().map(|node| node.room.held());
+        held.max().unwrap_or(0)
     }
 
     fn node(&self, node: u16) -> &Node {
@@ -182,11 +214,18 @@ impl Town {
             self.disk(node).heal();
             self.node_mut(node).excused = false;
         }
-        let cores = self.rng.usize(1..=self.plan.cores_max);
+        if let Some(bytes) = self.machine.disk_bytes {
+            self.disk(node).set_capacity(bytes);
+        }
+        let cores = self.rng.usize(self.machine.cores.clone());
         self.step(&format!("node {node} starts on {cores} cores"));
         let (announced, ends) = (Rc::new(Cell::new(false)), Ends::default());
         let shut = Rc::new(Cell::new(false));
         let rts = self.world.boot(node, cores);
+        let room = rts[0].room().clone();
+        if let Some(bytes) = self.machine.request_bytes {
+            room.resize(bytes);
+        }
         for (rt, port) in rts.into_iter().zip(mesh(cores)) {
             let (announced, ends) = (Rc::clone(&announced), Rc::clone(&ends));
             let announce = move |_: &Started| announced.set(true);
@@ -205,6 +244,7 @@ impl Town {
         }
         let fresh = self.node_mut(node);
         fresh.cores = cores;
+        fresh.room = room;
         fresh.down_until = None;
         fresh.ending_since = None;
         fresh.paused_until = None;
@@ -236,7 +276,8 @@ impl Town {
 
     fn cluster(&self, node: u16) -> Cluster {
         let plan = &self.plan;
-        let name = |node: u16| format!("node{node}:{PORT}");
+        let digits = plan.nodes.to_string().len();
+        let name = |node: u16| format!("node{node:0digits$}:{PORT}");
         let member = |node: u16| Member {
             name: name(node),
             zone: match plan.zones {
@@ -247,7 +288,7 @@ impl Town {
         let members = self.names().map(member).collect();
         let topology = Topology::new(members, usize::from(plan.copies), plan.virtual_nodes)
             .expect("plans are possible");
-        // Names have one digit each, so that they sort like numbers.
+        // Names have the same length, so that they sort like numbers.
         let addresses = self.names().map(|other| match other == node {
             true => Vec::new(),
             false => vec![address(other)],

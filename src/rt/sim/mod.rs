@@ -310,6 +310,12 @@ impl World {
         self.shared.net.borrow_mut().sever(one, other, exec)
     }
 
+    /// What a node has sent and received so far.
+    #[must_use]
+    pub fn traffic(&self, node: u16) -> net::Traffic {
+        self.shared.net.borrow().traffic(node)
+    }
+
     /// What the network has done so far.
     #[must_use]
     pub fn net_counters(&self) -> net::Counters {

@@ -42,6 +42,17 @@ pub struct Counters {
     pub resets: u64,
 }
 
+/// What one node has asked of its sockets, each call a system call on a real machine.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Traffic {
+    pub sends: u64,
+    pub receives: u64,
+    pub bytes_sent: u64,
+    /// Those that are open now.
+    pub sockets: u64,
+}
+
 /// The next thing in the pipe of this end is due.
 pub(super) struct Signal(u64);
 
@@ -57,6 +68,8 @@ pub(super) struct Network {
     pub(super) wide: bool,
     pub(super) ports_used: u16,
     pub(super) counters: Counters,
+    /// By node.
+    pub(super) calls: Map<u16, Traffic>,
 }
 
 /// One `Net`: the sockets of one core.
@@ -110,6 +123,14 @@ pub(super) enum Parcel {
 impl Network {
     pub(super) fn counters(&self) -> Counters {
         self.counters
+    }
+
+    pub(super) fn traffic(&self, node: u16) -> Traffic {
+        let hosts = self.hosts.values().filter(|host| host.node == node);
+        Traffic {
+            sockets: hosts.map(|host| host.own.len() as u64).sum(),
+            ..self.calls.get(&node).copied().unwrap_or_default()
+        }
     }
 
     pub(super) fn partition(&mut self, from: u16, to: u16) {

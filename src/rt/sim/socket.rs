@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -148,14 +148,13 @@ impl Net {
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         self.with_end(token, |network, _| {
+            network.calls.entry(self.process.node).or_default().receives += 1;
             let was_full = network.room(token.0 ^ 1) == 0;
             let Some(end) = network.ends.get_mut(&token.0) else {
                 return Err(io::ErrorKind::NotConnected.into());
             };
             let taken = end.inbox.len().min(buf.len());
-            for (slot, byte) in buf.iter_mut().zip(end.inbox.drain(..taken)) {
-                *slot = byte;
-            }
+            end.inbox.read_exact(&mut buf[..taken])?;
             if taken > 0 {
                 let peer = network.ends.get(&(token.0 ^ 1)).map(|peer| peer.host);
                 if let Some(peer) = peer.filter(|_| was_full) {
@@ -194,6 +193,9 @@ impl Net {
                 0 => rng.usize(1..=most),
                 _ => most,
             });
+            let calls = network.calls.entry(self.process.node).or_default();
+            calls.sends += 1;
+            calls.bytes_sent += taken as u64;
             let parcel = Parcel::Bytes(bytes[..taken].to_vec());
             network.send(token.0 ^ 1, parcel, exec);
             Ok(taken)
