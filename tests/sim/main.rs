@@ -297,7 +297,12 @@ fn planted_bugs_are_caught_by_clients() {
         planted::plant(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
         let story = |seed| sim::run(&provoking(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
-        let caught = first_to_see((0..).filter(apt), story);
+        // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says. Such
+        // a seed shows nothing about this bug.
+        let caught = first_to_see((0..).filter(apt), |seed| match story(seed) {
+            Err(_) if bug == Bug::PartialAnswers && without(bug, || story(seed)).is_err() => Ok(()),
+            lived => lived.map(drop),
+        });
         planted::plant(None);
         match caught {
             Some((seed, caught)) => {
@@ -311,6 +316,14 @@ fn planted_bugs_are_caught_by_clients() {
         }
     }
     assert!(unseen.is_empty(), "no client sees {unseen:?}");
+}
+
+/// Switches a planted bug off for a while.
+fn without<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    planted::plant(None);
+    let done = work();
+    planted::plant(Some(bug));
+    done
 }
 
 /// Whether a cluster with this plan can show this bug at all. Running the others would only take time.
@@ -337,8 +350,16 @@ fn provoking(bug: Bug, plan: sim::plan::Plan) -> sim::plan::Plan {
         Bug::PartialAnswers => sim::plan::Plan {
             write_quorum: plan.copies,
             read_quorum: 1,
-            think_ms_max: 200,
-            fault_ms: 400,
+            think_ms_max: 20,
+            fault_ms: 200,
+            clients: 8,
+            bursts: 60,
+            // Few are overwritten before they are read.
+            keys: 8,
+            odds: sim::plan::Odds {
+                get: 80,
+                ..plan.odds
+            },
             // Writes need every node.
             rolling: false,
             faults: Faults {
