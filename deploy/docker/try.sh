@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries the image: three containers with 1 GB of memory each form a cluster, and are restarted one after the other while
+# Tries the image: three containers with 256 MiB of memory each form a cluster, and are restarted one after the other while
 # `kvstore verify` writes, reads and judges the answers. Builds the image first unless it is there.
 #
 #   deploy/docker/try.sh            # with docker
@@ -23,7 +23,7 @@ trap end EXIT
 trap 'exit 130' INT TERM
 
 start() { # name, options and arguments
-    "${engine[@]}" run -d --name "$net-$1" -m 1g --read-only --cap-drop ALL "${limits[@]}" \
+    "${engine[@]}" run -d --name "$net-$1" -m 256m --read-only --cap-drop ALL "${limits[@]}" \
         --security-opt no-new-privileges --security-opt seccomp=deploy/docker/seccomp.json "${@:2}" >/dev/null
 }
 
