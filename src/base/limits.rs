@@ -10,6 +10,17 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// Longest value. Longer: 413.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
+/// Longest value in a store: a client's value behind its fields (`base::fields`). Longer: the file is corrupt.
+pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
+/// Shortest and longest time to live of a value. Otherwise: 400.
+pub const TTL_MIN: Duration = Duration::from_secs(1);
+pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
+/// Longest `Idempotency-Key`. Longer: 400.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
+/// Conditional writes that wait for one key. More: 503.
+pub const WAITING_PER_KEY_MAX: usize = 256;
+/// Keys of one shard with a conditional write under way. More: that replica counts as busy.
+pub const PROMISES_OPEN_MAX: usize = 4096;
 /// Longest payload of a table's block that is compressed: about a slice of work. Longer ones are stored plain.
 pub const COMPRESSED_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// Longest body of `POST /batch`. Longer: 413.

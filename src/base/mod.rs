@@ -5,7 +5,9 @@
 pub(crate) mod bell;
 pub mod budget;
 pub mod codec;
+pub mod condition;
 pub mod durations;
+pub mod fields;
 pub mod hash;
 pub mod level;
 pub mod limits;
@@ -18,6 +20,7 @@ pub mod slices;
 pub(crate) mod slots;
 pub mod text;
 pub mod time;
+pub mod units;
 pub mod version;
 
 /// What tests expect, as text that people read, in `tests/golden`. UPDATE=1 rewrites it.

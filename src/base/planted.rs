@@ -55,6 +55,26 @@ pub enum Bug {
     GapForgotten,
     /// A damaged shard is emptied although others are damaged too.
     EmptiedUnasked,
+    /// A write to a majority is stamped by the clock alone: it may lose to one that was answered before it began.
+    StampedUnasked,
+    /// A row counts as taken although a higher ballot was promised: a conditional write passes over it unnoticed.
+    PromiseIgnored,
+    /// A read shows a row although a higher ballot was promised.
+    ShownUnderPromise,
+    /// A start forgets all promises.
+    PromiseInMemory,
+    /// A row that is written again changes the version that clients see.
+    FirstLost,
+    /// A plain write that has met a promise is written again although it is in effect.
+    BaseIgnored,
+    /// A conditional write that was overtaken is judged again although it may have taken effect.
+    OvertakenAgain,
+    /// A condition is called false by a row that no majority holds.
+    FalseUnheld,
+    /// A node alone judges a condition while earlier writes are still on their way into its log.
+    LogNotDrained,
+    /// A row that has ended is dropped without a tombstone: an older value comes back.
+    EndedDropped,
 }
 
 /// Bugs that show on a single node.
@@ -81,6 +101,18 @@ pub const CLUSTER_BUGS: [Bug; 9] = [
 
 /// Bugs in keeping track of what a member that was away must still be sent.
 pub const HANDOFF_BUGS: [Bug; 2] = [Bug::MarkOverlooked, Bug::MarkClearedEarly];
+
+/// Bugs that show where clients write under conditions.
+pub const ORDER_BUGS: [Bug; 8] = [
+    Bug::StampedUnasked,
+    Bug::PromiseIgnored,
+    Bug::ShownUnderPromise,
+    Bug::FirstLost,
+    Bug::BaseIgnored,
+    Bug::OvertakenAgain,
+    Bug::FalseUnheld,
+    Bug::LogNotDrained,
+];
 
 /// Bugs that show on a disk that fills up.
 pub const ROOM_BUGS: [Bug; 1] = [Bug::ReserveSpent];

@@ -1,26 +1,30 @@
 //! Versions: the total order that decides which of two writes to a key wins.
 //!
 //! A version is stamped once, by the core that coordinates the write, and travels with the record for ever:
-//! to the WAL, to SSTables, to replicas. The larger version wins everywhere; nothing is ever re-stamped.
+//! to the WAL, to SSTables, to replicas. The larger version wins everywhere; only a round of
+//! `cluster::decide` writes a value again under another one.
 //!
 //! ```text
 //!  hlc: u64                                   origin: u32
-//! | wall clock, ms since 1970: 48 | counter 16 | node 20 | core 12 |
+//! | wall clock, ms since 1970: 48 | counter 16 | fields 1 | chance 11 | node 8 | core 12 |
 //! ```
+//!
+//! `fields` says that the value begins with fields (`base::fields`). `chance` is zero unless the version was stamped
+//! beyond its clock ([`Clock::stamp_beyond`]).
 //!
 //! Hybrid logical clock after Kulkarni et al., "Logical Physical Clocks" (2014): it never goes back even when
 //! the wall clock does, and it stays within the skew of the wall clocks involved.
 
 use std::fmt;
 
-use super::limits::CLOCK_SKEW_MAX;
+use super::limits::{CLOCK_SKEW_MAX, MEMBERS_MAX};
 
 /// Stamp of one write. Ordered by `hlc`, then by `origin`; two writes never share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
     /// Wall milliseconds in the upper 48 bits, a counter in the lower 16.
     pub hlc: u64,
-    /// Node index (upper 20 bits) and core (lower 12) which stamped it.
+    /// Node and core which stamped it.
     pub origin: u32,
 }
 
@@ -34,6 +38,10 @@ const _: () = assert!(WALL_MS_MAX < (u64::MAX >> COUNTER_BITS) / 4);
 pub const ORIGIN_CORE_BITS: u32 = 12;
 /// Bits of the counter below the milliseconds.
 const COUNTER_BITS: u32 = 16;
+/// Bits of node and core together.
+const ORIGIN_PLACE_BITS: u32 = 20;
+const ORIGIN_FIELDS: u32 = 1 << 31;
+const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_PLACE_BITS);
 
 impl Version {
     /// Smaller than any stamp a clock gives out.
@@ -49,6 +57,20 @@ impl Version {
     #[must_use]
     pub fn is_possible(self) -> bool {
         self.wall_ms() <= WALL_MS_MAX
+    }
+
+    /// Whether the value of this version begins with fields.
+    #[must_use]
+    #[inline]
+    pub fn has_fields(self) -> bool {
+        self.origin & ORIGIN_FIELDS != 0
+    }
+
+    /// The same stamp, for a value with or without fields.
+    #[must_use]
+    pub fn with_fields(self, fields: bool) -> Version {
+        let origin = self.origin & !ORIGIN_FIELDS | if fields { ORIGIN_FIELDS } else { 0 };
+        Version { origin, ..self }
     }
 
     /// The smallest version of the given millisecond.
@@ -106,6 +128,17 @@ impl Clock {
         Version {
             hlc: self.last,
             origin: self.origin,
+        }
+    }
+
+    /// A version just above one that is too far ahead to be followed. The clock stays where it is and cannot remember
+    /// it, so 20 bits of `chance` keep two of them apart.
+    #[must_use]
+    pub fn stamp_beyond(&self, seen: Version, chance: u64) -> Version {
+        let in_origin = 1 + (chance >> 9) as u32 % ((ORIGIN_FIELDS >> ORIGIN_PLACE_BITS) - 1);
+        Version {
+            hlc: seen.hlc + 1 + chance % (1 << 9),
+            origin: self.origin | in_origin << ORIGIN_PLACE_BITS,
         }
     }
 

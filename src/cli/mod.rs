@@ -47,11 +47,12 @@ mod sources;
 pub mod status;
 mod stopped;
 mod tokens;
-pub mod units;
 mod values;
 pub mod verify;
 mod web_names;
 mod words;
+
+pub use crate::base::units;
 
 use std::ffi::OsString;
 use std::io::Write;

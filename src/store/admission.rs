@@ -24,10 +24,24 @@ impl Store {
     /// Queues one atomic record of at least one row. Its outcome arrives in `Shared::completions` under `ticket`, once;
     /// the write is visible from then on. A row with a lower version than the store holds for its key has no effect.
     pub fn write(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
+        let has_fields = rows.iter().any(|row| row.entry.version.has_fields());
+        self.write_as(rows, ticket, has_fields)
+    }
+
+    /// As [`Store::write`]. `has_fields`: programs that know no fields must not read these rows.
+    pub(crate) fn write_as(
+        &self,
+        rows: &[Row<'_>],
+        ticket: u64,
+        has_fields: bool,
+    ) -> Result<(), Refused> {
         if self.closing.get() {
             return Err(Refused::Closed);
         }
         let taken = self.wal.append(rows, ticket);
+        if taken.is_ok() && has_fields && !self.has_fields.get() {
+            self.wal.ask_leave_for_last();
+        }
         if taken == Err(Refused::Full) && self.rt.now().since(self.looked.get().0) >= LOOK_PAUSE {
             self.regulate();
         }

@@ -29,6 +29,7 @@ use super::table_write::{TablePolicy, TableWriter};
 use super::unreadable::Unreadable;
 use super::{State, Store};
 use crate::base::bell::Bell;
+use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::version::Version;
 use crate::rt::Rt;
 
@@ -176,6 +177,7 @@ impl Store {
                 true => 1,
                 false => self.options.l0_files_max,
             },
+            ended_ms: self.ended_ms(),
             upper_bytes_max: self.spare_bytes(state) / 2,
             base_bytes: self
                 .options
@@ -190,6 +192,14 @@ impl Store {
         match self.shared.clock_is_right() || grace.is_zero() {
             true => self.before(grace),
             false => Version::ZERO,
+        }
+    }
+
+    /// Values that have ended by this time may be dropped: no member whose clock is right shows them any more.
+    pub(crate) fn ended_ms(&self) -> u64 {
+        match self.shared.clock_is_right() {
+            true => self.before(2 * CLOCK_SKEW_MAX).wall_ms(),
+            false => 0,
         }
     }
 

@@ -106,6 +106,11 @@ impl Store {
         self.wal.set_relief(Rc::new(move || {
             store.upgrade().is_some_and(|store| store.makes_room())
         }));
+        let store = Rc::downgrade(self);
+        self.wal.set_leave(Box::new(move || {
+            let store = store.upgrade().expect("the commit loop holds its store");
+            Box::pin(async move { store.admit_fields().await })
+        }));
         self.rt.spawn(Rc::clone(self).commit());
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Of equal keys only the winner by version is written (never "the first hit"). A tombstone is dropped only
 //! when both hold: it is older than GC_GRACE, so that no replica still has to learn of it, and nothing
-//! outside the inputs (other tables, memtables) may hold an older version of its key.
+//! outside the inputs (other tables, memtables) may hold an older version of its key. A value that has ended becomes
+//! a tombstone of its version first.
 //!
 //! Where there is no room for the whole result beside its inputs, it is installed in steps:
 //!
@@ -30,7 +31,8 @@ use super::pick::Job;
 use super::room::Room;
 use super::table::Table;
 use super::table_write::TableWriter;
-use crate::base::record::Entry;
+use crate::base::planted::{self, Bug};
+use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
 
 impl Store {
@@ -106,7 +108,7 @@ impl Store {
             passed: 0,
             overlap_bytes: 0,
         };
-        let purge_before = self.purge_before();
+        let (purge_before, ended_ms) = (self.purge_before(), self.ended_ms());
         let mut lower = Lower::new(&self.tables_of(&job.lower));
         // Whether steps are allowed: no tombstone has gone that upper tables still need.
         let mut in_steps = true;
@@ -121,12 +123,15 @@ impl Store {
                     .await?;
                 self.unlink_obsolete().await;
             }
-            let purges = self.may_purge(key, &held.entry, purge_before, job);
+            let remains = held.entry.remains(ended_ms);
+            let entry = remains.as_ref().map_or(held.entry, OwnedEntry::as_entry);
+            let purges = self.may_purge(key, &entry, purge_before, job)
+                || remains.is_some() && planted::is(Bug::EndedDropped);
             let needed = purges && merge.has_older_in(job.upper.len());
             if purges && !(needed && has_little) {
                 in_steps &= !needed;
             } else {
-                outputs.add(key, held.entry, held.late).await?;
+                outputs.add(key, entry, held.late).await?;
             }
             if !merge.step()? {
                 merge.advance().await?;
@@ -182,7 +187,7 @@ impl Store {
 
     /// Whether `entry` is a tombstone that may be dropped: see the module header.
     fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version, job: &Job) -> bool {
-        if entry.value().is_some() || entry.version >= purge_before {
+        if !entry.is_deletion() || entry.version >= purge_before {
             return false;
         }
         let state = self.state.borrow();

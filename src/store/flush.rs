@@ -39,6 +39,7 @@ impl Store {
         let edit = Edit {
             added: vec![(0, meta)],
             flushed_seq: Some(flushed_seq),
+            promises: self.open_promises(),
             ..self.empty_edit()
         };
         self.commit_edit(edit).await?;

@@ -35,6 +35,7 @@ impl Gaps {
             tombstones: 0,
             min_version: Version::ZERO,
             max_version,
+            thins_ms: None,
         }
     }
 
@@ -118,6 +119,7 @@ mod tests {
     fn gap(id: u64, smallest: &str, largest: &str, versions: [u64; 2]) -> TableMeta {
         let [min_version, max_version] = versions.map(|hlc| Version { hlc, origin: 0 });
         TableMeta {
+            thins_ms: None,
             id,
             bytes: 0,
             smallest: smallest.into(),

@@ -27,9 +27,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::task::{Poll, Waker};
 
-use super::format::edit::{Edit, GAPS, TableMeta, state_term};
+use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, Header, Kind, Log, group_bytes,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_FIELDS, FORMAT_WITH_GAPS, Header, Kind, Log, group_bytes,
 };
 use super::format::walk::{End, Walk};
 use super::format::{
@@ -351,6 +351,8 @@ pub(crate) struct Contents {
     /// Every file id below this one is taken.
     pub(crate) next_file_id: u64,
     pub(crate) sealed_max: Version,
+    /// Those that were open at the last flush. `None`: no row has ever had fields.
+    pub(crate) promises: Option<OpenPromises>,
 }
 
 impl Contents {
@@ -381,6 +383,7 @@ impl Contents {
     /// Whether the edit needs a manifest of another format than this state.
     fn outgrown_by(&self, edit: &Edit) -> bool {
         self.format() == FORMAT && edit.added.iter().any(|(level, _)| *level == GAPS)
+            || self.promises.is_none() && edit.has_fields()
     }
 
     /// Applies an edit that `sum_after` has accepted.
@@ -396,6 +399,10 @@ impl Contents {
         self.flushed_seq = self.flushed_seq.max(edit.flushed_seq.unwrap_or(0));
         self.next_file_id = self.next_file_id.max(edit.next_file_id);
         self.sealed_max = self.sealed_max.max(edit.sealed_max);
+        if edit.has_fields() {
+            let open = edit.promises.clone().or(self.promises.take());
+            self.promises = Some(open.unwrap_or_default());
+        }
     }
 
     /// The gaps, and the tables.
@@ -407,9 +414,10 @@ impl Contents {
         (gaps, tables)
     }
 
-    /// The format of a manifest that holds this. A program that does not know of gaps must not open it.
+    /// The format of a manifest that holds this. A program that does not know of gaps, or of fields, must not open it.
     fn format(&self) -> u16 {
         match self.tables.values().any(|(level, _)| *level == GAPS) {
+            _ if self.promises.is_some() => FORMAT_WITH_FIELDS,
             true => FORMAT_WITH_GAPS,
             false => FORMAT,
         }
@@ -423,6 +431,7 @@ impl Contents {
             flushed_seq: Some(self.flushed_seq),
             next_file_id: self.next_file_id,
             sealed_max: self.sealed_max,
+            promises: self.promises.clone(),
         };
         let mut out = Vec::new();
         edit.encode(self.sum, &mut out);
@@ -504,7 +513,7 @@ pub(super) async fn read(
     let header = match Header::decode(Log::Manifest, owner, &file) {
         Ok(header) => header,
         Err(BadHeader::UnknownFormat(format)) => {
-            let why = format!("format {format} is unknown; this program reads formats 1 and 2");
+            let why = format!("format {format} is unknown; this program reads formats 1 to 3");
             return Err(Unreadable::newer(&path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {

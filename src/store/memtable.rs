@@ -65,7 +65,7 @@ impl Memtable {
         self.max_version = self.max_version.max(entry.version);
         let min_version = self.min_version.unwrap_or(entry.version);
         self.min_version = Some(min_version.min(entry.version));
-        let is_dead = |entry: &Entry<'_>| u64::from(entry.value().is_none());
+        let is_dead = |entry: &Entry<'_>| u64::from(entry.is_deletion());
         match self.map.entry(KeyRef::probe(key)) {
             Place::Occupied(mut place) => {
                 let slot = place.get_mut();
@@ -134,6 +134,7 @@ impl Memtable {
         // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `self`.
         let bytes = |(key, _): (&KeyRef, &Slot)| unsafe { key.bytes() }.to_vec();
         Some(TableMeta {
+            thins_ms: None,
             id: u64::MAX,
             bytes: self.bytes(),
             smallest: self.map.first_key_value().map(bytes)?,

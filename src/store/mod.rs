@@ -30,6 +30,7 @@ mod begun;
 mod cache;
 mod compact;
 pub mod completions;
+mod ends;
 mod flush;
 pub mod format;
 mod gaps;
@@ -42,6 +43,7 @@ mod merge;
 pub mod options;
 mod pace;
 mod pick;
+mod promises;
 mod quiet;
 mod recover;
 pub mod replay;
@@ -61,6 +63,7 @@ mod tape;
 mod tests;
 mod throttle;
 pub mod unreadable;
+mod votes;
 pub mod wal;
 mod wal_queue;
 
@@ -82,6 +85,7 @@ use self::levels::Levels;
 use self::manifest::Manifest;
 use self::memtable::Memtable;
 use self::options::Options;
+use self::promises::Promises;
 use self::quiet::Quiet;
 use self::reserve::Reserve;
 use self::rest::Rest;
@@ -131,6 +135,8 @@ pub struct Store {
     unlinks_later: Cell<bool>,
     /// The log and the manifest can be written. Until then there is no commit loop and no job.
     has_begun: Cell<bool>,
+    /// The manifest says that rows may have fields.
+    has_fields: Cell<bool>,
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
@@ -150,6 +156,8 @@ pub(crate) struct State {
     wal_bytes_before: u64,
     /// What damaged blocks have left behind.
     gaps: Gaps,
+    /// Asked, and brought up to date, in the middle of lookups.
+    promises: RefCell<Promises>,
     /// Replaced tables that a reader may still hold.
     obsolete: Vec<Rc<Table>>,
 }
@@ -428,6 +436,10 @@ impl State {
     }
 
     fn insert(&mut self, row: Row<'_>, seq: u64) {
+        if row.entry.is_promise() {
+            return self.promises.get_mut().make(row.key, row.entry.version);
+        }
+        self.promises.get_mut().stored(row.key, row.entry.version);
         let late = row.entry.version <= self.sealed_max;
         let mut active = self.active.borrow_mut();
         active.insert(row.key, row.entry, late, seq);

@@ -17,7 +17,7 @@
 //! bytes that are written again can be expected to vanish: a quarter, or a few where the last change is long ago and
 //! nothing else will clean up. It comes to an end without new writes: a table can go down only so often, and a table is
 //! rewritten in place only if it loses all of its tombstones. A memtable that does not fill up is flushed for the same
-//! reason.
+//! reason. A table is also rewritten when enough of its values have ended (`ends`).
 
 use super::format::edit::{LEVELS, TableMeta};
 use crate::base::version::Version;
@@ -49,6 +49,8 @@ pub(crate) struct Policy {
     pub(crate) purge_before: Version,
     /// A table with only smaller versions was last changed long ago.
     pub(crate) settled_before: Version,
+    /// Values that have ended by this time may be dropped.
+    pub(crate) ended_ms: u64,
 }
 
 impl Policy {
@@ -82,7 +84,10 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<(f64, 
     match fullest {
         Some((0, score)) => Some((score, oldest_of_level_0(levels, policy)?)),
         Some((from, score)) => Some((score, one_table(levels, from)?)),
-        None => Some((0.0, for_tombstones(levels, policy)?)),
+        None => Some((
+            0.0,
+            for_tombstones(levels, policy).or_else(|| for_ends(levels, policy))?,
+        )),
     }
 }
 
@@ -197,14 +202,30 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
             let table = range.within(levels, above).iter().find(blocks)?;
             Some(down(levels, above, table))
         });
-        Some(above.unwrap_or_else(|| Job {
-            from: level,
-            to: level,
-            upper: vec![table.id],
-            lower: Vec::new(),
-            moves: false,
-        }))
+        Some(above.unwrap_or_else(|| in_place(level, table)))
     })
+}
+
+/// The first compaction from the top that drops enough values which have ended.
+fn for_ends(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
+    let is_thin = |table: &&&TableMeta| table.thins_ms.is_some_and(|ms| ms <= policy.ended_ms);
+    (0..).zip(levels).find_map(|(level, tables)| {
+        let table = tables.iter().find(is_thin)?;
+        match level {
+            0 => oldest_of_level_0(levels, policy),
+            _ => Some(in_place(level, table)),
+        }
+    })
+}
+
+fn in_place(level: usize, table: &TableMeta) -> Job {
+    Job {
+        from: level,
+        to: level,
+        upper: vec![table.id],
+        lower: Vec::new(),
+        moves: false,
+    }
 }
 
 /// Whether enough entries or bytes vanish if tables of `level`, newest first, are merged with what lies below them.
@@ -352,6 +373,7 @@ mod tests {
                 let mut parts = word.split([':', '-']);
                 let mut next = || parts.next().expect("id:smallest-largest:bytes");
                 TableMeta {
+                    thins_ms: None,
                     id: next().parse().expect("id"),
                     smallest: next().into(),
                     largest: next().into(),
@@ -377,6 +399,7 @@ mod tests {
         match pick(
             &view,
             &Policy {
+                ended_ms: 0,
                 l0_files_max: 4,
                 upper_bytes_max: u64::MAX,
                 base_bytes: 100,

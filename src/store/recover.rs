@@ -15,9 +15,10 @@ use super::format::edit::TableMeta;
 use super::format::{CURRENT, Owner, TMP_SUFFIX, shard_dir, table_id, table_name};
 use super::gaps::Gaps;
 use super::levels::Levels;
-use super::manifest::Found;
+use super::manifest::{Contents, Found};
 use super::memtable::Memtable;
 use super::options::Options;
+use super::promises::Promises;
 use super::reserve::Reserve;
 use super::shared::Shared;
 use super::table::Table;
@@ -62,7 +63,7 @@ impl Store {
         let flushed_seq = found.contents.flushed_seq;
         let next_table_id =
             (largest_table_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
-        let mut state = State::recovered(Levels::new(tables), gaps, found.contents.sealed_max);
+        let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
         let wal_dir = dir.join("wal");
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes);
         let (replayed, backlog) = replayed.await?;
@@ -75,8 +76,11 @@ impl Store {
             torn_tail: replayed.torn_tail,
             max_version: state.max_version().max(unapplied),
         };
-        let resume = replayed.resume;
-        let (policy, log) = (options.wal_policy(), shared.log());
+        let has_fields = found.contents.promises.is_some();
+        if has_fields {
+            state.promises.get_mut().resume(opened.max_version);
+        }
+        let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
         let store = Rc::new(Store {
             rt: rt.clone(),
             wal: Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve),
@@ -97,6 +101,7 @@ impl Store {
             looked: Cell::default(),
             flush_finds_no_room: Cell::new(false),
             unlinks_later: Cell::new(false),
+            has_fields: Cell::new(has_fields),
             has_begun: Cell::new(false),
             wal_ended: Cell::new(false),
             ended: Bell::default(),
@@ -109,7 +114,11 @@ impl Store {
 }
 
 impl State {
-    fn recovered(levels: Levels, gaps: Gaps, sealed_max: Version) -> State {
+    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents) -> State {
+        let mut promises = Promises::default();
+        for (key, ballot) in contents.promises.iter().flatten() {
+            promises.make(key, *ballot);
+        }
         let in_tables = levels
             .with_levels()
             .map(|(_, table)| table.meta().max_version)
@@ -117,7 +126,8 @@ impl State {
         State {
             active: Rc::new(RefCell::new(Memtable::default())),
             frozen: VecDeque::new(),
-            sealed_max: sealed_max.max(in_tables.unwrap_or(Version::ZERO)),
+            promises: RefCell::new(promises),
+            sealed_max: contents.sealed_max.max(in_tables.unwrap_or(Version::ZERO)),
             levels: Rc::new(levels),
             gaps,
             wal_bytes_before: 0,
@@ -125,7 +135,7 @@ impl State {
         }
     }
 
-    fn max_version(&self) -> Version {
+    pub(super) fn max_version(&self) -> Version {
         self.sealed_max.max(self.active.borrow().max_version())
     }
 

@@ -290,6 +290,10 @@ async fn review(rt: Rt, shared: Weak<Shared>) {
             store.tell_room();
             store.freeze_deletions();
             store.make_reserve().await;
+            if store.has_fields.get() {
+                // Values may have ended.
+                shared.wake();
+            }
             if has_time_passed {
                 store.freeze_settled();
             }

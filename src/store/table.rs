@@ -421,6 +421,7 @@ mod tests {
             .values()
             .filter(|(e, _)| e.as_entry().value().is_none());
         let want = TableMeta {
+            thins_ms: None,
             id: seed,
             bytes: meta.bytes,
             smallest: rows.keys().next().unwrap().clone(),

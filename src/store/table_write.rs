@@ -20,6 +20,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::begun::Begun;
+use super::ends::Ends;
 use super::format::block::BlockBuilder;
 use super::format::bloom::{BloomSize, Filter};
 use super::format::compress::{Compression, Compressor};
@@ -53,6 +54,7 @@ pub(crate) struct TableWriter {
     hashes: Vec<KeyHash>,
     out: Extents,
     meta: TableMeta,
+    ends: Ends,
     compressor: Option<Compressor>,
     /// Whether any block is compressed.
     compressed: bool,
@@ -86,7 +88,9 @@ impl TableWriter {
                 tombstones: 0,
                 min_version: Version::ZERO,
                 max_version: Version::ZERO,
+                thins_ms: None,
             },
+            ends: Ends::default(),
             compressor: (policy.compression == Compression::Lz4).then(Compressor::default),
             compressed: false,
         })
@@ -104,13 +108,14 @@ impl TableWriter {
         }
         self.block.add(key, entry, late);
         self.hashes.push(KeyHash::of(key));
+        self.ends.add(key, &entry);
         let meta = &mut self.meta;
         if meta.entries == 0 {
             meta.smallest = key.to_vec();
             meta.min_version = entry.version;
         }
         meta.entries += 1;
-        meta.tombstones += u64::from(entry.value().is_none());
+        meta.tombstones += u64::from(entry.is_deletion());
         meta.min_version = meta.min_version.min(entry.version);
         meta.max_version = meta.max_version.max(entry.version);
     }
@@ -138,6 +143,7 @@ impl TableWriter {
         self.cut_block();
         let last = self.block.last_key();
         self.meta.largest = last.expect("a table has an entry").to_vec();
+        self.meta.thins_ms = self.ends.thins_ms();
         let mut payload = Vec::new();
         self.index.encode(&mut payload);
         let index = self.append(payload, BlockType::Index);
@@ -155,6 +161,7 @@ impl TableWriter {
             filter,
             props,
             compressed: self.compressed,
+            has_fields: self.meta.thins_ms.is_some(),
         };
         self.out.append(&footer.encode());
         self.out.close_extent();
@@ -361,7 +368,11 @@ pub(super) mod fixture {
             0 => rng.u64(..),
             _ => (1 << 58) + rng.u64(..1 << 24),
         };
-        let origin = if rng.u8(..3) == 0 { rng.u32(..) } else { 7 };
+        let origin = if rng.u8(..3) == 0 {
+            rng.u32(..) >> 1
+        } else {
+            7
+        };
         OwnedEntry {
             version: Version { hlc, origin },
             state,

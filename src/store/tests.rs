@@ -18,6 +18,7 @@ use crate::rt::sim::World;
 mod backlog_tests;
 mod compression_tests;
 mod deletion_tests;
+mod field_tests;
 mod gap_tests;
 mod rescue_tests;
 mod room_tests;

@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::path::PathBuf;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -91,6 +91,7 @@ pub struct WalStats {
 }
 
 type Relief = Rc<dyn Fn() -> bool>;
+type Leave = Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
 
 /// The log of one shard.
 pub struct Wal {
@@ -109,6 +110,8 @@ pub struct Wal {
     tape: Cell<Option<Tape>>,
     /// Asks for the release of segments, because there is no room for another. False: none can be expected.
     relief: RefCell<Option<Relief>>,
+    /// Asked before a group that needs it is written. False: there is no room for what has to come first.
+    leave: RefCell<Option<Leave>>,
     /// Segments no longer written to, oldest first.
     held: RefCell<VecDeque<OldSegment>>,
     stats: Cell<WalStats>,
@@ -159,6 +162,7 @@ impl Wal {
             brake: Cell::default(),
             work: Bell::default(),
             relief: RefCell::default(),
+            leave: RefCell::default(),
             held: RefCell::default(),
             stats: Cell::default(),
             tape: Cell::new(None),
@@ -196,7 +200,7 @@ impl Wal {
     /// Copies `rows` as one atomic record into the queue; `run` reports `ticket` once. Refused: nothing was queued.
     pub fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
         let gate = self.gate.get();
-        let adds_data = !rows.iter().all(|row| row.entry.value().is_none());
+        let adds_data = !rows.iter().all(|row| row.entry.adds_no_data());
         if gate == Gate::Full || adds_data && gate.refuses_puts() {
             return Err(Refused::Full);
         }
@@ -216,6 +220,24 @@ impl Wal {
         self.queue.borrow_mut().push(rows, ticket)?;
         self.work.ring();
         Ok(())
+    }
+
+    /// The record that was appended last is written only with leave.
+    pub(crate) fn ask_leave_for_last(&self) {
+        self.queue.borrow_mut().ask_leave_for_last();
+    }
+
+    /// To be called before [`Wal::run`].
+    pub(crate) fn set_leave(&self, leave: Leave) {
+        self.leave.replace(Some(leave));
+    }
+
+    async fn has_leave(&self) -> bool {
+        let asked = self.leave.borrow().as_ref().map(|leave| leave());
+        match asked {
+            Some(asked) => asked.await,
+            None => true,
+        }
     }
 
     /// Limits [`Wal::queued_bytes`].
@@ -298,12 +320,12 @@ impl Wal {
         loop {
             self.keep_rate().await;
             match self.next(tape.is_sealed()).await {
-                Work::Group(group) => {
+                Work::Group(group) if !group.needs_leave || self.has_leave().await => {
                     let written = self.commit(tape, &group, durable, failed).await;
                     self.queue.borrow_mut().done(group);
                     tape = written?;
                 }
-                Work::Refuse(group) => {
+                Work::Group(group) | Work::Refuse(group) => {
                     let error =
                         io::Error::new(io::ErrorKind::StorageFull, "memtables cannot be flushed");
                     failed(&group.tickets, &error);

@@ -50,6 +50,8 @@ impl Gate {
 pub(crate) struct Pending {
     pub(crate) body: Vec<u8>,
     pub(crate) tickets: Vec<u64>,
+    /// It may be written only when the owner of the log has agreed.
+    pub(crate) needs_leave: bool,
 }
 
 /// The records waiting to be written.
@@ -121,6 +123,12 @@ impl Queue {
         Ok(())
     }
 
+    pub(crate) fn ask_leave_for_last(&mut self) {
+        if let Some(group) = self.groups.back_mut() {
+            group.needs_leave = true;
+        }
+    }
+
     /// The oldest group, however full it is.
     pub(crate) fn take(&mut self) -> Option<Pending> {
         self.groups.pop_front()
@@ -165,6 +173,7 @@ impl Queue {
         if self.idle.len() < IDLE_GROUPS_MAX && group.body.capacity() <= 2 * GROUP_BYTES_MAX {
             group.body.clear();
             group.tickets.clear();
+            group.needs_leave = false;
             self.idle.push(group);
         }
     }

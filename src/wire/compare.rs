@@ -83,7 +83,12 @@ impl Window {
     #[must_use]
     pub fn holds(&self, entry: &Entry<'_>) -> bool {
         let young = self.is_young(entry.version);
-        let kept = entry.value().is_some() || entry.version.hlc >= self.graves_from;
+        // One side may have made a tombstone of a value that has ended, and forgotten that since.
+        let now = Version {
+            hlc: self.young_to,
+            origin: 0,
+        };
+        let kept = entry.is_live(now.wall_ms()) || entry.version.hlc >= self.graves_from;
         !young && kept
     }
 }

@@ -27,7 +27,9 @@ use std::time::Duration;
 
 use self::opening::folder_of;
 pub use self::opening::{Damaged, Pending, folder_in_use};
-use super::hint_row::{DIRTY, END, HINTS, Hint, client_key, hint_row, row_state, section, tag_of};
+use super::hint_row::{
+    DIRTY, END, HINTS, Hint, client_key, has_fields, hint_row, row_state, section, tag_of,
+};
 use crate::base::hash::KeyHash;
 use crate::base::limits::WAL_QUEUE_BYTES_MAX;
 use crate::base::member::NodeId;
@@ -442,7 +444,8 @@ impl Inner {
                 state: op.entry.state,
             },
         });
-        store.write(&stamped.collect::<Vec<_>>(), ticket)
+        let has_fields = ops.iter().any(|op| has_fields(op.key));
+        store.write_as(&stamped.collect::<Vec<_>>(), ticket, has_fields)
     }
 
     fn wait(&mut self, ops: &[Row<'_>], ticket: u64) -> Result<(), Refused> {

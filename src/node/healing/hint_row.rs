@@ -52,14 +52,8 @@ impl Hint {
 
     /// Reads a row of the store; `None`: it is not a hint.
     pub(crate) fn of(row: Row<'_>) -> Option<Hint> {
-        let (_tag_and_section, rest) = row.key.split_at_checked(9)?;
-        let (hlc, rest) = rest.split_first_chunk()?;
-        let (origin, rest) = rest.split_first_chunk()?;
+        let (version, rest) = parts(row.key)?;
         let (kind, key) = rest.split_first()?;
-        let version = Version {
-            hlc: u64::from_be_bytes(*hlc),
-            origin: u32::from_be_bytes(*origin),
-        };
         let state = match *kind {
             DELETED => OwnedState::Deleted,
             LIVE => row.entry.to_owned().state,
@@ -103,6 +97,23 @@ pub(crate) fn hint_row(tag: u64, key: &[u8], entry: &Entry<'_>) -> Vec<u8> {
     });
     row.extend_from_slice(key);
     row
+}
+
+/// Whether this row is the hint of a value with fields.
+pub(crate) fn has_fields(row: &[u8]) -> bool {
+    parts(row).is_some_and(|(version, _)| version.has_fields())
+}
+
+/// The version in the row of a hint, and what follows it.
+fn parts(row: &[u8]) -> Option<(Version, &[u8])> {
+    let (_tag_and_section, rest) = row.split_at_checked(9)?;
+    let (hlc, rest) = rest.split_first_chunk()?;
+    let (origin, rest) = rest.split_first_chunk()?;
+    let version = Version {
+        hlc: u64::from_be_bytes(*hlc),
+        origin: u32::from_be_bytes(*origin),
+    };
+    Some((version, rest))
 }
 
 /// The client's key in the row of a hint.

@@ -435,7 +435,7 @@ impl BlockBuilder {
         self.payload.extend_from_slice(suffix);
         self.payload.extend_from_slice(value);
         self.entries += 1;
-        self.tombstones += usize::from(meta & VALUE == 0);
+        self.tombstones += usize::from(entry.is_deletion());
     }
 
     /// Ends the block and returns its payload; the next `add` starts another. Must not be empty.

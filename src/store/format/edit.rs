@@ -10,16 +10,17 @@
 //!   4 NEXT_FILE_ID id varint
 //!   5 SEALED_MAX   hlc u64, origin u32
 //!   7 STATE_SUM    u64
+//!   8 PROMISES     (version, key_len varint, key)*          only in manifests of format 3
 //! table = id varint, bytes varint, props
 //! props = entries varint, tombstones varint, min hlc u64, min origin u32, max hlc u64, max origin u32,
-//!         smallest_len varint, smallest, largest_len varint, largest
+//!         smallest_len varint, smallest, largest_len varint, largest, [thins_ms varint: only with fields]
 //!
 //! nothing but "everything up to WAL group 300 is in tables" (state_sum of an empty set is 0):
 //!   03 02 ac 02   04 01 01   05 0c 00.. (12 zero bytes)   07 08 00.. (8 zero bytes)
 //! ```
 //!
 //! The level after the last one, [`GAPS`], lists no files but ranges of keys that cannot be read (`store/gaps.rs`): of
-//! `table` its keys and versions count. Only manifests of format 2 have it.
+//! `table` its keys and versions count. Manifests of format 1 do not have it.
 //!
 //! An unknown tag is refused: a future field that may be skipped needs a rule for that here first. `STATE_SUM` is
 //! computed over the set of tables *after* the edit ([`state_term`]); replay must arrive at the same number, so a
@@ -43,7 +44,13 @@ pub struct TableMeta {
     pub tombstones: u64,
     pub min_version: Version,
     pub max_version: Version,
+    /// When so many of its values have ended that it pays to write it again; `u64::MAX`: never. `None`: no row has
+    /// fields.
+    pub thins_ms: Option<u64>,
 }
+
+/// Keys, each with the ballot that is promised for it.
+pub type OpenPromises = Vec<(Box<[u8]>, Version)>;
 
 /// One step from a set of tables to the next, installed whole or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +65,8 @@ pub struct Edit {
     pub next_file_id: u64,
     /// Largest version in any table or frozen memtable. Never goes back.
     pub sealed_max: Version,
+    /// All that are open. Even an empty list says that rows may have fields from now on. `None`: unchanged.
+    pub promises: Option<OpenPromises>,
 }
 
 /// Levels of the tree, level 0 included.
@@ -71,6 +80,7 @@ const FLUSHED_SEQ: u8 = 3;
 const NEXT_FILE_ID: u8 = 4;
 const SEALED_MAX: u8 = 5;
 const STATE_SUM: u8 = 7;
+const PROMISES: u8 = 8;
 
 /// What one table adds (wrapping) to the state sum.
 #[must_use]
@@ -107,6 +117,18 @@ impl Edit {
         put_field(out, SEALED_MAX, &mut field);
         field.extend_from_slice(&state_sum.to_le_bytes());
         put_field(out, STATE_SUM, &mut field);
+        if let Some(promises) = &self.promises {
+            for (key, ballot) in promises {
+                put_version(&mut field, *ballot);
+                put_prefixed(&mut field, key);
+            }
+            put_field(out, PROMISES, &mut field);
+        }
+    }
+
+    /// Whether the shard may hold rows with fields after it.
+    pub(crate) fn has_fields(&self) -> bool {
+        self.promises.is_some() || self.added.iter().any(|(_, table)| table.thins_ms.is_some())
     }
 
     /// The edit and the state sum it claims. All of `bytes` must be used.
@@ -134,6 +156,13 @@ impl Edit {
                 NEXT_FILE_ID => edit.next_file_id = field.varint()?,
                 SEALED_MAX => edit.sealed_max = field.version()?,
                 STATE_SUM => state_sum = Some(field.u64()?),
+                PROMISES => {
+                    let promises = edit.promises.insert(Vec::new());
+                    while !field.is_empty() {
+                        let ballot = field.version()?;
+                        promises.push((field.prefixed()?.into(), ballot));
+                    }
+                }
                 _ => return Err(Corrupt("an edit with an unknown field")),
             }
             if !field.is_empty() {
@@ -153,6 +182,9 @@ impl TableMeta {
         put_version(out, self.max_version);
         put_prefixed(out, &self.smallest);
         put_prefixed(out, &self.largest);
+        if let Some(thins_ms) = self.thins_ms {
+            put_varint(out, thins_ms);
+        }
     }
 
     /// Reads the props of the table with this id and length.
@@ -166,6 +198,7 @@ impl TableMeta {
             max_version: props.version()?,
             smallest: props.prefixed()?.to_vec(),
             largest: props.prefixed()?.to_vec(),
+            thins_ms: (!props.is_empty()).then(|| props.varint()).transpose()?,
         };
         if table.smallest > table.largest || table.tombstones > table.entries {
             return Err(Corrupt("the description of a table contradicts itself"));
@@ -197,6 +230,7 @@ mod tests {
     fn example() -> Edit {
         let version = |hlc| Version { hlc, origin: 7 };
         let table = TableMeta {
+            thins_ms: None,
             id: 300,
             bytes: 8192,
             smallest: b"a".to_vec(),
@@ -207,6 +241,7 @@ mod tests {
             max_version: version(9),
         };
         Edit {
+            promises: None,
             added: vec![(1, table)],
             removed: vec![(0, 4), (0, 5)],
             flushed_seq: Some(300),
@@ -258,7 +293,7 @@ mod tests {
         Edit::default().encode(0, &mut out);
         let twice = [out.clone(), out.clone()].concat();
         let mut unknown_tag = out.clone();
-        unknown_tag.extend_from_slice(&[8, 0]);
+        unknown_tag.extend_from_slice(&[9, 0]);
         let mut level = vec![REMOVED, 2, GAPS + 1, 1];
         level.extend_from_slice(&out);
         let mut trailing = vec![REMOVED, 3, 0, 1, 0];

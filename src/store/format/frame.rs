@@ -45,6 +45,8 @@ const GROUP_MAGIC: u32 = 0x4752_5031;
 pub(crate) const FORMAT: u16 = 1;
 /// That of manifests with gaps.
 pub(crate) const FORMAT_WITH_GAPS: u16 = 2;
+/// That of manifests of shards whose rows may have fields, with gaps or without.
+pub(crate) const FORMAT_WITH_FIELDS: u16 = 3;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +130,10 @@ impl Header {
         }
         let (format, found, header) =
             Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
-        if format != FORMAT && (log, format) != (Log::Manifest, FORMAT_WITH_GAPS) {
+        if !matches!(
+            (log, format),
+            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS | FORMAT_WITH_FIELDS)
+        ) {
             return Err(BadHeader::UnknownFormat(format));
         }
         if header.first_seq == 0 {

@@ -9,7 +9,7 @@
 //! footer = 4096 bytes at the very end
 //!   0 "KVTABLE\0"   8 version u64       16 table id u64   24 file bytes u64
 //!  32 index   44 filter   56 props             each: offset u64, bytes u32 with the block's trailer
-//!     version: 1, or 2 if any data block is compressed
+//!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has fields
 //!  68 zeros ...   4092 crc32 of the 4092 bytes before
 //! ```
 //!
@@ -149,14 +149,19 @@ pub struct Footer {
     pub props: BlockHandle,
     /// Whether any data block is compressed.
     pub compressed: bool,
+    /// Whether any row has fields.
+    pub has_fields: bool,
 }
 
 pub const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
 const MAGIC: &[u8; 8] = b"KVTABLE\0";
-/// The format of tables without compressed blocks.
-const FORMAT: u64 = 1;
-/// That of tables with any.
-const FORMAT_COMPRESSED: u64 = 2;
+/// Each format, and whether its tables have compressed blocks, and rows with fields.
+const FORMATS: [(u64, (bool, bool)); 4] = [
+    (1, (false, false)),
+    (2, (true, false)),
+    (3, (false, true)),
+    (4, (true, true)),
+];
 /// Not damage: a later program wrote the table.
 pub const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does not know");
 
@@ -165,10 +170,10 @@ impl Footer {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(MAGIC);
-        let format = match self.compressed {
-            true => FORMAT_COMPRESSED,
-            false => FORMAT,
-        };
+        let format = FORMATS
+            .iter()
+            .find(|(_, has)| *has == (self.compressed, self.has_fields));
+        let (format, _) = format.expect("all four are listed");
         out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&self.table.to_le_bytes());
         out.extend_from_slice(&self.file_bytes.to_le_bytes());
@@ -192,12 +197,11 @@ impl Footer {
             return Err(Corrupt("the checksum of the footer does not match"));
         }
         let mut cursor = Cursor::new(&signed[MAGIC.len()..]);
-        let compressed = match cursor.u64()? {
-            FORMAT => false,
-            FORMAT_COMPRESSED => true,
-            _ => return Err(UNKNOWN_FORMAT),
-        };
+        let format = cursor.u64()?;
+        let known = FORMATS.into_iter().find(|(known, _)| *known == format);
+        let (_, (compressed, has_fields)) = known.ok_or(UNKNOWN_FORMAT)?;
         let footer = Footer {
+            has_fields,
             compressed,
             table: cursor.u64()?,
             file_bytes: cursor.u64()?,
@@ -243,6 +247,7 @@ mod tests {
     fn footer() -> Footer {
         let handle = |offset, bytes| BlockHandle { offset, bytes };
         Footer {
+            has_fields: false,
             table: 7,
             file_bytes: 8192,
             index: handle(1000, 100),
@@ -300,11 +305,11 @@ mod tests {
     #[test]
     fn another_version_of_the_format_is_named_as_such() {
         let mut page = footer().encode();
-        page[8] = 3;
+        page[8] = 5;
         let crc = crc32fast::hash(&page[..FOOTER_BYTES - 4]);
         page[FOOTER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
         let Err(Corrupt(why)) = Footer::decode(&page, 7, 8192) else {
-            panic!("version 3 was read");
+            panic!("version 5 was read");
         };
         assert!(why.contains("format"), "{why}");
     }

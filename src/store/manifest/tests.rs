@@ -27,6 +27,7 @@ async fn open(rt: &Rt) -> Result<(Manifest, Contents), Unreadable> {
 fn table(id: u64, key_len: usize) -> TableMeta {
     let version = |hlc| Version { hlc, origin: 0 };
     TableMeta {
+        thins_ms: None,
         id,
         bytes: 4096 * id,
         smallest: vec![b'a'; key_len],

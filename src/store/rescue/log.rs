@@ -187,7 +187,9 @@ impl<'a> Log<'a> {
         for row in Ops::new(group.body) {
             let row = row?;
             self.last_ms = Some(row.entry.version.wall_ms());
-            take(group.seq, row);
+            if !row.entry.is_promise() {
+                take(group.seq, row);
+            }
         }
         Ok(())
     }

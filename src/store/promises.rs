@@ -1,0 +1,203 @@
+//! Pure. What a shard has promised to those who decide on conditional writes (`cluster::decide`).
+//!
+//! ```text
+//!  made ─▶ open ── a row of that version or above is here ─▶ kept ── a few seconds ─▶ forgotten: below the floor
+//! ```
+//!
+//! A promise of ballot g says: no row of this key below g *counts* here any more. Such rows are stored all the same,
+//! so hints and repairs need not know of promises; but who writes or reads one is told of the promise.
+//!
+//! Open promises are durable: in the log and, once that is flushed, in the manifest. Kept ones only make the answer
+//! exact. Without them every row below the floor is told of a promise, which is safe and costs its writer a read.
+
+use std::collections::BTreeMap;
+
+use super::format::edit::OpenPromises;
+use crate::base::hash::KeyHash;
+use crate::base::limits::PROMISES_OPEN_MAX;
+use crate::base::planted::{self, Bug};
+use crate::base::version::Version;
+
+/// Kept promises in one generation; with more, the generation before is forgotten early.
+const KEPT_MAX: usize = 8192;
+/// Abandoned promises that one sweep names.
+const ABANDONED_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct Promises {
+    open: BTreeMap<Box<[u8]>, Open>,
+    /// Bars, by the hash of their keys: those kept since the last sweep, and before it.
+    kept: [BTreeMap<u64, Version>; 2],
+    /// No forgotten promise is above it.
+    floor: Version,
+    /// No promise at all is.
+    highest: Version,
+}
+
+#[derive(Debug)]
+struct Open {
+    ballot: Version,
+    /// No promise ever made for the key is above it.
+    bar: Version,
+    /// It was open at the last sweep.
+    is_old: bool,
+}
+
+fn name(key: &[u8]) -> u64 {
+    KeyHash::of(key).token()
+}
+
+impl Promises {
+    /// Begins after a start, at which only open promises are known: all others were kept by rows up to `newest`.
+    pub(crate) fn resume(&mut self, newest: Version) {
+        self.highest = self.highest.max(newest);
+        self.floor = self.highest;
+        self.kept = Default::default();
+        for open in self.open.values_mut() {
+            open.bar = self.floor;
+        }
+        if planted::is(Bug::PromiseInMemory) {
+            *self = Promises::default();
+        }
+    }
+
+    pub(crate) fn highest(&self) -> Version {
+        self.highest
+    }
+
+    pub(crate) fn has_room_for(&self, key: &[u8]) -> bool {
+        self.open.len() < PROMISES_OPEN_MAX || self.open.contains_key(key)
+    }
+
+    /// Makes a promise, unless as much has been promised already.
+    pub(crate) fn make(&mut self, key: &[u8], ballot: Version) {
+        if self.open.get(key).is_none_or(|open| open.ballot < ballot) {
+            let (bar, is_old) = (ballot.max(self.bar(key)), false);
+            self.open.insert(
+                key.into(),
+                Open {
+                    ballot,
+                    bar,
+                    is_old,
+                },
+            );
+            self.highest = self.highest.max(ballot);
+        }
+    }
+
+    fn bar(&self, key: &[u8]) -> Version {
+        let kept = || {
+            self.kept
+                .iter()
+                .find_map(|kept| kept.get(&name(key)).copied())
+        };
+        let open = self.open.get(key).map(|open| open.bar);
+        open.or_else(kept).unwrap_or(self.floor)
+    }
+
+    /// What may have been promised above a row that arrives now.
+    #[inline]
+    pub(crate) fn against(&self, key: &[u8], version: Version) -> Option<Version> {
+        if version >= self.highest || planted::is(Bug::PromiseIgnored) {
+            return None;
+        }
+        Some(self.bar(key)).filter(|bar| *bar > version)
+    }
+
+    /// What is promised above the newest row of a key.
+    pub(crate) fn above(&mut self, key: &[u8], newest: Version) -> Option<Version> {
+        self.stored(key, newest);
+        let open = self.open.get_mut(key)?;
+        // Every promise that is no longer open was kept by that row.
+        open.bar = open.ballot;
+        Some(open.ballot)
+    }
+
+    /// Takes in that a row is on stable storage.
+    #[inline]
+    pub(crate) fn stored(&mut self, key: &[u8], version: Version) {
+        if let Some(open) = self.open.get(key).filter(|open| open.ballot <= version) {
+            let bar = self.kept[0].entry(name(key)).or_default();
+            *bar = open.bar.max(*bar);
+            self.open.remove(key);
+            if self.kept[0].len() >= KEPT_MAX {
+                self.forget();
+            }
+        }
+    }
+
+    fn forget(&mut self) {
+        self.kept.swap(0, 1);
+        let bars = std::mem::take(&mut self.kept[0]).into_values();
+        self.floor = bars.fold(self.floor, Version::max);
+    }
+
+    /// Forgets what was kept before the last sweep, and returns keys of promises that were open even then.
+    pub(crate) fn sweep(&mut self) -> Vec<Box<[u8]>> {
+        self.forget();
+        let mut abandoned = Vec::new();
+        for (key, open) in &mut self.open {
+            let is_named = open.is_old && abandoned.len() < ABANDONED_MAX;
+            abandoned.extend(is_named.then(|| key.clone()));
+            open.is_old = !is_named;
+        }
+        abandoned
+    }
+
+    pub(crate) fn listed(&self) -> OpenPromises {
+        self.open
+            .iter()
+            .map(|(key, open)| (key.clone(), open.ballot))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_row_below_a_promise_ever_counts() {
+        for seed in 0..300 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut promises = Promises::default();
+            let (mut promised, mut rows) = ([Version::ZERO; 3], [Version::ZERO; 3]);
+            for step in 0..200 {
+                let (at, version) = (rng.usize(..3), Version::at_ms(step + rng.u64(1..20)));
+                let key = &[at as u8];
+                match rng.u8(..10) {
+                    0..3 => {
+                        promises.make(key, version);
+                        promised[at] = promised[at].max(version);
+                    }
+                    3..6 => {
+                        let told = promises.against(key, version);
+                        assert!(told.unwrap_or(version) >= promised[at], "seed {seed}");
+                        promises.stored(key, version);
+                        rows[at] = rows[at].max(version);
+                    }
+                    6..8 => {
+                        let open = Some(promised[at]).filter(|it| *it > rows[at]);
+                        assert_eq!(promises.above(key, rows[at]), open, "seed {seed}");
+                    }
+                    8 => drop(promises.sweep()),
+                    _ => {
+                        for (key, ballot) in std::mem::take(&mut promises).listed() {
+                            promises.make(&key, ballot);
+                        }
+                        promises.resume(rows.into_iter().max().unwrap());
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn other_keys_are_not_concerned_and_what_stays_open_is_named() {
+        let mut promises = Promises::default();
+        promises.make(b"a", Version::at_ms(9));
+        assert_eq!(promises.against(b"b", Version::at_ms(5)), None);
+        assert!(promises.sweep().is_empty());
+        assert_eq!(promises.sweep(), [Box::from(*b"a")]);
+    }
+}

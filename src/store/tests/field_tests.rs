@@ -1,0 +1,141 @@
+//! Rows that end, promises, and the formats that they need.
+
+use std::time::Duration;
+
+use super::{LONG, Shard, options, world};
+use crate::base::fields::Fields;
+use crate::base::hash::KeyHash;
+use crate::base::planted::{self, Bug};
+use crate::base::record::{Row, State};
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::rt::sim::World;
+use crate::store::ScanRange;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+impl Shard {
+    async fn write_ending(&mut self, rt: &Rt, key: &str, ttl: Duration) {
+        let value = "x".repeat(2000);
+        let state = State::text(&value);
+        let entry = Fields::ending(Some(ttl), state, rt.wall_ms())
+            .wrap(Version::at_ms(rt.wall_ms()), state);
+        let (key, entry) = (key.as_bytes(), entry.as_entry());
+        self.store.write(&[Row { key, entry }], 0).unwrap();
+        self.in_flight += 1;
+        self.settle(0).await;
+    }
+
+    async fn shows(&self, rt: &Rt, key: &str) -> bool {
+        let found = self
+            .store
+            .get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes()))
+            .await;
+        found
+            .unwrap()
+            .is_some_and(|it| it.as_entry().is_live(rt.wall_ms()))
+    }
+}
+
+fn manifest_format(world: &World) -> u8 {
+    let (disk, dir) = (world.disk(1), options().dir.join("shards/0000"));
+    let current = String::from_utf8(disk.read(&dir.join("CURRENT")).unwrap()).unwrap();
+    disk.read(&dir.join(current.split(' ').next().unwrap()))
+        .unwrap()[8]
+}
+
+#[test]
+fn no_row_with_fields_is_on_disk_before_the_manifest_says_so() {
+    for op in 0.. {
+        let world = world(op);
+        let rt = world.boot(1, 1).remove(0);
+        let ended = world.try_run(&rt, async {
+            let mut shard = Shard::open(&rt, options(), 0).await;
+            shard.write(&[("plain", Some("1"))]).await;
+            shard.store.flush().await;
+            assert_eq!(manifest_format(&world), 1);
+            world.disk(1).crash_at(world.disk(1).ops() + op);
+            shard.write_ending(&rt, "a", MINUTE).await;
+        });
+        world.crash(1);
+        world.disk(1).heal();
+        let (format, rt) = (manifest_format(&world), world.boot(1, 1).remove(0));
+        let shown = world.run(&rt, async {
+            Shard::open(&rt, options(), 0).await.shows(&rt, "a").await
+        });
+        assert!(format == 3 || !shown, "operation {op}");
+        if ended.is_ok() {
+            return assert!(shown && op > 3 && manifest_format(&world) == 3);
+        }
+    }
+}
+
+#[test]
+fn ended_values_give_their_space_back_and_bring_no_older_one_back() {
+    for bug in [None, Some(Bug::EndedDropped)] {
+        planted::plant(bug);
+        let world = world(1);
+        let rt = world.boot(1, 1).remove(0);
+        let mut options = options();
+        options.memtable_bytes = 1 << 20;
+        world.run(&rt, async {
+            let mut shard = Shard::open(&rt, options, 0).await;
+            shard.write_ending(&rt, "lasting", 1000 * MINUTE).await;
+            for n in 0..200 {
+                shard.write_ending(&rt, &n.to_string(), MINUTE).await;
+            }
+            shard.store.flush().await;
+            rt.sleep(MINUTE / 2).await;
+            let before = shard.store.stats().table_bytes;
+            assert!(shard.shows(&rt, "7").await);
+            rt.sleep(MINUTE).await;
+            assert!(10 * shard.store.stats().table_bytes < before);
+            // From a replica that has missed the write.
+            shard.write(&[("7", Some("older"))]).await;
+            assert_eq!(shard.shows(&rt, "7").await, bug.is_some());
+            shard.store.flush().await;
+            rt.sleep(61 * MINUTE + LONG).await;
+            let all = ScanRange {
+                dead: true,
+                ..ScanRange::default()
+            };
+            assert!(bug.is_some() || shard.keys(all, 9).await == ["lasting"]);
+        });
+    }
+    planted::plant(None);
+}
+
+#[test]
+fn a_promise_outlives_power_loss_and_its_log() {
+    let ballot = Version::at_ms(9).with_fields(true);
+    for (flushes, bug) in [
+        (false, None),
+        (true, None),
+        (true, Some(Bug::PromiseInMemory)),
+    ] {
+        planted::plant(bug);
+        let world = world(2);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = Shard::open(&rt, options(), 0).await;
+            shard.store.promise(b"a", ballot, 0).unwrap();
+            shard.in_flight += 1;
+            shard.settle(0).await;
+            shard.write(&[("a", Some("below"))]).await;
+            if flushes {
+                shard.store.flush().await;
+            }
+        });
+        for _ in 0..2 {
+            world.crash(1);
+            let rt = world.boot(1, 1).remove(0);
+            world.run(&rt, async {
+                let shard = Shard::open(&rt, options(), 0).await;
+                assert_eq!(shard.get("a").await.as_deref(), Some("below"));
+                let promised = shard.store.promised_above(b"a", Version::at_ms(1));
+                assert_eq!(promised, bug.is_none().then_some(ballot));
+            });
+        }
+    }
+    planted::plant(None);
+}
