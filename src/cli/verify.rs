@@ -17,18 +17,18 @@ use std::time::Duration;
 
 use clap::Arg;
 
-use super::args::{command_of, matches, valued};
+use super::args::{command_of, is_on, matches, switch, valued};
 use super::bench::url::authority;
 use super::units::{parse_seconds, show_duration};
 use super::{StartError, help, say, tokens};
+use crate::judge::history::Unexplained;
 use crate::judge::live::{self, Node, Plan, Settled, Watched, is_telling, summary};
 use crate::remote::once;
 use crate::rt::plain::Clock;
 use crate::rt::stop::Stop;
 use crate::rt::{early, uring};
 
-const USAGE: &str =
-    "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] URL..";
+const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const FAREWELL: &str = "error: a second signal ends it at once\nhint: its keys were not deleted\n";
 
 /// The most clients, each a thread with a connection, and the most keys of a generation.
@@ -47,6 +47,8 @@ struct Wanted {
     write_quorum: Option<u16>,
     read_quorum: Option<u16>,
     seed: Option<u64>,
+    /// Only when asked for: it ends the way back to versions before 0.5.0.
+    conditions: bool,
     authorities: Vec<String>,
 }
 
@@ -88,7 +90,10 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
             plan.prefix
         ),
     );
-    let mut watched = live::work(&plan, &nodes, clock, &stop);
+    let mut watched = match wanted.conditions {
+        true => live::work_with_conditions(&plan, &nodes, clock, &stop),
+        false => live::work(&plan, &nodes, clock, &stop),
+    };
     let settled = live::settle(&plan, &nodes, clock, &stop, wanted.settle, &mut watched);
     let settled = settled.map_err(machine)?;
     let code = tell(&plan, &nodes, members, &watched, &settled, out);
@@ -123,7 +128,8 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
         "duration" => valued(name).alias("z"),
         _ => valued(name),
     };
-    let command = command_of(names.map(flag)).arg(urls);
+    let conditions = switch("conditions");
+    let command = command_of(names.map(flag)).args([conditions, urls]);
     let matches = matches(&command, argv, USAGE)?;
     let given = |name: &str| matches.get_one::<String>(name).map(String::as_str);
     let time = |name: &str, default: Duration| match given(name) {
@@ -158,6 +164,7 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
         write_quorum: number("w", NODES_MAX)?,
         read_quorum: number("r", NODES_MAX)?,
         seed,
+        conditions: is_on(&matches, "conditions", USAGE)?,
         authorities: urls
             .map(|url| authority(url, USAGE))
             .collect::<Result<_, _>>()?,
@@ -281,7 +288,7 @@ fn tell(
             &format!("a wrong answer: {}\n", super::log::escape(what)),
         );
     }
-    if let Err(unexplained) = plan.judge(&watched.history) {
+    if let Err(unexplained) = judge_calls(plan, watched, out).and(plan.judge(&watched.history)) {
         kept = false;
         let (key, text) = (unexplained.key, unexplained.text);
         say(
@@ -316,6 +323,24 @@ fn tell(
             ExitCode::SUCCESS
         }
     }
+}
+
+/// Checks the keys with conditional writes, and says how much there was to check.
+fn judge_calls(plan: &Plan, watched: &Watched, out: &mut dyn Write) -> Result<(), Unexplained> {
+    if watched.refused.is_some() {
+        // Members of an earlier version promise no order.
+        return Ok(());
+    }
+    if !watched.calls.is_empty() {
+        let count = watched.calls.len();
+        say(
+            out,
+            &format!(
+                "{count} requests for keys with conditional writes, checked for linearizability\n"
+            ),
+        );
+    }
+    plan.judge_calls(&watched.calls)
 }
 
 fn tell_copies(members: usize, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {

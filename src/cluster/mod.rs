@@ -27,6 +27,7 @@
 //! coordinator      the core that plans a client's request, stamps its version and speaks to the replicas
 //! hint             a write that a replica has missed, kept by the coordinator to be replayed; never counts as a copy
 //! tombstone        a deletion as a version of its own: it wins and is repaired like any value
+//! ballot           the version under which a conditional write is tried; replicas promise it first
 //! digest           version and checksum of what a replica holds for a key, instead of the value
 //! ```
 //!
@@ -36,6 +37,7 @@
 pub mod catchup;
 pub mod clock;
 pub mod cover;
+pub mod decide;
 pub mod digest;
 pub mod health;
 pub mod hints;
@@ -44,6 +46,7 @@ pub mod moves;
 pub mod read;
 pub mod repair;
 pub mod ring;
+pub mod tally;
 pub mod write;
 
 use crate::base::member::NodeId;
@@ -51,6 +54,12 @@ use crate::base::member::NodeId;
 /// The most replicas one key can have. A larger `CLUSTER_REPLICATION_FACTOR` is refused at start-up, so that a request
 /// can keep its replicas inline, without an allocation.
 pub const REPLICAS_MAX: usize = 8;
+
+/// More than half of so many replicas.
+#[must_use]
+pub fn majority(copies: u16) -> u16 {
+    copies / 2 + 1
+}
 
 /// Whether a member answers, as this core sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -18,8 +18,8 @@
 //! Invariants:
 //! - The answer is the newest version among all replicas that answered, and at least `needed` did. It does not matter
 //!   which: those that answer first are as good as those asked first.
-//! - With `needed` above half of N, at least N - needed + 1 replicas hold the answer, so that every later read of
-//!   `needed` replicas meets it: no read shows less than an earlier one, even if the write that one saw had failed.
+//! - With `needed` above half of N, at least half of the replicas hold the answer, so that every later read of a
+//!   majority meets it: no read shows less than an earlier one, even if the write that one saw had failed.
 //! - Deletion and absence are versions like any other. A tombstone is brought to enough replicas before the client
 //!   hears "not found": otherwise it might stay on one of them, and the deleted value would come back.
 //! - What could not be read is a failure, never an absence.
@@ -443,7 +443,7 @@ impl Read {
 
     /// Returns `Found` once enough replicas hold the newest version; until then brings it to more of them.
     fn hold(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let wanted = (self.copies + 1).saturating_sub(self.needed);
+        let wanted = self.copies.div_ceil(2);
         let newest = Some(self.digest);
         if self.count(|r| r.holds == newest) >= wanted {
             return Some(Outcome::Found);

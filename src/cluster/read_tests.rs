@@ -55,7 +55,7 @@ impl World {
 
     /// How many holders it takes for any `needed` replicas to include one.
     fn wanted(&self) -> usize {
-        usize::from(self.copies() - self.needed + 1)
+        usize::from(self.copies().div_ceil(2))
     }
 
     fn is_majority(&self) -> bool {

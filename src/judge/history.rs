@@ -13,8 +13,9 @@
 //! - A read shows absence, or exactly the value of a write to its key that began before the read ended and was not
 //!   refused, always under the same version. No two writes of a key share a version.
 //! - A read of R replicas shows what W of them have acknowledged, or something newer, if R + W > N. The same goes for
-//!   what an earlier read has seen: it is on one replica at least, or on N - R + 1 if a `get` of a majority saw it.
-//! - With one copy ([`Rules::ordered`]) a write is newer than all that were acknowledged before it began.
+//!   what an earlier read has seen: it is on one replica at least, or on half of them if a `get` of a majority saw it
+//!   (N - R + 1 unless [`Rules::ordered`]).
+//! - A write to a majority is newer than all that a majority has acknowledged before it began ([`Rules::ordered`]).
 //! - Once everything is healed, each replica by itself holds all that was acknowledged or ever seen, and all hold the
 //!   same. A deletion has a version too, so a deleted key stays deleted until somebody writes it again.
 //!
@@ -266,6 +267,7 @@ impl<'h> Register<'h> {
         let writes: Vec<(usize, usize)> = (0..)
             .zip(&self.states)
             .filter_map(|(state, of)| Some((state, of.write?)))
+            .filter(|(_, write)| 2 * self.records[*write].quorum > self.rules.copies)
             .collect();
         for &(a, earlier) in &writes {
             for &(b, later) in &writes {
@@ -350,7 +352,10 @@ impl<'h> Register<'h> {
             Act::Write { .. } => earlier.quorum,
             // A get of a majority answers only once this many replicas hold what it shows.
             Act::Read { how: How::Get, .. } if 2 * earlier.quorum > copies => {
-                copies + 1 - earlier.quorum
+                match self.rules.ordered {
+                    true => copies.div_ceil(2),
+                    false => copies + 1 - earlier.quorum,
+                }
             }
             Act::Read { .. } => 1,
         };

@@ -13,6 +13,7 @@ mod members;
 mod plan;
 mod summary;
 
+use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
@@ -22,9 +23,10 @@ pub use self::members::{copies_of, members_of, strangers};
 pub use self::plan::Plan;
 pub use self::summary::{is_telling, summary};
 use super::answer::Reply;
-use super::ask::Asking;
 use super::client::Client;
+use super::contender::Contender;
 use super::history::Record;
+use super::register::Call;
 use crate::base::limits::VERIFY_RECORDS_MAX;
 pub use crate::remote::Server as Node;
 use crate::rt::plain::{Clock, threads};
@@ -41,6 +43,8 @@ const WRONG_MAX: usize = 5;
 #[derive(Debug, Default)]
 pub struct Watched {
     pub history: Vec<Record>,
+    /// What was done to the keys with conditional writes.
+    pub calls: Vec<Call>,
     /// Reads that were not answered or that failed, and requests that could not be sent.
     pub unanswered: u64,
     /// The first answers that no correct server gives.
@@ -63,6 +67,7 @@ impl Watched {
 enum Told {
     Observed(Vec<Record>),
     Unanswered,
+    Called(Call),
     /// See [`Heard::refusal`](caller::Heard::refusal).
     Refused(String),
     Wrong(String),
@@ -71,12 +76,23 @@ enum Told {
 /// Lets the clients work until the time is over or `stop` is raised.
 #[must_use]
 pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Watched {
+    watch(plan, nodes, clock, stop, false)
+}
+
+/// The same, and they also write a few further keys under conditions and with ends. Afterwards programs before 0.5.0 no
+/// longer open the data of the nodes.
+#[must_use]
+pub fn work_with_conditions(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Watched {
+    watch(plan, nodes, clock, stop, true)
+}
+
+fn watch(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop, contends: bool) -> Watched {
     let mut watched = Watched::default();
     // Not the caller's flag: reaching the limit must end this work and nothing else.
     let enough = Stop::default();
     let body = |id: usize, tell: &dyn Fn(Told)| {
         let over = || stop.is_raised() || enough.is_raised();
-        if let Err(error) = client(plan, nodes, clock, &over, id, tell) {
+        if let Err(error) = client(plan, nodes, clock, &over, (id, contends), tell) {
             tell(Told::Wrong(format!("client {id}: {error}")));
             enough.raise();
         }
@@ -84,11 +100,13 @@ pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Watched {
     threads::run(usize::from(plan.clients), body, |told| match told {
         Told::Observed(records) => {
             watched.history.extend(records);
-            if watched.history.len() >= VERIFY_RECORDS_MAX {
+            if watched.history.len() + watched.calls.len() >= VERIFY_RECORDS_MAX {
                 watched.full = true;
                 enough.raise();
             }
         }
+        Told::Called(call) => watched.calls.push(call),
+
         Told::Unanswered => watched.unanswered += 1,
         Told::Refused(why) => {
             watched.refused = Some(why);
@@ -104,7 +122,7 @@ fn client(
     nodes: &[Node],
     clock: Clock,
     over: &dyn Fn() -> bool,
-    id: usize,
+    (id, contends): (usize, bool),
     tell: &dyn Fn(Told),
 ) -> io::Result<()> {
     let mut caller = Caller::new(plan, clock)?;
@@ -113,6 +131,7 @@ fn client(
     // Each client has numbers of its own.
     let mut values = (1..).map(|nth| nth * u64::from(plan.clients) + u64::from(number));
     let mut new_value = || values.next().expect("numbers do not end");
+    let mut contender = contends.then(|| Contender::new(number, plan.seed, plan.terms().wording));
     let mut node = id % nodes.len();
     let start = clock.now();
     loop {
@@ -142,12 +161,39 @@ fn client(
         if matches!(heard.reply, Reply::Lost | Reply::Unasked) {
             node = client.rng.usize(..nodes.len());
             caller.rest(REST)?;
+        } else if let Some(mind) = contender.as_mut().filter(|_| client.rng.bool()) {
+            let told = contend(
+                mind,
+                &mut caller,
+                &nodes[node],
+                (plan.contended_at(passed), new_value()),
+            );
+
+            tell(told);
         }
         caller.rest(PACE)?;
     }
 }
 
+/// Sends one request for a key that all clients write under conditions.
+fn contend(
+    mind: &mut Contender,
+    caller: &mut Caller<'_>,
+    node: &Node,
+    (key, value): (u16, u64),
+) -> Told {
+    let bid = mind.next(key, value);
+    let heard = caller.send(node, mind.request(&bid));
+    if let Some(needed) = heard.refusal() {
+        return Told::Refused(format!("{needed}: {}: {}", node.host, heard.reply.show()));
+    }
+    match mind.note(&bid, (heard.invoke, heard.complete), &heard.reply) {
+        Ok(call) => call.map_or(Told::Unanswered, Told::Called),
+        Err(what) => Told::Wrong(wrong(node, &bid, &what, &heard.reply)),
+    }
+}
+
 /// An answer that no correct server gives, for people.
-fn wrong(node: &Node, asking: &Asking, what: &str, reply: &Reply) -> String {
+fn wrong(node: &Node, asking: &impl Debug, what: &str, reply: &Reply) -> String {
     format!("{}, {asking:?}: {what}: {}", node.host, reply.show())
 }

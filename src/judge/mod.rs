@@ -5,14 +5,18 @@
 //!                        (spelt as wording says)                                          per key explain them all?
 //! ```
 //!
+//! Keys with conditional writes have clients and a check of their own: [`contender`] and [`register`].
+//!
 //! All of it is pure but for [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
 pub mod answer;
 pub mod ask;
 pub mod client;
+pub mod contender;
 pub mod history;
 pub mod listing;
 pub mod live;
 mod order;
 pub mod record;
+pub mod register;
 pub mod wording;

@@ -67,7 +67,7 @@ pub struct Seen {
 pub struct Rules {
     /// Replicas of each key (N).
     pub copies: u16,
-    /// Writes of one key pass through one clock, so that later ones have greater versions.
+    /// A write to a majority has a greater version than all that a majority has acknowledged before it began.
     pub ordered: bool,
     /// A `get` that finds a deletion tells its version.
     pub deletions_told: bool,

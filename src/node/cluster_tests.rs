@@ -21,6 +21,7 @@ mod copies_tests;
 mod damage_tests;
 mod healing_tests;
 mod moves_tests;
+mod order_tests;
 mod start_tests;
 mod stop_tests;
 mod town;

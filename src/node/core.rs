@@ -124,6 +124,7 @@ impl<'r> Core<'r> {
             admission,
             encoder: Encoder {
                 date: Date::new(rt.wall_ms()),
+                now_ms: rt.wall_ms(),
                 counters: Rc::clone(&counters),
             },
             counters,
@@ -228,6 +229,7 @@ impl<'r> Core<'r> {
         self.now = self.rt.now();
         self.router.tick(self.now);
         self.encoder.date.refresh(self.router.shards.wall_ms);
+        self.encoder.now_ms = self.router.shards.now_ms();
         let mut worked = self.take_mail();
         self.hand_out();
         let mut events = std::mem::take(&mut self.events);

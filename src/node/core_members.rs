@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::core::Core;
+use super::mailbox::Asker;
 use super::mesh::{Guest, HandOver, Kind, Msg};
 use super::replica::link::{Context, Ended, Served};
 use super::replica::requests;
@@ -60,7 +61,9 @@ impl Core<'_> {
         let Some((served, cluster)) = served.zip(cluster.as_ref()) else {
             return;
         };
+        let mut motions = Vec::new();
         let mut context = Context {
+            motions: &mut motions,
             net: &mut self.net,
             shards: &mut self.router.shards,
             members: &cluster.members,
@@ -68,6 +71,9 @@ impl Core<'_> {
         };
         if let Err(ended) = serve(served, &mut context, &mut self.input) {
             self.end_served(token, &ended);
+        }
+        for (job, motion) in motions {
+            self.router.decide(Asker::Peer(job), motion);
         }
     }
 
@@ -144,6 +150,7 @@ impl Core<'_> {
             return;
         }
         members.peers.tick(&mut self.net);
+        self.router.sweep_promises();
         self.share_view();
         self.look_at_handoffs();
         let silent = |served: &Served| self.now.since(served.heard) > SERVED_SILENCE_MAX;

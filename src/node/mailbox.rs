@@ -21,7 +21,13 @@ pub(crate) enum Asker {
     Page { scan: u64, stream: usize },
     /// As `Request`, for one that is repairing this node's own copy.
     Repair(u64),
-    /// A write to several shards of this node, for one of them.
+    /// The queue of a key's conditional writes, for its step under way.
+    Decision(u64),
+    /// A plain write that has met a promise, for one of its rows.
+    Appeal(u64),
+    /// Work that this node has given itself.
+    Nobody,
+    /// A request to several shards of this node, for one of them.
     Gather(u64),
     /// Another core, under its own ticket.
     Core { core: usize, ticket: u64 },

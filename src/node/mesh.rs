@@ -15,7 +15,10 @@ use super::backups::{Order, Report};
 use super::counters::Snapshot;
 use super::outgoing::Outgoing;
 use super::sight::{Reach, View};
+use crate::base::condition::Proposal;
 use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -23,7 +26,7 @@ use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
 use crate::rt::room::Grant;
 use crate::store::completions::Failed;
-use crate::store::{Page, Refused, ScanRange};
+use crate::store::{Page, Refused, ScanRange, Store};
 use crate::wire::compare::{Head, Sum, Window};
 use crate::wire::proof::Ends;
 
@@ -72,6 +75,8 @@ pub(crate) enum Ask {
         rows: Vec<OwnedRow>,
         needed: u16,
     },
+    /// Carry out a conditional write.
+    Decide(Box<Motion>),
     /// Read or write this node's own copy alone.
     Own(OwnCopy),
     /// Counters of the receiving core and its shards.
@@ -84,9 +89,23 @@ pub(crate) enum OwnCopy {
     Fetch {
         key: Box<[u8]>,
         hash: KeyHash,
+        heed: Heed,
+    },
+    /// A version that none of these keys exceeds.
+    Newest {
+        shard: u16,
+        keys: Vec<Box<[u8]>>,
+        horizon: Version,
+        partial: bool,
+    },
+    Promise {
+        key: Box<[u8]>,
+        ballot: Version,
+        adds: bool,
     },
     /// The rows come with their versions.
     Apply {
+        heed: Heed,
         shard: u16,
         rows: Vec<OwnedRow>,
     },
@@ -99,6 +118,53 @@ pub(crate) enum OwnCopy {
     Compare(Box<Question>),
 }
 
+/// A conditional write on its way to the queue of its key.
+pub(crate) struct Motion {
+    pub key: Box<[u8]>,
+    pub proposal: Proposal,
+    /// The member that has passed it on; then it goes to no third one.
+    pub from: Option<NodeId>,
+}
+
+/// Whether a read or write of this node's own copy is told of promises ([`Failure::Outbid`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Heed {
+    Nothing,
+    Promises,
+    /// Of anything above this promise, which is the asker's own.
+    Above(Version),
+}
+
+impl Heed {
+    /// Whether the newest row of a key, which has just been read, counts.
+    pub(crate) fn check(
+        self,
+        store: &Store,
+        key: &[u8],
+        newest: Option<Version>,
+    ) -> Result<(), Failure> {
+        let own = match self {
+            Heed::Nothing => return Ok(()),
+            Heed::Promises if planted::is(Bug::ShownUnderPromise) => return Ok(()),
+            Heed::Promises => None,
+            Heed::Above(ballot) => Some(ballot),
+        };
+        let newest = newest.unwrap_or_default();
+        match store.promised_above(key, newest) {
+            promised if promised == own => Ok(()),
+            promised => Err(Failure::Outbid(promised.unwrap_or(newest))),
+        }
+    }
+}
+
+/// What a copy says when it is asked for its newest version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Bound {
+    pub version: Version,
+    /// It is still being sent its rows.
+    pub partial: bool,
+}
+
 /// The answer to an [`Ask`].
 pub(crate) enum Reply {
     /// The newest entry, a tombstone included.
@@ -107,6 +173,7 @@ pub(crate) enum Reply {
     Written(Result<Version, Failure>),
     /// Whether rows that came with their versions are durable here.
     Applied(Result<(), Failure>),
+    Bound(Result<Bound, Failure>),
     Page(Result<Page, Failure>),
     Compared(Result<Compared, Failure>),
     Snapshot(Box<Snapshot>),
@@ -142,6 +209,14 @@ pub(crate) enum Failure {
     Unreadable,
     /// The shard is closed because a file of it is damaged; the text says which. Nothing happened.
     Damaged(&'static str),
+    /// The condition is false of the version in force, which is zero if the key was never written. Nothing happened.
+    Unmet(Version),
+    /// Too many write this key under conditions; nothing happened.
+    Contended,
+    /// A write has met faults or other conditional writes, and cannot tell whether it has taken effect.
+    Undecided,
+    /// This was promised, so what a copy holds or has just stored does not count. Never told to clients.
+    Outbid(Version),
 }
 
 /// What is left of a disk that has no room for puts.
@@ -159,7 +234,7 @@ impl Failure {
     pub(crate) fn leaves_doubt(self) -> bool {
         matches!(
             self,
-            Failure::Unknown | Failure::Uncertain { .. } | Failure::Lost
+            Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Lost
         )
     }
 }
@@ -231,6 +306,8 @@ pub(crate) struct Guest {
     pub name: String,
     /// Which of its cores has dialled; `None`: it is of a version that does not say.
     pub core: Option<u16>,
+    /// Its program would misread rows with fields.
+    pub is_old: bool,
     pub ends: Ends,
     /// The 101, as far as it has not left yet; later answers are appended.
     pub unsent: Outgoing,

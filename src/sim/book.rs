@@ -4,7 +4,8 @@ use std::cell::{Cell, Ref, RefCell};
 
 use super::Violation;
 use crate::base::time::Instant;
-use crate::judge::history::Record;
+use crate::judge::history::{Outcome, Record};
+use crate::judge::register::{Call, Told};
 
 /// How many steps a failure reports.
 const STEPS_TOLD: usize = 80;
@@ -16,6 +17,10 @@ pub struct Report {
     pub acked: u64,
     pub not_applied: u64,
     pub unknown: u64,
+    /// Conditional writes that were done, whose condition was false, and whose outcome is unknown.
+    pub decided: u64,
+    pub unmet: u64,
+    pub undecided: u64,
     pub gets: u64,
     pub scans: u64,
     /// Reads that got an error, or no answer.
@@ -52,6 +57,9 @@ impl Report {
         self.acked += other.acked;
         self.not_applied += other.not_applied;
         self.unknown += other.unknown;
+        self.decided += other.decided;
+        self.unmet += other.unmet;
+        self.undecided += other.undecided;
         self.gets += other.gets;
         self.scans += other.scans;
         self.unread += other.unread;
@@ -83,6 +91,7 @@ struct Step {
 #[derive(Default)]
 pub(super) struct Book {
     records: RefCell<Vec<Record>>,
+    pub(super) calls: RefCell<Vec<Call>>,
     steps: RefCell<Vec<Step>>,
     sums: RefCell<Report>,
     broken: RefCell<Option<Violation>>,
@@ -98,6 +107,19 @@ impl Book {
         let (key, text) = (Some(record.key), record.to_string());
         self.note(record.complete, key, text);
         self.records.borrow_mut().push(record);
+    }
+
+    pub(super) fn call(&self, call: Call) {
+        self.note(call.complete, Some(call.key), call.to_string());
+        self.calls.borrow_mut().push(call);
+        if call.write.is_some_and(|change| change.condition.is_some()) {
+            self.count(|sums| match call.told {
+                Told::Wrote(Outcome::Acked(_)) => sums.decided += 1,
+                Told::Wrote(Outcome::Unknown) => sums.undecided += 1,
+                Told::Unmet(_) => sums.unmet += 1,
+                Told::Wrote(Outcome::NotApplied) | Told::Saw(..) => {}
+            });
+        }
     }
 
     pub(super) fn records(&self) -> Ref<'_, [Record]> {

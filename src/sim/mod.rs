@@ -18,6 +18,7 @@
 
 mod book;
 mod client;
+mod contender;
 mod line;
 mod nemesis;
 pub mod plan;
@@ -38,6 +39,7 @@ use self::town::{Machine, Town};
 use crate::base::level::Level;
 use crate::judge::ask::{Ask, Asking, Rows};
 use crate::judge::history::{self, How};
+use crate::judge::register;
 
 /// A broken promise, described so that it can be understood without the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +69,9 @@ pub fn run(plan: &Plan) -> Result<Report, Violation> {
     let mut report = book.sums();
     report.rotten = town.rotten_reads();
     report.trace = town.world.trace();
-    let (key, what) = match (lived, history::check(&book.records(), &plan.rules())) {
+    let judged = history::check(&book.records(), &plan.rules())
+        .and_then(|()| register::check(&book.calls.borrow(), plan.leeway()));
+    let (key, what) = match (lived, judged) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),
         (Ok(()), Err(found)) => (
@@ -89,6 +93,7 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
         rt.spawn(Client::new(&rt, id, plan, book).work());
     }
     book.busy.set(usize::from(plan.clients));
+    contender::start(town, plan, book);
     let mut nemesis = Nemesis::new(plan);
     until_idle(town, book, |town| nemesis.act(town, book))?;
     town.heal();
@@ -99,6 +104,10 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
     let auditor = Client::new(&rt, plan.clients, plan, book);
     rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(book)));
     until_idle(town, book, |_| {})?;
+    if plan.contenders > 0 {
+        contender::audit(town, plan, book);
+        until_idle(town, book, |_| {})?;
+    }
     if plan.rolling {
         rolling::roll(town, plan, book)?;
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 pub use crate::judge::client::Odds;
 use crate::judge::client::Terms;
 use crate::judge::history::Rules;
+use crate::judge::register::Leeway;
 use crate::judge::wording::{Keys, Wording};
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
@@ -37,6 +38,8 @@ pub struct Plan {
     /// REPAIR_INTERVAL.
     pub repair_every: Option<Duration>,
     pub clients: u16,
+    /// Further clients, which write under conditions.
+    pub contenders: u16,
     pub keys: u16,
     /// Bursts of requests of one client.
     pub bursts: usize,
@@ -127,6 +130,8 @@ impl Plan {
             timeout: Duration::from_millis([300, 2_000][rng.usize(..2)]),
             repair_every: None,
             clients: rng.u16(2..=6),
+            // From a generator of its own, so that all else is as without them.
+            contenders: [0, 0, 2, 4][fastrand::Rng::with_seed(seed ^ 0x636f_6e74).usize(..4)],
             keys: rng.u16(1..=8),
             bursts: rng.usize(10..30),
             burst_max: [1, 1, 3][rng.usize(..3)],
@@ -268,12 +273,20 @@ impl Plan {
         }
     }
 
+    pub(super) fn leeway(&self) -> Leeway {
+        Leeway {
+            // A core reads its clock once in a turn, and in whole milliseconds.
+            clocks: (!self.faults.skews).then_some(Duration::from_millis(5)),
+            forgets: self.nodes == 1,
+        }
+    }
+
     /// What the clients may hold the cluster to.
     #[must_use]
     pub fn rules(&self) -> Rules {
         Rules {
             copies: self.copies,
-            ordered: self.nodes == 1,
+            ordered: true,
             deletions_told: self.nodes > 1,
         }
     }

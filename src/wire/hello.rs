@@ -14,7 +14,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      its core that dials         X-KV-Replaced: yes   the dialler had another data directory
-//!                                                  X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 2       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The digest decides whether two nodes agree on who owns what; the fields that it covers are sent so that a refusal
@@ -37,6 +37,9 @@ use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 pub const PATH: &str = "/internal/peer";
 /// The protocol asked for in `Upgrade`, with the version of its frames.
 pub const PROTOCOL: &str = "kvpeer/1";
+/// What members speak that know fields and the messages of `order`.
+pub const SPEAKS_ORDER: u16 = 2;
+
 /// What an end says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
@@ -67,9 +70,7 @@ pub fn put_dialler(request_head: &mut Vec<u8>, core: u16) {
 /// Which core of the dialler a request comes from; `None`: version 0.1.0 does not say.
 #[must_use]
 pub fn dialler<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
-    let mut fields = fields.into_iter();
-    let (_, core) = fields.find(|(name, _)| name.eq_ignore_ascii_case(DIALLER))?;
-    str::from_utf8(core).ok()?.parse().ok()
+    number(fields, DIALLER)
 }
 
 /// Adds to an answer that the dialler came with another data directory once, and was accepted with this one.
@@ -82,6 +83,23 @@ pub fn put_replaced(answer_head: &mut Vec<u8>) {
 pub fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
     let mut fields = fields.into_iter();
     fields.any(|(name, value)| name.eq_ignore_ascii_case(REPLACED) && value.trim_ascii() == b"yes")
+}
+
+/// Adds to either head that its sender knows rows with fields and the messages of `order`.
+pub fn put_speaks(head: &mut Vec<u8>) {
+    put_last(head, SPEAKS, SPEAKS_ORDER);
+}
+
+/// What the sender of a head speaks; 1: it is of a version before 0.5.0, which does not say.
+#[must_use]
+pub fn speaks<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
+    number(fields, SPEAKS).unwrap_or(1)
+}
+
+fn number<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>, of: &str) -> Option<u16> {
+    let mut fields = fields.into_iter();
+    let (_, text) = fields.find(|(name, _)| name.eq_ignore_ascii_case(of))?;
+    str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
 /// Adds a field to a whole head.
@@ -363,6 +381,7 @@ const CORES: &str = "X-KV-Cores";
 const SHARDS: &str = "X-KV-Shards";
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
+const SPEAKS: &str = "X-KV-Speaks";
 const PROOF: &str = "X-KV-Proof";
 
 /// Fields that come once.

@@ -9,6 +9,7 @@
 //!           [from] [after] [to] [slices 512]  85 Digest   version, sum u32
 //! 05 Proof  mac 32                            86 Page     flags u8, [resume], rows
 //! 06 Compare                                  87 Same, 88 Heads: see `compare`
+//! 10 to 14                                    90 to 92: see `order`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state
@@ -28,12 +29,14 @@
 
 use crate::base::codec::{Cursor, Short, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX, VALUE_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX,
+    STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::record::{Entry, Row, State};
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 use crate::wire::compare::{self, Compare, Head};
+use crate::wire::order::Order;
 use crate::wire::proof::Mac;
 
 /// One message. Keys and values are borrowed from the frame, or from wherever the sender has them.
@@ -82,6 +85,9 @@ pub enum Message<'a> {
         resume: Option<&'a [u8]>,
     },
 
+    /// A request or an answer about the order of writes.
+    Order(Order<'a>),
+
     /// A kind that this version does not know, whatever its body. If it is a request, answer `Refused { Unsupported }`;
     /// if it is an answer, the request failed.
     Unknown(u8),
@@ -119,6 +125,8 @@ pub enum Why {
     Unsupported = 6,
     /// This copy is still being sent its rows: what it has is no answer.
     Partial = 7,
+    /// Too many want to write this key under a condition; nothing was done.
+    Contended = 8,
 }
 
 impl Why {
@@ -131,6 +139,7 @@ impl Why {
             5 => Why::Unreadable,
             6 => Why::Unsupported,
             7 => Why::Partial,
+            8 => Why::Contended,
             _ => Why::Unknown,
         }
     }
@@ -180,7 +189,7 @@ const ROWS_OVERHEAD_BYTES: usize = 1 + (3 + SCAN_BOUND_BYTES_MAX) + 3;
 const _: () = assert!(size_of::<Row<'_>>() <= 4 * ROW_BYTES_MIN);
 // One row always fits: its two lengths take four bytes each at most.
 const _: () = assert!(
-    ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + VALUE_BYTES_MAX
+    ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + STORED_VALUE_BYTES_MAX
         <= FRAME_BODY_BYTES_MAX
 );
 const _: () = assert!(MESSAGE_ROWS_MAX < 1 << 21 && SCAN_BOUND_BYTES_MAX < 1 << 21);
@@ -190,6 +199,18 @@ impl<'a> Message<'a> {
     #[must_use]
     pub fn is_answer(&self) -> bool {
         self.kind() & ANSWER != 0
+    }
+
+    /// Whether it is of a kind that members before 0.5.0 know, and holds a row that they would misread.
+    #[must_use]
+    pub fn has_fields(&self) -> bool {
+        match self {
+            Message::Write { rows } | Message::Page { rows, .. } => {
+                rows.iter().any(|row| row.entry.version.has_fields())
+            }
+            Message::Got { entry } => entry.is_some_and(|entry| entry.version.has_fields()),
+            _ => false,
+        }
     }
 
     /// The answer to a `Read` of the digest.
@@ -217,6 +238,7 @@ impl<'a> Message<'a> {
             Message::Compare(_) => COMPARE,
             Message::Same => SAME,
             Message::Heads { .. } => HEADS,
+            Message::Order(order) => order.kind(),
             Message::Unknown(kind) => *kind,
         }
     }
@@ -241,6 +263,7 @@ impl<'a> Message<'a> {
                 put_prefixed(out, key);
             }
             Message::Scan(scan) => scan.put(out),
+            Message::Order(order) => order.put(out),
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
             Message::Compare(compare) => compare.put(out),
@@ -303,7 +326,10 @@ impl<'a> Message<'a> {
                     rows: read_rows(cursor)?,
                 }
             }
-            _ => return Ok(Message::Unknown(kind)),
+            _ => match Order::read(kind, cursor)? {
+                Some(order) => Message::Order(order),
+                None => return Ok(Message::Unknown(kind)),
+            },
         };
         cursor.is_empty().then_some(message).ok_or(Malformed)
     }
@@ -379,7 +405,7 @@ fn read_slices(cursor: &mut Cursor<'_>, present: bool) -> Result<Option<Box<Slic
         .transpose()
 }
 
-fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
+pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     assert!(
         rows.len() <= MESSAGE_ROWS_MAX,
         "{} rows in one message",
@@ -392,7 +418,7 @@ fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     }
 }
 
-fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
+pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
     out.push(match entry.state {
         State::Deleted => DELETED,
         State::Live { text: false, .. } => LIVE,
@@ -404,7 +430,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
     }
 }
 
-fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<Row<'a>>, Malformed> {
+pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<Row<'a>>, Malformed> {
     let count = read_count(cursor)?;
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
@@ -426,16 +452,20 @@ fn read_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
 }
 
 /// `None`: absent.
-fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>>, Malformed> {
+pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>>, Malformed> {
     let state = cursor.u8()?;
     if state == ABSENT {
         return Ok(None);
     }
     let version = read_version(cursor)?;
+    let bytes_max = match version.has_fields() {
+        true => STORED_VALUE_BYTES_MAX,
+        false => VALUE_BYTES_MAX,
+    };
     let state = match state {
         DELETED => State::Deleted,
         LIVE | TEXT => State::Live {
-            value: read_bytes(cursor, VALUE_BYTES_MAX)?,
+            value: read_bytes(cursor, bytes_max)?,
             text: state == TEXT,
         },
         _ => return Err(Malformed),

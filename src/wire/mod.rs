@@ -9,7 +9,7 @@
 //!    | <---- Pong Written Got Digest Page Same .., in any order     |  frame::put
 //! ```
 //!
-//! Reading order: `message` (what is said; `compare` is its part about differences), `frame` (the envelope), `hello`
+//! Reading order: `message` (what is said; `compare` and `order` are parts of it), `frame` (the envelope), `hello`
 //! and `proof` (who may say it).
 //!
 //! Invariants
@@ -27,6 +27,7 @@ pub mod compare;
 pub mod frame;
 pub mod hello;
 pub mod message;
+pub mod order;
 pub mod proof;
 
 /// Golden files of bytes: hex, `#` starts the title of a block.

@@ -37,7 +37,7 @@ fn promises_are_kept_while_nodes_die_and_pause() {
     let at_work = {
         let (plan, nodes, over) = (plan.clone(), nodes.clone(), over.clone());
         // Not in a scope: a failed assertion would wait for the clients.
-        std::thread::spawn(move || live::work(&plan, &nodes, clock, &over))
+        std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
     };
     for round in 0..ROUNDS {
         disturb(&mut trio, round % 3, (round + 1) % 3);
@@ -50,7 +50,11 @@ fn promises_are_kept_while_nodes_die_and_pause() {
     println!("{}", summary(&watched.history, watched.unanswered));
     assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
-    if let Err(broken) = plan.judge(&watched.history) {
+    assert!(watched.calls.len() > 100, "{}", watched.calls.len());
+    if let Err(broken) = plan
+        .judge(&watched.history)
+        .and(plan.judge_calls(&watched.calls))
+    {
         panic!("key {}: {}", broken.key, broken.text);
     }
     let scans: Vec<_> = trio.running().map(|node| get(node, "/scan?r=1")).collect();

@@ -22,6 +22,7 @@ mod backup;
 mod damage;
 mod load;
 mod namespaces;
+mod order;
 mod quorum;
 mod strangers;
 mod together;

@@ -245,6 +245,38 @@ fn partitions() {
     }
     one_node_is_cut_off(&networks);
     frames_are_lost_one_way(&networks);
+    conditions_hold_with_two_leaders(&networks);
+}
+
+/// Nodes 1 and 2 do not hear each other, so both lead the same keys. The clients are beside node 3 and reach all.
+fn conditions_hold_with_two_leaders(networks: &Networks) {
+    networks.cut(&[(1, 2), (2, 1)]);
+    networks.is(1, "degraded", &[2]);
+    networks.is(2, "degraded", &[1]);
+    let mut verify = networks.inside(3, env!("CARGO_BIN_EXE_kvstore"));
+    verify
+        .args(["verify", "-conditions", "-duration", "5s"])
+        .args([3, 2, 1].map(|at| format!("10.77.0.{at}:{PORT}")));
+    let running = verify
+        .current_dir(networks.dir.path())
+        .stdout(std::process::Stdio::piped())
+        .spawn();
+    let mut running = running.expect("ip runs");
+    until("at work", || {
+        let (_, text) = networks.ask(3, "/scan?prefix=kvstore-verify&keys=true", None);
+        // They go on to another key each second.
+        let is_over = running.try_wait().expect("a child").is_some();
+        (is_over || text.contains(":60003") || text.contains(":60004"))
+            .then_some(())
+            .ok_or(text)
+    });
+    networks.heal();
+    let ended = running.wait_with_output().expect("it ends");
+    let text = String::from_utf8_lossy(&ended.stdout);
+    assert!(
+        ended.status.success() && text.contains("linearizability"),
+        "{text}"
+    );
 }
 
 /// The minority serves requests that need one copy and refuses the rest; the majority serves everything that needs no

@@ -13,7 +13,7 @@ fn verify_watches_a_node_die_and_come_back() {
     let dir = scratch();
     let urls = [0, 1, 2].map(|at| format!("http://localhost:{}", trio.port(at)));
     let mut child = command(dir.path())
-        .args(["verify", "-duration", "3s", "-seed", "7"])
+        .args(["verify", "-duration", "3s", "-seed", "7", "-conditions"])
         .args(&urls)
         .stdout(Stdio::piped())
         .spawn()

@@ -69,8 +69,13 @@ impl Mixed {
         mixed
     }
 
-    /// Starts one member, with today's program unless another one is named.
     fn member(&self, at: usize, program: Option<&Path>) -> Node {
+        self.try_member(at, program)
+            .unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
+    }
+
+    /// Starts one member, with today's program unless another one is named.
+    fn try_member(&self, at: usize, program: Option<&Path>) -> Result<Node, String> {
         let cwd = self.dir.path().join(at.to_string());
         std::fs::create_dir_all(&cwd).expect("scratch is writable");
         let mut run = match program {
@@ -89,10 +94,7 @@ impl Mixed {
             ("MEMTABLE_SIZE", "64KB"),
             ("REPAIR_INTERVAL", "1s"),
         ]);
-        match Node::try_run(run, &cwd, self.ports[at], &["-cores", "1"]) {
-            Ok(node) => node,
-            Err(text) => panic!("node {at} does not start:\n{text}"),
-        }
+        Node::try_run(run, &cwd, self.ports[at], &["-cores", "1"])
     }
 
     fn is_whole(&self) {
@@ -101,13 +103,17 @@ impl Mixed {
         }
     }
 
-    /// Replaces the program of one node as an operator does, and goes on once nobody lacks anything.
-    fn replace(&mut self, at: usize, program: Option<&Path>) {
+    fn restart(&mut self, at: usize, program: Option<&Path>) {
         let old = self.nodes.remove(at);
         assert_eq!(old.stop().code(), Some(0));
         let new = self.member(at, program);
         self.nodes.insert(at, new);
         self.is_whole();
+    }
+
+    /// Replaces the program of one node as an operator does, and goes on once nobody lacks anything.
+    fn replace(&mut self, at: usize, program: Option<&Path>) {
+        self.restart(at, program);
         for node in &self.nodes {
             let owed = || metric(node, &["hint_bytes"]);
             until("without hints", || match owed() {
@@ -209,4 +215,49 @@ fn a_released_cluster_is_upgraded_node_by_node_and_back() {
             Err(why) => println!("skipped: {why}"),
         }
     }
+}
+
+#[test]
+fn conditions_begin_with_the_last_upgrade_and_end_the_way_back() {
+    let program = match released(RELEASED[0]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = Mixed::start(&program);
+    let targets = ["/put?if=any&w=3", "/put?ttl=1h", "/batch?ttl=1h"];
+    let ask = |node: &Node, target| {
+        let body = br#"{"key":"k","value":"v","items":[{"key":"k","value":"v"}]}"#;
+        node.connect().post(target, body).expect("an answer")
+    };
+    for at in [2, 1] {
+        mixed.restart(at, None);
+        for target in targets {
+            let (answer, old) = (
+                ask(&mixed.nodes[2], target),
+                format!("localhost:{}", mixed.ports[0]),
+            );
+            assert!(
+                answer.status == 503 && answer.text().contains(&old),
+                "{}",
+                answer.text()
+            );
+        }
+    }
+    mixed.restart(0, None);
+    for (node, target) in mixed.nodes.iter().zip(targets) {
+        until("upgraded", || {
+            let answer = ask(node, target);
+            (answer.status == 200).then_some(()).ok_or(answer.text())
+        });
+    }
+    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
+    let refused = mixed
+        .try_member(0, Some(&program))
+        .err()
+        .expect("it does not start");
+    assert!(refused.contains("format 3 is unknown"), "{refused}");
+    assert_eq!(
+        get(&mixed.member(0, None), "/kv/k?r=1"),
+        (200, "v".to_owned())
+    );
 }

@@ -111,7 +111,7 @@ fn what_a_body_says_about_consistency_counts() {
         ),
         (
             "/put",
-            r#"{"key":"a","value":"x","ttl":60,"if":"absent"}"#,
+            r#"{"key":"a","value":"x","ttl":60,"if":"any"}"#,
             200,
             "OK",
         ),

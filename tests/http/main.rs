@@ -8,6 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod clients;
+mod conditions;
 mod connections;
 mod damage;
 mod routes;

@@ -2,7 +2,7 @@
 
 use crate::server::{End, GET, Reply, Server, get_request, put_request};
 
-fn one(server: &Server, name: &str, request: &str, status: u16) -> Reply {
+pub(crate) fn one(server: &Server, name: &str, request: &str, status: u16) -> Reply {
     let want = [(GET, status)];
     server
         .exchange(name, request.as_bytes(), &want, End::Kept)
@@ -122,10 +122,13 @@ fn a_value_the_client_holds_is_not_sent_again_and_no_condition_is_ignored() {
     }
     for (method, condition) in [
         ("PUT", "If-None-Match: *\r\n"),
-        ("PUT", "if-match: \"other\"\r\n"),
-        ("DELETE", "If-Match: \"other\"\r\n"),
+        ("PUT", "if-match: \"0000000000000001.00000001\"\r\n"),
+        ("DELETE", "If-Match: \"ffffffffffffffff.00000001\"\r\n"),
     ] {
-        ask(method, condition, "new", 501);
+        assert_eq!(
+            ask(method, condition, "new", 412).field("ETag"),
+            Some(&*tag)
+        );
         assert_eq!(ask("GET", "", "", 200).body, b"old", "{method} {condition}");
     }
     ask("PUT", "", "new", 200);

@@ -28,7 +28,7 @@ use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kvstore::base::planted::{self, BUGS, Bug, CLUSTER_BUGS, ROOM_BUGS};
+use kvstore::base::planted::{self, BUGS, Bug, CLUSTER_BUGS, ORDER_BUGS, ROOM_BUGS};
 use kvstore::rt::sim::disk::{Fault, Op};
 use kvstore::sim::plan::{Faults, NODES_MAX};
 use kvstore::sim::{self, Violation};
@@ -278,6 +278,10 @@ fn cluster() {
         for count in [resets, kills, crashes, stops, pauses, skews] {
             assert!(count > 50, "{sum:?}");
         }
+        assert!(
+            sum.decided > 1_000 && sum.unmet > 1_000 && sum.undecided > 20,
+            "{sum:?}"
+        );
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
     }
@@ -291,9 +295,18 @@ fn cluster_of(seed: u64) -> Result<sim::Report, Violation> {
 /// keep their promises without the bug.
 #[test]
 fn planted_bugs_are_caught_by_clients() {
-    let mut unseen = Vec::new();
     let of_one = [Bug::AckBeforeSync, Bug::ReplaySkips, Bug::BlockUnchecked];
-    for bug in of_one.into_iter().chain(CLUSTER_BUGS) {
+    clients_catch(of_one.into_iter().chain(CLUSTER_BUGS));
+}
+
+#[test]
+fn planted_bugs_in_the_order_of_writes_are_caught() {
+    clients_catch(ORDER_BUGS);
+}
+
+fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
+    let mut unseen = Vec::new();
+    for bug in bugs {
         planted::plant(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
         let story = |seed| sim::run(&provoking(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
@@ -338,6 +351,8 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::PartialAnswers => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
+        Bug::LogNotDrained => plan.nodes == 1,
+        _ if ORDER_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
     }
 }
@@ -366,6 +381,24 @@ fn provoking(bug: Bug, plan: sim::plan::Plan) -> sim::plan::Plan {
                 new_disk: true,
                 pauses: true,
                 resets: true,
+                ..Faults::default()
+            },
+            ..plan
+        },
+        // Broken links make several nodes lead the same key.
+        _ if ORDER_BUGS.contains(&bug) => sim::plan::Plan {
+            clients: 1,
+            contenders: 8,
+            bursts: 60,
+            think_ms_max: 20,
+            fault_ms: 20,
+            rolling: false,
+            victim: None,
+            repair_every: None,
+            value_bytes_max: 0,
+            faults: Faults {
+                resets: true,
+                skews: bug == Bug::StampedUnasked,
                 ..Faults::default()
             },
             ..plan

@@ -8,6 +8,7 @@ use crate::base::time::Instant;
 use crate::judge::answer::Reply;
 use crate::judge::ask::Asking;
 use crate::judge::wording::Wording;
+use crate::remote::Request;
 use crate::remote::line::Line;
 use crate::rt::plain::Clock;
 
@@ -40,7 +41,10 @@ impl<'p> Caller<'p> {
 
     /// Sends a request to a node and waits for the reply.
     pub(super) fn ask(&mut self, node: &Node, asking: &Asking) -> Heard {
-        let request = asking.request(&self.wording);
+        self.send(node, asking.request(&self.wording))
+    }
+
+    pub(super) fn send(&mut self, node: &Node, request: Request) -> Heard {
         let request = request.with("Authorization", self.authorization);
         let invoke = self.clock.now();
         let reply = self.line.ask(node, &request, PATIENCE).into();
@@ -59,11 +63,20 @@ impl<'p> Caller<'p> {
 impl Heard {
     /// What is needed before the node answers these clients at all; `None`: it does answer them.
     pub(super) fn refusal(&self) -> Option<&'static str> {
-        match self.reply {
+        match &self.reply {
             Reply::Answer {
                 status: 401 | 403, ..
             } => Some("CLIENT_TOKEN must be a token that may write"),
             Reply::Answer { status: 421, .. } => Some("a node must be called by a name it knows"),
+            Reply::Answer {
+                status: 400 | 503,
+                body,
+                ..
+            } if body.starts_with(b"unknown parameter")
+                || body.starts_with(b"conditions and ttl need") =>
+            {
+                Some("-conditions needs 0.5.0 or later on every member")
+            }
             _ => None,
         }
     }

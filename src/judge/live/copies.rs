@@ -141,7 +141,9 @@ pub fn clear_up(
         .collect();
     // An earlier signal has ended the observation; only a new one ends this.
     let was_raised = stop.is_raised();
-    for key in written(&watched.history) {
+    let mut keys = written(&watched.history);
+    keys.extend(watched.calls.iter().map(|call| call.key));
+    for key in keys {
         if stop.is_raised() && !was_raised {
             left += 1;
             continue;

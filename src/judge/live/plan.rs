@@ -11,7 +11,9 @@ use std::time::Duration;
 use crate::base::level::Level;
 use crate::judge::ask::{Ask, Asking};
 use crate::judge::client::{Odds, Terms};
+use crate::judge::contender::FIRST_KEY;
 use crate::judge::history::{Record, Rules, Unexplained, check};
+use crate::judge::register::{self, Call, Leeway};
 use crate::judge::wording::{Keys, Wording};
 
 /// The most letters after the number in a value.
@@ -19,7 +21,9 @@ const VALUE_BYTES_MAX: usize = 100;
 /// Each key of a generation gets about as many requests as one client sends in this time.
 const PER_KEY: Duration = Duration::from_secs(1);
 /// The most keys of all generations together: their names have five digits.
-const KEYS_MAX: u64 = 60_000;
+const KEYS_MAX: u64 = FIRST_KEY as u64;
+/// The most keys with conditional writes, which follow these.
+const CONTENDED_MAX: u32 = 5_000;
 /// The most keys that one request asks about.
 const NEIGHBOURS: u16 = 4;
 
@@ -74,6 +78,23 @@ impl Plan {
         generation * keys + from..generation * keys + to
     }
 
+    /// The one key that clients write under conditions, `passed` after the start.
+    pub(super) fn contended_at(&self, passed: Duration) -> u16 {
+        let each = PER_KEY.max(self.duration / CONTENDED_MAX);
+        FIRST_KEY + (passed.as_nanos() / each.as_nanos()).min(CONTENDED_MAX.into()) as u16
+    }
+
+    /// Checks whether the keys with conditional writes were linearizable.
+    pub fn judge_calls(&self, calls: &[Call]) -> Result<(), Unexplained> {
+        register::check(
+            calls,
+            Leeway {
+                clocks: None,
+                forgets: self.copies == 1,
+            },
+        )
+    }
+
     pub(super) fn terms(&self) -> Terms {
         Terms {
             wording: Wording {
@@ -105,7 +126,7 @@ impl Plan {
     pub fn judge(&self, history: &[Record]) -> Result<(), Unexplained> {
         let rules = Rules {
             copies: self.copies,
-            // One clock orders all writes only on a node without peers, and nothing here says that this is one.
+            // Members before 0.5.0 do not promise it. Of later ones `judge_calls` demands it.
             ordered: false,
             // A node without peers does not name the versions of deletions.
             deletions_told: self.copies > 1,

@@ -12,6 +12,7 @@ use super::body::{self, BadBody, Item};
 use super::refusal::Refusal;
 use super::routes::{self, ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, needs};
 use super::rows::Shown;
+use super::terms::{self, Terms};
 use super::tokens::Right;
 use crate::base::level::Level;
 use crate::base::limits::{
@@ -35,16 +36,16 @@ pub(crate) enum Op<'a> {
         /// Only this version or a later one is good enough.
         after: Version,
     },
-    Put(Item<'a>, Level),
+    Put(Item<'a>, Terms),
     /// A write whose value may be any bytes.
     PutBytes {
         key: Cow<'a, [u8]>,
         value: Cow<'a, [u8]>,
-        level: Level,
+        terms: Terms,
     },
     Delete {
         key: Cow<'a, [u8]>,
-        level: Level,
+        terms: Terms,
     },
     Batch(Vec<Change<'a>>, Level),
     Scan {
@@ -90,11 +91,11 @@ const PARAMETER_BYTES_SHOWN: usize = 64;
 /// What a head asks for: a complete operation, or one whose body is still to come.
 enum Asked<'a> {
     Whole(Op<'a>),
-    Put(Level),
-    PutBytes(Cow<'a, [u8]>, Level),
-    Batch(Level),
+    Put(Terms),
+    PutBytes(Cow<'a, [u8]>, Terms),
+    Batch(Terms),
     /// The key is in the body.
-    Delete(Level),
+    Delete(Terms),
 }
 
 /// Bodies up to this length are allowed after any head: what [`judge`] returns is not less.
@@ -119,27 +120,32 @@ pub(crate) fn decode<'a>(
 ) -> Result<Op<'a>, Refusal> {
     match decode_head(request, admission, guarded)? {
         Asked::Whole(op) => Ok(op),
-        Asked::Put(level) => {
+        Asked::Put(terms) => {
             let (item, said) = body::put_at(request.body)?;
-            Ok(Op::Put(item, one_of(level, said)?))
+            Ok(Op::Put(item, terms.and(said, request)?))
         }
-        Asked::PutBytes(key, level) => Ok(Op::PutBytes {
+        Asked::PutBytes(key, terms) => Ok(Op::PutBytes {
             key,
             value: request.body.into(),
-            level,
+            terms: terms.and(Terms::default(), request)?,
         }),
-        Asked::Batch(level) => {
-            let (items, said) = body::batch_at(request.body)?;
-            Ok(Op::Batch(items, one_of(level, said)?))
+        Asked::Batch(terms) => {
+            let (mut items, said) = body::batch_at(request.body)?;
+            let terms = terms.and(said, request)?;
+            if let Some(ttl) = terms.ttl {
+                for item in &mut items {
+                    item.ttl.get_or_insert(ttl);
+                }
+            }
+            Ok(Op::Batch(items, terms.level))
         }
         Asked::Delete(_) if request.body.is_empty() => Err(Refusal::MissingKey(NO_KEY)),
-        Asked::Delete(level) => {
+        Asked::Delete(terms) => {
             let (key, said) = body::delete_at(request.body)?;
-            let (key, level) = (
-                Cow::Owned(key.into_owned().into_bytes()),
-                one_of(level, said)?,
-            );
-            Ok(Op::Delete { key, level })
+            Ok(Op::Delete {
+                key: Cow::Owned(key.into_owned().into_bytes()),
+                terms: terms.and(said, request)?,
+            })
         }
     }
 }
@@ -212,30 +218,30 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
             get(request, in_path(request.path)?, level(word, copies)?)?
         }
         (Target::Put, Method::Post | Method::Put) => {
-            return Ok(Asked::Put(level_of_write(request)?));
+            return Ok(Asked::Put(terms_of_put(request)?));
         }
-        (Target::Batch, Method::Post) => return Ok(Asked::Batch(level_of_write(request)?)),
+        (Target::Batch, Method::Post) => {
+            let [word, copies, ttl] = parameters(request, &routes::OF_BATCH)?;
+            return Terms::of_head(request, level(word, copies)?, [ttl.as_deref(), None])
+                .map(Asked::Batch);
+        }
         (Target::Bytes, Method::Put) => {
             let key = in_path(request.path)?;
             // Otherwise a scan, whose answer is JSON, could not name it.
             if std::str::from_utf8(&key).is_err() {
                 return Err(BadBody::new("a key must be UTF-8").into());
             }
-            return Ok(Asked::PutBytes(key, level_of_write(request)?));
+            return Ok(Asked::PutBytes(key, terms_of_put(request)?));
         }
         (Target::Delete, Method::Post | Method::Delete) => {
-            let [key, word, copies] = parameters(request, &routes::OF_DELETE)?;
-            let level = level(word, copies)?;
-            if key.is_none() {
-                return Ok(Asked::Delete(level));
-            }
-            let key = in_query(key)?;
-            Op::Delete { key, level }
+            let [key, others @ ..] = parameters(request, &routes::OF_DELETE)?;
+            let key = key.map(|key| judge_key(key, NO_KEY)).transpose()?;
+            return delete(request, key, others);
         }
-        (Target::Bytes, Method::Delete) => Op::Delete {
-            key: in_path(request.path)?,
-            level: level_of_write(request)?,
-        },
+        (Target::Bytes, Method::Delete) => {
+            let key = Some(in_path(request.path)?);
+            return delete(request, key, parameters(request, &routes::OF_REMOVE)?);
+        }
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Scan, Method::Get | Method::Head) => many::scan(request)?,
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
@@ -255,10 +261,12 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
 
 /// Refuses writes that would be carried out in another way than they are meant.
 fn may_write(request: &Request<'_>) -> Result<(), Refusal> {
-    match (request.is_conditional, request.is_encoded) {
-        (true, _) => Err(Refusal::Conditional),
-        (_, true) => Err(Refusal::Encoded),
-        _ => Ok(()),
+    if request.is_conditional {
+        terms::judge_fields(request)?;
+    }
+    match request.is_encoded {
+        true => Err(Refusal::Encoded),
+        false => Ok(()),
     }
 }
 
@@ -272,15 +280,6 @@ fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
     Op::Options {
         allow,
         wanted: admission::fields_wanted(request.fields).into(),
-    }
-}
-
-/// The consistency that the query and the body ask for together.
-fn one_of(query: Level, body: Level) -> Result<Level, Refusal> {
-    match (query, body) {
-        (level, Level::Default) | (Level::Default, level) => Ok(level),
-        (query, body) if query == body => Ok(query),
-        _ => Err(BadBody::new("the query and the body ask for different consistencies").into()),
     }
 }
 
@@ -314,9 +313,29 @@ fn wants_prometheus(request: &Request<'_>) -> Result<bool, Refusal> {
 }
 
 /// Of a write whose key and value are elsewhere.
-fn level_of_write(request: &Request<'_>) -> Result<Level, Refusal> {
-    let [word, copies] = parameters(request, &routes::OF_WRITE)?;
-    level(word, copies)
+fn terms_of_put(request: &Request<'_>) -> Result<Terms, Refusal> {
+    let [word, copies, ttl, condition] = parameters(request, &routes::OF_PUT)?;
+    Terms::of_head(
+        request,
+        level(word, copies)?,
+        [ttl.as_deref(), condition.as_deref()],
+    )
+}
+
+/// `key`: `None` if it is in the body.
+fn delete<'a>(
+    request: &Request<'_>,
+    key: Option<Cow<'a, [u8]>>,
+    [word, copies, condition]: query::Values<'_, 3>,
+) -> Result<Asked<'a>, Refusal> {
+    let terms = Terms::of_head(request, level(word, copies)?, [None, condition.as_deref()])?;
+    Ok(match key {
+        Some(key) => Asked::Whole(Op::Delete {
+            key,
+            terms: terms.and(Terms::default(), request)?,
+        }),
+        None => Asked::Delete(terms),
+    })
 }
 
 /// `?consistency=one|quorum|all`, or a number of copies: `w` for writes, `r` for reads.
@@ -371,15 +390,15 @@ impl Op<'_> {
                 level,
                 after,
             },
-            Op::Put(item, level) => Op::Put(own_item(item), level),
-            Op::PutBytes { key, value, level } => Op::PutBytes {
+            Op::Put(item, terms) => Op::Put(own_item(item), terms),
+            Op::PutBytes { key, value, terms } => Op::PutBytes {
                 key: own(key),
                 value: own(value),
-                level,
+                terms,
             },
-            Op::Delete { key, level } => Op::Delete {
+            Op::Delete { key, terms } => Op::Delete {
                 key: own(key),
-                level,
+                terms,
             },
             Op::Batch(items, level) => {
                 Op::Batch(items.into_iter().map(Change::into_owned).collect(), level)
@@ -411,6 +430,15 @@ impl Op<'_> {
                 allow,
                 wanted: own(wanted),
             },
+        }
+    }
+
+    /// The key and the terms of a write of one key.
+    pub(crate) fn single(&self) -> Option<(&[u8], &Terms)> {
+        match self {
+            Op::Put(item, terms) => Some((item.key.as_bytes(), terms)),
+            Op::PutBytes { key, terms, .. } | Op::Delete { key, terms } => Some((key, terms)),
+            _ => None,
         }
     }
 

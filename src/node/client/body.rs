@@ -14,9 +14,12 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::time::Duration;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
+use super::terms::{BAD_IF, BAD_TTL, Terms, ttl_of};
+use crate::base::condition::Condition;
 use crate::base::level::Level;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::status::Status;
@@ -54,20 +57,22 @@ pub fn put(body: &[u8]) -> Result<Item<'_>, BadBody> {
     put_at(body).map(|(item, _)| item)
 }
 
-/// As [`put`], with the consistency that the body asks for.
-pub(super) fn put_at(body: &[u8]) -> Result<(Item<'_>, Level), BadBody> {
+/// As [`put`], with the terms that the body asks for.
+pub(super) fn put_at(body: &[u8]) -> Result<(Item<'_>, Terms), BadBody> {
     let fields: Fields<'_> = object(body, r#"{"key":...,"value":...}"#)?;
-    let level = fields.said.level()?;
+    let terms = fields.said.terms()?;
     let item = fields.judge().map_err(|fault| fault.bad)?;
-    Ok((item, level))
+    Ok((item, terms))
 }
 
-/// Parses the body of `POST /delete`: the key, and the consistency.
-pub(super) fn delete_at(body: &[u8]) -> Result<(Cow<'_, str>, Level), BadBody> {
-    let fields: Fields<'_> = object(body, r#"{"key":...}"#)?;
-    let level = fields.said.level()?;
+/// Parses the body of `POST /delete`: the key, and the terms.
+pub(super) fn delete_at(body: &[u8]) -> Result<(Cow<'_, str>, Terms), BadBody> {
+    let mut fields: Fields<'_> = object(body, r#"{"key":...}"#)?;
+    // A deletion has no end.
+    fields.said.ttl = Value::Absent;
+    let terms = fields.said.terms()?;
     let key = judge_key(fields.key, &fields.said).map_err(|fault| fault.bad)?;
-    Ok((key, level))
+    Ok((key, terms))
 }
 
 /// Parses the one JSON object a body consists of.
@@ -248,6 +253,8 @@ fn skip_array<'de, A: SeqAccess<'de>>(mut seq: A) -> Result<(), A::Error> {
 struct Said<'a> {
     consistency: Value<'a, Skip>,
     w: Value<'a, Skip>,
+    ttl: Value<'a, Skip>,
+    condition: Value<'a, Skip>,
     /// A field that belongs to another request, and what to do instead.
     strange: Option<&'static str>,
     /// `"delete":true`, which only an item of a batch may say.
@@ -266,6 +273,8 @@ enum FieldName {
     Consistency,
     W,
     R,
+    Ttl,
+    If,
     Delete,
     Base64,
     /// As .NET spells them.
@@ -280,6 +289,8 @@ impl<'a> Said<'a> {
         match (name, value) {
             (FieldName::Consistency, value) => self.consistency = value,
             (FieldName::W, value) => self.w = value,
+            (FieldName::Ttl, value) => self.ttl = value,
+            (FieldName::If, value) => self.condition = value,
             (FieldName::R, value) if !matches!(value, Value::Null) => {
                 self.strange = Some("r counts the copies of a read; of a write it is w");
             }
@@ -287,6 +298,31 @@ impl<'a> Said<'a> {
             (FieldName::Capital, _) => self.is_capital = true,
             _ => {}
         }
+    }
+
+    fn terms(&self) -> Result<Terms, BadBody> {
+        let bad = || BadBody::new(BAD_IF);
+        let condition = match &self.condition {
+            Value::Absent | Value::Null => None,
+            Value::Text(word) => Some(Condition::of_word(word.as_bytes()).ok_or_else(bad)?),
+            _ => return Err(bad()),
+        };
+        Ok(Terms {
+            level: self.level()?,
+            ttl: self.ttl()?,
+            condition,
+            attempt: None,
+        })
+    }
+
+    fn ttl(&self) -> Result<Option<Duration>, BadBody> {
+        let ttl = match &self.ttl {
+            Value::Absent | Value::Null => return Ok(None),
+            Value::Text(text) => ttl_of(text.as_bytes()),
+            Value::Count(seconds) => ttl_of(seconds.to_string().as_bytes()),
+            _ => None,
+        };
+        ttl.map(Some).ok_or_else(|| BadBody::new(BAD_TTL))
     }
 
     fn level(&self) -> Result<Level, BadBody> {

@@ -46,13 +46,15 @@ impl Context<'_> {
         }
         let level = match op {
             Op::Get { level, .. }
-            | Op::PutBytes { level, .. }
-            | Op::Delete { level, .. }
             | Op::Scan { level, .. }
             | Op::Several { level, .. }
-            | Op::Put(_, level)
             | Op::Batch(_, level) => *level,
-            _ => Level::Default,
+            _ => op
+                .single()
+                .map_or(Level::Default, |(_, terms)| match terms.level {
+                    Level::Default if terms.condition.is_some() => Level::Quorum,
+                    level => level,
+                }),
         };
         self.reach == Reach::Nobody || self.router.asks_for_more(level)
     }

@@ -4,17 +4,19 @@ use super::api::Op;
 use super::backup::BackupAnswer;
 use super::context::Context;
 use super::encode::Form;
-use super::pipeline::{Slot, State};
+use super::pipeline::{Claim, Slot, State};
 use super::refusal::Refusal;
 use super::responder::Responder;
 use super::scan::ScanAnswer;
 use super::several::Several;
+use super::terms::Terms;
+use crate::base::condition::Proposal;
 use crate::base::level::Level;
-use crate::base::record;
+use crate::base::record::{self, Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::node::counters::{Metric, Written};
-use crate::node::mailbox::Place;
-use crate::node::mesh::Failure;
+use crate::node::mailbox::{Asker, Place};
+use crate::node::mesh::{Failure, Motion};
 use crate::node::router::Router;
 use crate::node::router::outcome::Outcome;
 use crate::node::router::survey::Purpose;
@@ -138,34 +140,33 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
     let (router, now) = (&mut *context.router, context.now);
     let counters = &context.encoder.counters;
     match op {
-        Op::Put(item, level) => {
-            let needed = router.write_needed(level)?;
-            counters.count(Metric::Writes);
-            let (key, state) = (item.key.as_bytes(), record::State::text(&item.value));
-            router.write(key, state, needed, Written::Put, place)?;
-            Ok(State::Write(now))
+        Op::Put(item, terms) => write(
+            context,
+            place,
+            (item.key.as_bytes(), record::State::text(&item.value)),
+            &terms,
+        ),
+        Op::PutBytes { key, value, terms } => {
+            let (value, text) = (&value[..], std::str::from_utf8(&value).is_ok());
+            write(
+                context,
+                place,
+                (&key, record::State::Live { value, text }),
+                &terms,
+            )
         }
-        Op::PutBytes { key, value, level } => {
-            let needed = router.write_needed(level)?;
-            counters.count(Metric::Writes);
-            let text = std::str::from_utf8(&value).is_ok();
-            let value = &value[..];
-            let state = record::State::Live { value, text };
-            router.write(&key, state, needed, Written::Put, place)?;
-            Ok(State::Write(now))
-        }
-        Op::Delete { key, level } => {
-            let needed = router.write_needed(level)?;
-            counters.count(Metric::Deletes);
-            let state = record::State::Deleted;
-            router.write(&key, state, needed, Written::Delete, place)?;
-            Ok(State::Write(now))
-        }
+        Op::Delete { key, terms } => write(context, place, (&key, record::State::Deleted), &terms),
         Op::Batch(items, level) => {
             let needed = router.write_needed(level)?;
+            if items.iter().any(|item| item.ttl.is_some()) {
+                router.may_use_fields()?;
+            }
             counters.count(Metric::Batches);
             router.batch(&items, needed, place);
-            Ok(State::Write(now))
+            Ok(State::Write(
+                now,
+                router.is_stamped_later(needed).then_some(Claim::All),
+            ))
         }
         Op::Scan {
             from,
@@ -198,4 +199,54 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
 fn survey(router: &mut Router, place: Place, purpose: Purpose) -> Result<State, Refusal> {
     router.survey(place, purpose)?;
     Ok(State::Read(None))
+}
+
+/// Starts the write of one key.
+fn write(
+    context: &mut Context<'_>,
+    place: Place,
+    (key, state): (&[u8], record::State<'_>),
+    terms: &Terms,
+) -> Result<State, Refusal> {
+    let router = &mut *context.router;
+    let needed = match (terms.condition, terms.ttl) {
+        (None, None) => router.write_needed(terms.level)?,
+        (None, Some(_)) => router
+            .may_use_fields()
+            .and(router.write_needed(terms.level))?,
+        (Some(_), _) => router.decision_needed(terms.level)?,
+    };
+    let (written, metric) = match state {
+        record::State::Deleted => (Written::Delete, Metric::Deletes),
+        record::State::Live { .. } => (Written::Put, Metric::Writes),
+    };
+    context.encoder.counters.count(metric);
+    let version = Version::ZERO;
+    let wrapped = || {
+        terms
+            .fields(state, context.encoder.now_ms)
+            .wrap(version, state)
+    };
+    if let Some(condition) = terms.condition {
+        let proposal = Proposal {
+            condition,
+            needed,
+            change: wrapped(),
+        };
+        let motion = Motion {
+            key: key.into(),
+            proposal,
+            from: None,
+        };
+        router.decide(Asker::Client { place, written }, motion);
+    } else {
+        // Only a value that ends is copied, behind its fields.
+        let ending = terms.ttl.map(|_| wrapped());
+        let entry = ending
+            .as_ref()
+            .map_or(Entry { version, state }, OwnedEntry::as_entry);
+        router.write(Row { key, entry }, needed, written, place)?;
+    }
+    let is_later = terms.condition.is_some() || router.is_stamped_later(needed);
+    Ok(State::Write(context.now, is_later.then(|| Claim::on(key))))
 }

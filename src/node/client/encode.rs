@@ -28,7 +28,7 @@ pub(crate) struct Form {
     /// Errors as JSON objects.
     pub json: bool,
     pub is_read: bool,
-    /// The value has an entity tag: it is read below `/kv/`.
+    /// The value has an entity tag: it is asked for below `/kv/`.
     pub tagged: bool,
     /// Of a read: conditions on the value that is found (RFC 9110 13.1).
     pub only_if: Option<Tag>,
@@ -65,7 +65,7 @@ impl Form {
             frame: Frame::of(request),
             json: request.accept.json,
             is_read,
-            tagged: is_read && request.path.starts_with(routes::BYTES_PATH),
+            tagged: request.path.starts_with(routes::BYTES_PATH),
             only_if: condition("If-Match"),
             unless: condition("If-None-Match"),
         }
@@ -97,9 +97,27 @@ impl Tag {
     }
 }
 
+/// A version as an entity tag.
+struct Quoted([u8; 27]);
+
+impl Quoted {
+    fn of(version: Version) -> Quoted {
+        let mut tag = [b'"'; 27];
+        tag[1..26].copy_from_slice(&spell(version));
+        Quoted(tag)
+    }
+
+    /// The second is for answers below `/kv/` only.
+    fn fields(&self) -> [(&'static str, &[u8]); 2] {
+        [(VERSION_FIELD, &self.0[1..26]), ("ETag", &self.0)]
+    }
+}
+
 /// Writes the answers, and counts them. One per core.
 pub(crate) struct Encoder {
     pub date: Date,
+    /// The time by which values end.
+    pub now_ms: u64,
     pub counters: Rc<Counters>,
 }
 
@@ -144,6 +162,7 @@ impl Encoder {
 
     /// Writes a value, or the plain `Not Found` of the original.
     pub(crate) fn found(&self, out: &mut Vec<u8>, form: Form, entry: Option<Entry<'_>>) {
+        let (entry, ends_ms) = entry.map(|entry| entry.shown(self.now_ms)).unzip();
         let live = entry.and_then(|entry| match entry.state {
             State::Live { value, text } => Some((entry.version, value, text)),
             State::Deleted => None,
@@ -165,22 +184,31 @@ impl Encoder {
                 (Kind::Text, b"Not Found\n")
             };
             // A deletion has a version too: a client may ask another node for that version or a later one.
-            let grave = entry.map(|entry| spell(entry.version));
+            let grave = entry
+                .map(|entry| entry.version)
+                .filter(|it| *it > Version::ZERO)
+                .map(spell);
             let extra = grave.as_ref().map(|spelt| (VERSION_FIELD, &spelt[..]));
             let (frame, extra) = (form.frame, extra.as_slice());
             frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
             return;
         };
         let kind = if text { Kind::Text } else { Kind::Bytes };
-        let spelt = spell(version);
-        let mut tag = [b'"'; 27];
-        tag[1..26].copy_from_slice(&spelt);
-        let extra: [(&str, &[u8]); 2] = [(VERSION_FIELD, &spelt), ("ETag", &tag)];
+        let tag = Quoted::of(version);
+        let [spelt, quoted] = tag.fields();
+        let left = ends_ms
+            .flatten()
+            .map(|ms| (ms - self.now_ms).div_ceil(1000).to_string());
+        let extra = [
+            ("X-KV-TTL", left.as_deref().unwrap_or("").as_bytes()),
+            spelt,
+            quoted,
+        ];
         let status = match form.unless.is_some_and(|tag| tag.names(version)) {
             true => Status::NotModified,
             false => Status::Ok,
         };
-        let extra = &extra[..1 + usize::from(form.tagged)];
+        let extra = &extra[usize::from(left.is_none())..2 + usize::from(form.tagged)];
         form.frame
             .answer(out, &self.date, status, kind, extra, value);
     }
@@ -191,18 +219,23 @@ impl Encoder {
             Written::Delete => b"Deleted",
             Written::Batch => b"Batch Processed",
         };
-        let spelt = version.map(spell);
-        let extra = spelt.as_ref().map(|spelt| (VERSION_FIELD, &spelt[..]));
+        let tag = version.map(Quoted::of);
+        let extra = tag.as_ref().map(Quoted::fields);
+        let extra = extra
+            .as_ref()
+            .map_or(&[][..], |both| &both[..1 + usize::from(form.tagged)]);
         let date = &self.date;
         form.frame
-            .answer(out, date, Status::Ok, Kind::Text, extra.as_slice(), word);
+            .answer(out, date, Status::Ok, Kind::Text, extra, word);
     }
 
     /// Writes an error, and counts it.
     pub(crate) fn refused(&self, out: &mut Vec<u8>, form: Form, refusal: &Refusal) {
         let problem = refusal.problem();
         self.count(problem.status);
-        let mut extra: Vec<(&str, &[u8])> = Vec::new();
+        let in_force = refusal.version_in_force().map(Quoted::of);
+        let extra = in_force.iter().flat_map(Quoted::fields);
+        let mut extra: Vec<_> = extra.take(1 + usize::from(form.tagged)).collect();
         if let Some(allow) = refusal.allow() {
             extra.push(("Allow", allow.as_bytes()));
         }
@@ -353,6 +386,7 @@ mod tests {
 
     fn encoder() -> Encoder {
         Encoder {
+            now_ms: 0,
             date: Date::new(784_111_777_000),
             counters: Rc::default(),
         }

@@ -8,7 +8,9 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use super::routes::{ROUTES, Route, Target, needs};
-use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, KEY_BYTES_MAX, MGET_KEYS_MAX};
+use crate::base::limits::{
+    BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX, MGET_KEYS_MAX,
+};
 use crate::http::request::Method;
 
 /// The answer, made when it is first asked for.
@@ -27,6 +29,7 @@ fn words() -> Value {
     for (name, limit) in [
         ("KEY_BYTES_MAX", KEY_BYTES_MAX),
         ("BATCH_ITEMS_MAX", BATCH_ITEMS_MAX),
+        ("IDEMPOTENCY_KEY_BYTES_MAX", IDEMPOTENCY_KEY_BYTES_MAX),
         ("MGET_KEYS_MAX", MGET_KEYS_MAX),
         ("BACKUP_NAME_BYTES_MAX", BACKUP_NAME_BYTES_MAX),
     ] {

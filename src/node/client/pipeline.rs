@@ -17,6 +17,7 @@ use super::backup::BackupAnswer;
 use super::encode::Form;
 use super::scan::ScanAnswer;
 use super::several::Several;
+use crate::base::hash::KeyHash;
 use crate::base::time::Instant;
 use crate::node::router::outcome::Outcome;
 
@@ -30,6 +31,8 @@ pub(crate) struct Pipeline {
     /// read could miss an earlier write or see a later one.
     writes: u32,
     reads: u32,
+    /// One of these writes may have a claim.
+    is_claimed: bool,
     /// Bytes of answers that wait for slots in front of them.
     parked_bytes: usize,
 }
@@ -40,10 +43,25 @@ pub(crate) struct Slot {
     pub state: State,
 }
 
+/// The keys of a write that gets its version only later. The next write of any of them waits for its answer, or it might
+/// get the lower version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// By its hash.
+    Key(u64),
+    All,
+}
+
+impl Claim {
+    pub(crate) fn on(key: &[u8]) -> Claim {
+        Claim::Key(KeyHash::of(key).token())
+    }
+}
+
 /// What a request is waiting for.
 pub(crate) enum State {
     /// A write in progress, asked for in the turn that began at this time.
-    Write(Instant),
+    Write(Instant, Option<Claim>),
     /// The answer to a read, asked for at this time if the read is one of those that are timed.
     Read(Option<Instant>),
     /// A read that may not start before the writes in front of it are done, a write behind reads, or a request to a node
@@ -70,7 +88,7 @@ impl State {
             State::Encoded(bytes) => bytes.len(),
             State::Answered(answer) => answer.value_bytes(),
             State::Several(several) => several.bytes,
-            State::Write(_)
+            State::Write(..)
             | State::Read(_)
             | State::Held(_)
             | State::Scan(_)
@@ -114,13 +132,31 @@ impl Pipeline {
             Access::Read => self.writes > 0,
             // Each scan holds a page of every shard: one at a time.
             Access::Scan => self.writes > 0 || self.reads > 0,
-            Access::Write => self.reads > 0,
+            Access::Write => self.reads > 0 || self.writes > 0 && self.might_overtake(op),
             Access::None => false,
         }
     }
 
+    /// Whether a write might take effect before one of the same key in front of it.
+    fn might_overtake(&self, op: &Op<'_>) -> bool {
+        let is_conditional = op
+            .single()
+            .is_some_and(|(_, terms)| terms.condition.is_some());
+        if !self.is_claimed && !is_conditional {
+            return false;
+        }
+        let own = op.single().map_or(Claim::All, |(key, _)| Claim::on(key));
+        self.slots.iter().any(|slot| match slot.state {
+            State::Write(_, Some(claim)) => claim == own || [claim, own].contains(&Claim::All),
+            State::Write(_, None) => is_conditional,
+            _ => false,
+        })
+    }
+
     pub(crate) fn push(&mut self, slot: Slot) {
-        self.writes += u32::from(matches!(slot.state, State::Write(_)));
+        self.is_claimed =
+            self.is_claimed && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
+        self.writes += u32::from(matches!(slot.state, State::Write(..)));
         self.reads +=
             u32::from(matches!(slot.state, State::Read(_)) || slot.state.reads_to_the_end());
         self.parked_bytes += slot.state.bytes();
@@ -131,7 +167,7 @@ impl Pipeline {
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
         let place = seq.wrapping_sub(self.first) as usize;
         match self.slots.get(place)?.state {
-            State::Write(since) => Some(since),
+            State::Write(since, _) => Some(since),
             State::Read(since) => since,
             _ => None,
         }
@@ -144,7 +180,7 @@ impl Pipeline {
             return false;
         };
         match slot.state {
-            State::Write(_) => self.writes -= 1,
+            State::Write(..) => self.writes -= 1,
             State::Read(_) => self.reads -= 1,
             _ => return self.fill_part(place, outcome),
         }
@@ -283,8 +319,8 @@ mod tests {
         pipeline.push(slot(State::Read(None)));
         pipeline.push(slot(State::Scan(ScanAnswer::new(9, Shown::Object))));
         let key = Cow::Owned(b"k".to_vec());
-        let level = Level::Default;
-        let delete = Op::Delete { key, level };
+        let terms = Default::default();
+        let delete = Op::Delete { key, terms };
         assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Health));
         pipeline.push(slot(State::Held(delete)));
         assert!(
@@ -299,7 +335,7 @@ mod tests {
     fn a_held_read_starts_after_the_last_write() {
         let mut pipeline = Pipeline::default();
         let write = pipeline.next_seq();
-        pipeline.push(slot(State::Write(Instant(0))));
+        pipeline.push(slot(State::Write(Instant(0), None)));
         let held = pipeline.next_seq();
         let key = Cow::Owned(b"k".to_vec());
         let (level, after) = (Level::Default, Version::ZERO);

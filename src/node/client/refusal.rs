@@ -6,6 +6,7 @@ use super::body::BadBody;
 use super::routes::ENDPOINTS;
 use super::tokens::BadToken;
 use crate::base::limits::{BACKUPS_MAX, KEY_BYTES_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX};
+use crate::base::version::Version;
 use crate::http::query::BadPercent;
 use crate::http::status::{Reject, Status};
 use crate::node::backups::Trouble;
@@ -27,7 +28,7 @@ const UNMATCHED: &str = "the key has no value of the version that If-Match names
 const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
                        Content-Encoding; nothing was stored; send it as it is";
 
-const CONDITIONAL: &str = "writes under a condition (If-Match and the like) or of a part (Content-Range) are not supported; nothing was done";
+const CONDITIONAL: &str = "writes under If-Unmodified-Since or of a part (Content-Range) are not supported; nothing was done";
 
 /// Why a request gets an error answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,8 +42,10 @@ pub(crate) enum Refusal {
     KeyTooLong {
         bytes: usize,
     },
-    /// A conditional write.
+    /// A write under a condition that is not supported.
     Conditional,
+    /// One under a condition that is malformed; the text says what is allowed.
+    BadCondition(&'static str),
     /// A read under a condition that the value does not meet.
     Unmatched,
     /// A body that is compressed, or encoded in another way.
@@ -201,6 +204,21 @@ fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
             "stale",
             "no replica that can be read has the version asked for with X-KV-After",
         ),
+        Failure::Unmet(_) => (
+            Status::PreconditionFailed,
+            "unmatched",
+            "the condition is false; nothing was done",
+        ),
+        Failure::Contended | Failure::Outbid(_) => (
+            unavailable,
+            "contended",
+            "too many write this key at once; nothing was done, try again",
+        ),
+        Failure::Undecided => (
+            unavailable,
+            "unknown",
+            "outcome: unknown; the replicas were disturbed while they agreed on this write; it may or may not be in effect",
+        ),
         Failure::Busy => (
             unavailable,
             "overloaded",
@@ -239,7 +257,7 @@ fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
 /// What the client is told about the fate of its write.
 fn outcome_of(failure: Failure) -> &'static str {
     match failure {
-        Failure::Unknown | Failure::Uncertain { .. } => "unknown",
+        Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided => "unknown",
         _ => "not_applied",
     }
 }
@@ -259,6 +277,10 @@ fn words_of_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
         Denied::Level { copies } => {
             let text =
                 format!("a key has {copies} copies here: w and r are numbers from 1 to {copies}");
+            (Status::BadRequest, "bad_consistency", text.into())
+        }
+        Denied::Minority { least } => {
+            let text = format!("a conditional write needs a majority: w is at least {least} here");
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::NotServing { why, .. } => {
@@ -332,6 +354,7 @@ impl Refusal {
                 "conditional_write",
                 CONDITIONAL.into(),
             ),
+            Refusal::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
             Refusal::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
             Refusal::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
             Refusal::BodyBeyondMemory { bytes_max } => (
@@ -371,6 +394,14 @@ impl Refusal {
     pub(crate) fn challenge(&self) -> Option<&'static str> {
         match self {
             Refusal::Token(bad) => bad.challenge(),
+            _ => None,
+        }
+    }
+
+    /// The version of which a condition is false, if the key has one.
+    pub(crate) fn version_in_force(&self) -> Option<Version> {
+        match self {
+            Refusal::Store(Failure::Unmet(version)) if *version > Version::ZERO => Some(*version),
             _ => None,
         }
     }

@@ -251,7 +251,7 @@ impl Responder {
                     Taken::Done => {}
                 },
                 State::Several(several) => several.answer(context.encoder, context.out, form),
-                State::Write(_) | State::Read(_) | State::Held(_) | State::OneOf(_) => {
+                State::Write(..) | State::Read(_) | State::Held(_) | State::OneOf(_) => {
                     return Fate::Keep;
                 }
             }

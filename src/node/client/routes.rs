@@ -65,8 +65,10 @@ pub(super) const ROUTES: &[Route] = &[
 // The parameters of the query; `Route::parameters` says where each list holds.
 pub(super) const OF_GET: [&str; 3] = ["key", "consistency", "r"];
 pub(super) const OF_READ: [&str; 2] = ["consistency", "r"];
-pub(super) const OF_WRITE: [&str; 2] = ["consistency", "w"];
-pub(super) const OF_DELETE: [&str; 3] = ["key", "consistency", "w"];
+pub(super) const OF_PUT: [&str; 4] = ["consistency", "w", "ttl", "if"];
+pub(super) const OF_BATCH: [&str; 3] = ["consistency", "w", "ttl"];
+pub(super) const OF_REMOVE: [&str; 3] = ["consistency", "w", "if"];
+pub(super) const OF_DELETE: [&str; 4] = ["key", "consistency", "w", "if"];
 pub(super) const OF_SEVERAL: [&str; 4] = ["key", "format", "consistency", "r"];
 pub(super) const OF_SCAN: [&str; 10] = [
     "start",
@@ -124,7 +126,9 @@ impl Route {
         match (self.target, method) {
             (Target::Get, _) => &OF_GET,
             (Target::Bytes, Method::Get) => &OF_READ,
-            (Target::Put | Target::Batch | Target::Bytes, _) => &OF_WRITE,
+            (Target::Bytes, Method::Delete) => &OF_REMOVE,
+            (Target::Put | Target::Bytes, _) => &OF_PUT,
+            (Target::Batch, _) => &OF_BATCH,
             (Target::Delete, _) => &OF_DELETE,
             (Target::Several, _) => &OF_SEVERAL,
             (Target::Scan, _) => &OF_SCAN,

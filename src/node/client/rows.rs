@@ -73,7 +73,7 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     out.push(if first { b'{' } else { b',' });
     json::put_string(out, row.key);
     out.push(b':');
-    match row.entry.state {
+    match row.entry.unwrapped().1 {
         State::Live { value, text: true } => json::put_text(out, value),
         State::Live { value, text: false } => json::put_string(out, value),
         // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.
@@ -85,7 +85,9 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
 pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     out.extend_from_slice(b"{\"key\":");
     json::put_string(out, row.key);
-    match row.entry.state {
+    // Whether it has ended is judged by whoever has picked it.
+    let (entry, ends_ms) = row.entry.shown(0);
+    match entry.state {
         State::Live { value, text: true } if with_value => {
             out.extend_from_slice(b",\"value\":");
             json::put_text(out, value);
@@ -96,8 +98,11 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
         }
         _ => {}
     }
+    if let Some(ends_ms) = ends_ms {
+        out.extend(format!(",\"ends\":{ends_ms}").bytes());
+    }
     out.extend_from_slice(b",\"version\":\"");
-    out.extend_from_slice(&spell(row.entry.version));
+    out.extend_from_slice(&spell(entry.version));
     out.extend_from_slice(b"\"}\n");
 }
 

@@ -41,7 +41,7 @@ impl Several {
         self.bytes += outcome.value_bytes();
         let refusal = match outcome {
             Outcome::Found(entry) if self.bytes <= MGET_BYTES_MAX => {
-                found[at] = entry.filter(|entry| entry.as_entry().value().is_some());
+                found[at] = entry;
                 return;
             }
             Outcome::Failed(failure) => failure.into(),
@@ -57,7 +57,9 @@ impl Several {
         };
         let (writer, mut body, mut rows) = (self.shown.writer(), Vec::new(), 0);
         for (key, entry) in self.keys.iter().zip(found) {
-            if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry) {
+            if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
+                && entry.is_live(encoder.now_ms)
+            {
                 (writer.row)(&mut body, Row { key, entry }, rows == 0);
                 rows += 1;
             }

@@ -10,7 +10,7 @@ use crate::node::tests::{Client, get, post, put};
 /// Somebody starts all nodes with one command and writes at once.
 #[test]
 fn a_client_of_a_cluster_that_was_just_started_waits_and_is_answered() {
-    for seed in 0..12 {
+    for seed in 0..60 {
         let mut town = Town::new(seed);
         town.quorum = 2;
         let mut late = fastrand::Rng::with_seed(seed);
@@ -18,8 +18,9 @@ fn a_client_of_a_cluster_that_was_just_started_waits_and_is_answered() {
             town.launch(node);
             town.world.run_for(Duration::from_millis(late.u64(1..60)));
         }
+        let first = ["/put ", "/put?if=absent "][usize::from(seed >= 30)];
         for (node, request, want) in [
-            (A, put("k", "v"), "200 OK"),
+            (A, put("k", "v").replace("/put ", first), "200 OK"),
             (C, get("/get?key=k"), "200 v"),
         ] {
             assert_eq!(town.ask_early(node, &request), want, "SEED={seed}");

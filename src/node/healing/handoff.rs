@@ -37,6 +37,7 @@ use crate::cluster::PeerState;
 use crate::cluster::hints::{Event, Handoff, Step, Verdict, WINDOW_BYTES_MAX};
 use crate::node::counters::Metric;
 use crate::node::mailbox::Asker;
+use crate::node::mesh::Heed;
 use crate::node::peer::links::{Heard, What};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::{Shards, newest_of_each};
@@ -435,7 +436,7 @@ impl Healing {
             let mut rows = rows.iter().map(|row| (shard, *row)).collect();
             newest_of_each(&mut rows);
             let asker = Asker::OwnHints { at, sent };
-            return shards.apply_all(&rows, asker).is_ok();
+            return shards.apply_all(&rows, Heed::Nothing, asker).is_ok();
         }
         let hash = rows.first().map(|row| KeyHash::of(row.key));
         let message = Message::Write { rows };

@@ -28,7 +28,7 @@ use crate::node::counters::Metric;
 use crate::node::mailbox::Asker;
 use crate::node::peer::links::{Heard, What};
 use crate::node::peer::membership::Membership;
-use crate::node::shards::Shards;
+use crate::node::shards::{Shards, Then};
 use crate::store::format::edit::TableMeta;
 use crate::wire::message::{Message, Scan};
 
@@ -199,7 +199,7 @@ impl Healing {
             return self.ask_for_rows(shards, members);
         }
         let asker = Asker::Refill(asked);
-        match shards.log(shard, &rows, asker, None) {
+        match shards.log(shard, &rows, asker, Then::Applied) {
             Ok(()) => shards.counters.add(Metric::RowsRefilled, rows.len() as u64),
             Err(_) => refilling.fail(now),
         }

@@ -23,7 +23,7 @@ use crate::http::status::Status;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::{Net, Token};
 use crate::wire::frame;
-use crate::wire::hello::{Answer, is_replaced, put_dialler};
+use crate::wire::hello::{Answer, is_replaced, put_dialler, put_speaks, speaks};
 use crate::wire::message::Message;
 
 /// How often the address book is asked for a peer whose address is not known.
@@ -57,6 +57,7 @@ impl Peers {
         let hello = greet::hello(&self.config, &self.identity, name, core, nonce);
         let mut head = hello.request_head(&address.to_string());
         put_dialler(&mut head, self.rt.core() as u16);
+        put_speaks(&mut head);
         let link = self.link(spot);
         link.phase = Phase::Greeting {
             token,
@@ -117,9 +118,7 @@ impl Peers {
         let node = answer.hello.node;
         match accepted.and_then(|proof| self.meet(&name, node).map(|()| proof)) {
             Ok(proof) => {
-                if is_replaced(fields::pairs(head.fields())) {
-                    self.told_replaced(spot.node);
-                }
+                self.take_in_remarks(spot, head.fields());
                 let (cores, shards) = (answer.cores, answer.shards);
                 let spot = self.open(net, spot, token, (cores, answer.hello.core, shards));
                 if let Some(mac) = proof {
@@ -135,6 +134,15 @@ impl Peers {
                 None
             }
         }
+    }
+
+    /// Takes in what only later versions say in their answer.
+    fn take_in_remarks(&mut self, spot: Spot, fields: &[u8]) {
+        if is_replaced(fields::pairs(fields)) {
+            self.told_replaced(spot.node);
+        }
+        let speaks = speaks(fields::pairs(fields));
+        self.debts_changed |= self.peers[spot.node.index()].speaks.replace(speaks) != Some(speaks);
     }
 
     /// Moves a link that has completed its handshake to its position among those of the peer.

@@ -38,6 +38,7 @@ impl Membership {
     pub(crate) fn greet(&self, request_fields: &[u8]) -> Result<(usize, Guest), TurnedAway> {
         let pairs = fields::pairs(request_fields);
         let dialler = hello::dialler(pairs.iter().copied());
+        let is_old = hello::speaks(pairs.iter().copied()) < hello::SPEAKS_ORDER;
         let theirs =
             Hello::read_request(pairs).map_err(|bad| TurnedAway::NoPeer(bad.to_string()))?;
         let (config, identity) = (&*self.config, &*self.identity);
@@ -65,12 +66,14 @@ impl Membership {
             identity.shards,
             config.secret.as_ref(),
         );
+        hello::put_speaks(&mut head);
         if self.peers.replaced.contains(theirs.from) {
             hello::put_replaced(&mut head);
         }
         let guest = Guest {
             name: theirs.from.to_owned(),
             core: dialler,
+            is_old,
             ends: Ends::of(&theirs, &mine),
             unsent: Outgoing::new(head),
             input: Vec::new(),

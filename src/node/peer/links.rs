@@ -10,11 +10,13 @@ use crate::base::record::OwnedEntry;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
+use crate::base::version::Version;
 use crate::cluster::read::Digest;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::Token;
 use crate::wire::compare::Head;
 use crate::wire::message::{Message, Why};
+use crate::wire::order::Order;
 
 /// A link, by the peer and its core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub(super) struct Peer {
     /// One per core of the peer; a single one while that is not known.
     pub links: Vec<Link>,
     pub shards: u16,
+    /// What it spoke when it was last heard (`wire::hello::speaks`); `None`: it never was.
+    pub speaks: Option<u16>,
     /// What last went wrong with a link to it, in words for the log; empty once a link is open.
     pub trouble: String,
     /// It refuses us or we refuse it: settings differ.
@@ -88,6 +92,10 @@ pub(crate) enum What {
     Refill,
     /// Whether all rows of a shard of theirs can be read.
     Whole,
+    /// Its newest version, or a promise.
+    Canvass,
+    /// A conditional write, for it to carry out.
+    Decide,
 }
 
 /// What a peer has said.
@@ -105,6 +113,15 @@ pub(crate) enum Heard {
     Heads {
         heads: Vec<Head>,
         resume: Option<Box<[u8]>>,
+    },
+    Bound {
+        version: Version,
+        partial: bool,
+    },
+    Outbid(Version),
+    Verdict {
+        done: bool,
+        version: Version,
     },
     /// The link ended first, or the answer made no sense: the outcome is unknown.
     Lost,
@@ -171,6 +188,9 @@ impl Heard {
                 heads,
                 resume: resume.map(Box::from),
             },
+            Message::Order(Order::Bound { version, partial }) => Heard::Bound { version, partial },
+            Message::Order(Order::Outbid { by }) => Heard::Outbid(by),
+            Message::Order(Order::Verdict { done, version }) => Heard::Verdict { done, version },
             _ => Heard::Lost,
         }
     }

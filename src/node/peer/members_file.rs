@@ -3,7 +3,8 @@
 //! ```text
 //! {"format":1,"members":{"a:8081":"9f86d081884c7d659a2feaa0c55ad015","b:8081":"18c7.."},
 //!  "me":"c:8081","topology":"members=a:8081,b:8081,c:8081;zones=,,;n=3;vnodes=10",
-//!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"]}\n   on one line; the last three if there is something
+//!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"],
+//!  "speaks":{"a:8081":2}}\n                                       on one line; the last four if there is something
 //! crc32:1a2b3c4d\n                                                see base/sealed.rs
 //! ```
 //!
@@ -49,6 +50,8 @@ pub(crate) struct Recalled {
     pub fresh: bool,
     /// Names of the members whose data directories were accepted in place of others.
     pub replaced: BTreeSet<String>,
+    /// What members spoke when they were last heard. One that was met and is not here spoke 1.
+    pub speaks: BTreeMap<String, u16>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -67,6 +70,8 @@ struct Words {
     fresh: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     replaced: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    speaks: BTreeMap<String, u16>,
 }
 
 impl Default for Recalled {
@@ -78,6 +83,7 @@ impl Default for Recalled {
             lacks: Slices::NONE,
             fresh: false,
             replaced: BTreeSet::new(),
+            speaks: BTreeMap::new(),
         }
     }
 }
@@ -103,6 +109,7 @@ impl Recalled {
             owing: self.owing.clone(),
             lacks,
             fresh: self.fresh,
+            speaks: self.speaks.clone(),
             replaced: self.replaced.clone(),
         })
     }
@@ -135,6 +142,7 @@ impl Recalled {
             lacks,
             fresh: words.fresh,
             replaced: words.replaced,
+            speaks: words.speaks,
         })
     }
 
@@ -167,6 +175,8 @@ impl Peers {
                 (true, false) => Debt::Clear,
             };
             self.catch_up.restore(node, debt);
+            let speaks = recalled.speaks.get(name).copied();
+            self.peers[node.index()].speaks = speaks.or(recalled.known.has_met(name).then_some(1));
         }
         self.catch_up.miss(&recalled.lacks);
         let was_met = recalled.known != Known::default();
@@ -236,12 +246,17 @@ impl Peers {
         };
         let mut known = self.known.clone();
         known.forget(with(Debt::Unheard));
+        let speaks = members
+            .iter()
+            .zip(&self.peers)
+            .filter_map(|(member, peer)| Some((member.name.clone(), peer.speaks?)));
         Recalled {
             known,
             before: Some((self.config.topology.clone(), self.own_name())),
             owing: with(Debt::Owing).map(str::to_owned).collect(),
             lacks: self.catch_up.lacking().cloned().unwrap_or(Slices::NONE),
             fresh: self.catch_up.is_fresh(),
+            speaks: speaks.collect(),
             replaced: self.replaced.clone(),
         }
     }

@@ -43,6 +43,7 @@ use crate::node::journal::Logger;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::wire::frame;
+use crate::wire::hello::SPEAKS_ORDER;
 use crate::wire::message::Message;
 
 /// A dial and its handshake may take this long.
@@ -68,7 +69,7 @@ pub(crate) struct Peers {
     pub(super) replaced: BTreeSet<String>,
     /// What this node's own copy lacks, as this core has heard.
     pub(crate) catch_up: CatchUp,
-    /// Whether the debts or the member list that `MEMBERS` records have changed since this was last taken.
+    /// Whether what `MEMBERS` records of debts, programs or the member list has changed since this was last taken.
     pub(super) debts_changed: bool,
     /// The members met since this was last taken.
     pub(super) met: Vec<(String, u128)>,
@@ -127,6 +128,7 @@ impl Peers {
         let peer = |_| Peer {
             links: vec![Link::new(Some(now))],
             shards: 0,
+            speaks: None,
             trouble: String::new(),
             mismatch: false,
             has_objected: false,
@@ -177,6 +179,13 @@ impl Peers {
         self.peers[node.index()].mismatch
     }
 
+    /// Whether a member runs a program that knows neither fields nor promises.
+    pub(crate) fn is_old(&self, node: NodeId) -> bool {
+        self.peers[node.index()]
+            .speaks
+            .is_some_and(|speaks| speaks < SPEAKS_ORDER)
+    }
+
     /// Cores of a peer; 1 before the first handshake.
     pub(super) fn cores(&self, node: NodeId) -> usize {
         self.peers[node.index()].links.len()
@@ -200,6 +209,9 @@ impl Peers {
         request: (u64, What),
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
+        if self.is_old(node) && message.has_fields() {
+            return Err(NotSent::Down);
+        }
         let core = self.peers[node.index()].core_for(hash);
         let core = core.ok_or(NotSent::Down)? as u16;
         self.send_on(Spot { node, core }, request, message)

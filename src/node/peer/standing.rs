@@ -87,6 +87,11 @@ impl Peers {
         reach
     }
 
+    /// Whether members may not have heard this node yet, and cannot tell for that reason whether their copies are whole.
+    pub(crate) fn is_new(&self) -> bool {
+        self.rt.now().since(self.started) < DOWN_AFTER
+    }
+
     /// Whether there is no need to wait for what this member has to say.
     fn is_looked_for(&self, node: NodeId) -> bool {
         self.catch_up.debt(node) != Debt::Unheard
@@ -114,6 +119,29 @@ pub(crate) struct NotServing {
 }
 
 impl Membership {
+    /// Whether rows with fields may be written: no member is known to run a program that would misread them.
+    pub(crate) fn may_use_fields(&self) -> Result<(), NotServing> {
+        let members = self.config.topology.members();
+        let old = self.peers.others().filter(|node| self.peers.is_old(*node));
+        let old: Vec<&str> = old.map(|node| &members[node.index()].name[..]).collect();
+        if old.is_empty() {
+            return Ok(());
+        }
+        let (code, why) = (
+            "upgrading",
+            format!(
+                "conditions and ttl need kvstore 0.5.0 or later on every member; nothing was done; upgrade and start {}",
+                old.join(", ")
+            ),
+        );
+        Err(NotServing { code, why })
+    }
+
+    /// Whether this node may stamp versions although no client of its own has asked.
+    pub(crate) fn may_lead(&self) -> bool {
+        self.peers.looked_around && self.may_serve(true).is_ok()
+    }
+
     /// Whether a request for data may be carried out. `write`: it would change data.
     pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
         let members = self.config.topology.members();

@@ -15,12 +15,13 @@ use crate::base::limits::PEER_UNSENT_BYTES_MAX;
 use crate::base::time::Instant;
 use crate::cluster::health::PONGS_TO_RETURN;
 use crate::node::mailbox::Job;
-use crate::node::mesh::Guest;
+use crate::node::mesh::{Guest, Heed, Motion};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::rt::net::{Net, Token};
 use crate::wire::frame;
 use crate::wire::message::{Message, Why};
+use crate::wire::order::Order;
 use crate::wire::proof::{Role, Secret};
 
 /// What a link may use while the loop serves it.
@@ -28,6 +29,8 @@ pub(crate) struct Context<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
     pub members: &'a Membership,
+    /// Conditional writes that members have passed on; the loop gives them to the router.
+    pub motions: &'a mut Vec<(Job, Motion)>,
     /// The node is stopping, and this core begins nothing more for other members: they keep hints instead.
     pub refuses: bool,
 }
@@ -48,6 +51,30 @@ pub(crate) struct Served {
     pub heard: Instant,
     /// Pings answered, up to [`PONGS_TO_RETURN`].
     pongs: u8,
+}
+
+/// Where the answer to one request goes.
+pub(super) struct Answers<'a> {
+    /// Who gets it if it has to be waited for.
+    pub job: Job,
+    /// Of the member that asks.
+    pub name: &'a str,
+    out: &'a mut Vec<u8>,
+    is_old: bool,
+}
+
+impl Answers<'_> {
+    pub(super) fn give(&mut self, message: &Message<'_>) {
+        let refused = Message::Refused {
+            why: Why::Unreadable,
+        };
+        let is_misread = self.is_old && message.has_fields();
+        frame::put(
+            self.out,
+            self.job.id,
+            if is_misread { &refused } else { message },
+        );
+    }
 }
 
 /// Why a link has ended.
@@ -115,7 +142,19 @@ impl Served {
 
     /// Adds an answer that had to be waited for; `push_out` sends it.
     pub(crate) fn answer(&mut self, id: u64, message: &Message<'_>) {
-        frame::put(self.guest.unsent.end(), id, message);
+        self.answers(id).give(message);
+    }
+
+    fn answers(&mut self, id: u64) -> Answers<'_> {
+        Answers {
+            job: Job {
+                token: self.token,
+                id,
+            },
+            name: &self.guest.name,
+            out: self.guest.unsent.end(),
+            is_old: self.guest.is_old,
+        }
     }
 
     /// Sends what is ready. Stops reading requests while the peer is slow to take its answers.
@@ -172,57 +211,54 @@ impl Served {
             let why = "it does not know the cluster secret".to_owned();
             return Err(Ended::Fault(why));
         }
-        let job = Job {
-            token: self.token,
-            id,
-        };
-        let full = self.guest.unsent.len() >= self.unsent_bytes_max;
-        let out = self.guest.unsent.end();
-        let reads = matches!(message, Message::Read { .. } | Message::Scan(_));
-        self.told = self.told || reads && context.members.may_answer(&self.guest.name);
-        let served = match message {
-            // One read of the socket may hold a thousand requests for a value of 8 MiB.
-            Message::Read {
-                digest_only: false, ..
-            }
-            | Message::Scan(_)
-                if full =>
-            {
-                Err(Why::Busy)
-            }
-            _ if reads && !self.told => Err(Why::Partial),
-            Message::Proof { .. } => Ok(()),
-            Message::Ping => {
-                let pong = context
-                    .members
-                    .pong(&self.guest.name, context.shards.wall_ms);
-                frame::put(out, id, &pong);
-                self.pongs = PONGS_TO_RETURN.min(self.pongs + 1);
-                Ok(())
-            }
-            Message::Write { .. }
-            | Message::Read { .. }
-            | Message::Scan(_)
-            | Message::Compare(_)
-                if context.refuses =>
-            {
-                Err(Why::Closed)
-            }
-            Message::Write { rows } => context.write(job, &rows),
-            Message::Read { key, digest_only } => {
-                context.read(job, key, digest_only, out);
-                Ok(())
-            }
-            Message::Scan(scan) => context.scan(job, scan),
-            Message::Compare(compare) => context.compare(job, compare),
-            other if other.is_answer() => {
-                return Err(Ended::Fault("it answers what nobody asked".to_owned()));
-            }
-            _ => Err(Why::Unsupported),
-        };
-        if let Err(why) = served {
-            frame::put(out, id, &Message::Refused { why });
+        if message.is_answer() {
+            return Err(Ended::Fault("it answers what nobody asked".to_owned()));
+        }
+        if let Err(why) = self.carry_out(context, id, message) {
+            self.answer(id, &Message::Refused { why });
         }
         Ok(())
+    }
+
+    fn carry_out(
+        &mut self,
+        context: &mut Context<'_>,
+        id: u64,
+        message: Message<'_>,
+    ) -> Result<(), Why> {
+        let (reads, wants_values) = match message {
+            Message::Read { digest_only, .. } | Message::Order(Order::Look { digest_only, .. }) => {
+                (true, !digest_only)
+            }
+            Message::Scan(_) | Message::Order(Order::Promise { .. }) => (true, true),
+            _ => (false, false),
+        };
+        // One read of the socket may hold a thousand requests for a value of 8 MiB.
+        if wants_values && self.guest.unsent.len() >= self.unsent_bytes_max {
+            return Err(Why::Busy);
+        }
+        self.told = self.told || context.members.may_answer(&self.guest.name);
+        if let Message::Ping = message {
+            self.answer(
+                id,
+                &context
+                    .members
+                    .pong(&self.guest.name, context.shards.wall_ms),
+            );
+            self.pongs = PONGS_TO_RETURN.min(self.pongs + 1);
+            return Ok(());
+        }
+        let (told, to) = (self.told, &mut self.answers(id));
+        match message {
+            _ if reads && !told => Err(Why::Partial),
+            Message::Proof { .. } => Ok(()),
+            _ if context.refuses => Err(Why::Closed),
+            Message::Write { rows } => context.write(to.job, &rows, Heed::Nothing),
+            Message::Read { key, digest_only } => context.read(to, key, digest_only, Heed::Nothing),
+            Message::Scan(scan) => context.scan(to.job, scan),
+            Message::Compare(compare) => context.compare(to.job, compare),
+            Message::Order(order) => context.order(to, order, told),
+            _ => Err(Why::Unsupported),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! What other members ask of this node as a replica: writes, reads, pages of scans and comparisons of our shards.
 
-use super::link::Context;
+use super::link::{Answers, Context};
+use crate::base::condition::Proposal;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
@@ -8,17 +9,20 @@ use crate::base::limits::{
 use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::slices::{Slice, Slices};
+use crate::cluster::majority;
 use crate::node::mailbox::{Asker, Job};
-use crate::node::mesh::{Ask, Compared, Failure, OwnCopy, Part, Question, Reply};
+use crate::node::mesh::{
+    Ask, Bound, Compared, Failure, Heed, Motion, OwnCopy, Part, Question, Reply,
+};
 use crate::node::shards::newest_of_each;
 use crate::store::{Got, ScanRange};
 use crate::wire::compare::Compare;
-use crate::wire::frame;
 use crate::wire::message::{Message, Scan, Why};
+use crate::wire::order::Order;
 
 impl Context<'_> {
     /// Makes rows of a peer durable. The answer goes to the job.
-    pub(super) fn write(&mut self, job: Job, rows: &[Row<'_>]) -> Result<(), Why> {
+    pub(super) fn write(&mut self, job: Job, rows: &[Row<'_>], heed: Heed) -> Result<(), Why> {
         let shards = self.shards.owners.shards();
         let mut rows: Vec<(u16, Row<'_>)> = rows
             .iter()
@@ -30,53 +34,104 @@ impl Context<'_> {
             }
         }
         newest_of_each(&mut rows);
-        let sent = self.shards.apply_all(&rows, Asker::Peer(job));
+        let sent = self.shards.apply_all(&rows, heed, Asker::Peer(job));
         sent.map_err(Why::from)
     }
 
-    /// Reads one key for a peer. The answer goes into `out` if it is there at once, and otherwise to the job.
-    pub(super) fn read(&mut self, job: Job, key: &[u8], digest_only: bool, out: &mut Vec<u8>) {
+    /// Reads one key for a peer.
+    pub(super) fn read(
+        &mut self,
+        to: &mut Answers<'_>,
+        key: &[u8],
+        digest_only: bool,
+        heed: Heed,
+    ) -> Result<(), Why> {
         let hash = KeyHash::of(key);
         let shard = hash.shard(self.shards.owners.shards());
         let asker = if digest_only {
-            Asker::PeerDigest(job)
+            Asker::PeerDigest(to.job)
         } else {
-            Asker::Peer(job)
+            Asker::Peer(to.job)
         };
-        let refuse = |out: &mut Vec<u8>, failure: Failure| {
-            let why = Why::from(failure);
-            frame::put(out, job.id, &Message::Refused { why });
-        };
-        let slice = Slice::of(hash.token());
-        if self.members.is_partial(slice, self.members.config.me) {
-            let why = Why::Partial;
-            return frame::put(out, job.id, &Message::Refused { why });
+        if self.is_partial(hash) {
+            return Err(Why::Partial);
         }
         let Some(store) = self.shards.local(shard).cloned() else {
-            let core = match self.shards.way_to(shard) {
-                Ok(core) => core,
-                Err(failure) => return refuse(out, failure),
-            };
-            let key = key.into();
-            let ask = Ask::Own(OwnCopy::Fetch { key, hash });
-            return self.shards.ask(core, asker, ask);
+            let (core, key) = (self.shards.way_to(shard)?, key.into());
+            self.shards
+                .ask(core, asker, Ask::Own(OwnCopy::Fetch { key, hash, heed }));
+            return Ok(());
         };
         let got = store.get(key, hash, |entry| {
-            let message = if digest_only {
-                Message::digest_of(entry.as_ref())
-            } else {
-                Message::Got { entry }
-            };
-            frame::put(out, job.id, &message);
+            to.give(
+                &match heed.check(&store, key, entry.map(|entry| entry.version)) {
+                    Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
+                    Ok(()) => Message::Got { entry },
+                    Err(failure) => refusal(failure),
+                },
+            );
         });
-        match got {
-            Ok(Got::Answer(())) => {}
-            Ok(Got::Disk(miss)) => {
-                let block = (store, miss.bytes());
-                self.shards.read_later(block, key.into(), hash, asker);
-            }
-            Err(error) => refuse(out, self.shards.logger.unreadable(&error)),
+        if let Got::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
+            self.shards
+                .read_later((store, miss.bytes()), (key.into(), hash), heed, asker);
         }
+        Ok(())
+    }
+
+    /// Does what a peer asks for the order of writes. `told`: it has said whether it owes this node anything.
+    pub(super) fn order(
+        &mut self,
+        to: &mut Answers<'_>,
+        order: Order<'_>,
+        told: bool,
+    ) -> Result<(), Why> {
+        let asker = Asker::Peer(to.job);
+        match order {
+            Order::Newest { horizon, keys } => {
+                let partial = !told || keys.iter().any(|key| self.is_partial(KeyHash::of(key)));
+                if let Some(bound) = self.shards.newest(&keys, horizon, partial, asker) {
+                    tell(&Reply::Bound(bound), false, |message| to.give(message));
+                }
+                Ok(())
+            }
+            Order::Put { rows } => self.write(to.job, &rows, Heed::Promises),
+            Order::Look { key, digest_only } => self.read(to, key, digest_only, Heed::Promises),
+            Order::Promise { key, .. } if self.is_partial(KeyHash::of(key)) => Err(Why::Partial),
+            Order::Promise { key, ballot, adds } => {
+                Ok(self.shards.promise(key.into(), (ballot, adds), asker)?)
+            }
+            Order::Decide { .. } if !self.members.may_lead() => Err(Why::Closed),
+            Order::Decide {
+                key,
+                condition,
+                needed,
+                change,
+            } => {
+                let needed = needed.max(majority(self.members.copies()));
+                let proposal = Proposal {
+                    condition,
+                    needed,
+                    change: change.to_owned(),
+                };
+                self.motions.push((
+                    to.job,
+                    Motion {
+                        key: key.into(),
+                        proposal,
+                        from: self.members.config.topology.find(to.name),
+                    },
+                ));
+                Ok(())
+            }
+            Order::Bound { .. } | Order::Outbid { .. } | Order::Verdict { .. } => {
+                Err(Why::Unsupported)
+            }
+        }
+    }
+
+    fn is_partial(&self, hash: KeyHash) -> bool {
+        self.members
+            .is_partial(Slice::of(hash.token()), self.members.config.me)
     }
 
     /// Reads one page of a shard for a peer. The answer goes to the job.
@@ -144,9 +199,6 @@ impl Context<'_> {
 
 /// Turns a reply into the message for a peer. `digest`: the peer wants only the digest of an entry.
 pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>)) {
-    let refused = |failure: &Failure| Message::Refused {
-        why: Why::from(*failure),
-    };
     match reply {
         Reply::Applied(Ok(())) => give(&Message::Written),
         Reply::Got(Ok(entry)) => {
@@ -168,14 +220,36 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
             heads: heads.clone(),
             resume: resume.as_deref(),
         }),
+        &Reply::Bound(Ok(Bound { version, partial })) => {
+            give(&Message::Order(Order::Bound { version, partial }))
+        }
+        &Reply::Written(Ok(version)) => give(&Message::Order(Order::Verdict {
+            done: true,
+            version,
+        })),
         Reply::Applied(Err(failure))
+        | Reply::Bound(Err(failure))
+        | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
         | Reply::Got(Err(failure))
-        | Reply::Page(Err(failure)) => give(&refused(failure)),
+        | Reply::Page(Err(failure)) => give(&refusal(*failure)),
         // No request of a peer has such an answer.
-        Reply::Written(_) | Reply::Snapshot(_) | Reply::Backup(_) | Reply::Room(_) => {
+        Reply::Snapshot(_) | Reply::Backup(_) | Reply::Room(_) => {
             give(&Message::Refused { why: Why::Unknown })
         }
+    }
+}
+
+fn refusal(failure: Failure) -> Message<'static> {
+    match failure {
+        Failure::Outbid(by) => Message::Order(Order::Outbid { by }),
+        Failure::Unmet(version) => Message::Order(Order::Verdict {
+            done: false,
+            version,
+        }),
+        _ => Message::Refused {
+            why: failure.into(),
+        },
     }
 }
 
@@ -186,14 +260,18 @@ impl From<Failure> for Why {
             Failure::Full(_) => Why::Full,
             Failure::Closed => Why::Closed,
             Failure::Unreadable | Failure::Damaged(_) => Why::Unreadable,
-            // All but the first arise only in a coordinator, never in a replica.
+            Failure::Contended => Why::Contended,
+            // Nothing was done, and another member may reach more replicas.
+            Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::NotApplied { .. } => {
+                Why::Closed
+            }
             Failure::Unknown
-            | Failure::Unavailable { .. }
             | Failure::Uncertain { .. }
-            | Failure::TimedOut { .. }
-            | Failure::NotApplied { .. }
+            | Failure::Undecided
             | Failure::Lost
-            | Failure::Stale => Why::Unknown,
+            | Failure::Stale
+            | Failure::Unmet(_)
+            | Failure::Outbid(_) => Why::Unknown,
         }
     }
 }

@@ -10,9 +10,11 @@
 //! replicas, up to 4 MiB. If a key occurs more than once, only its last item in the array is written.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use super::outcome::{Outcome, Partly};
 use super::{Router, Waiting};
+use crate::base::fields::Fields;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, Row, State};
@@ -28,6 +30,7 @@ use crate::node::mesh::Failure;
 pub(crate) struct Change<'a> {
     pub key: Cow<'a, str>,
     pub to: Content<'a>,
+    pub ttl: Option<Duration>,
 }
 
 /// What a key is to hold.
@@ -43,6 +46,7 @@ impl Change<'_> {
     pub(crate) fn into_owned(self) -> Change<'static> {
         Change {
             key: Cow::Owned(self.key.into_owned()),
+            ttl: self.ttl,
             to: match self.to {
                 Content::Text(text) => Content::Text(Cow::Owned(text.into_owned())),
                 Content::Bytes(bytes) => Content::Bytes(bytes),
@@ -120,6 +124,15 @@ impl Router {
                 },
             });
             let mut rows: Vec<Row<'_>> = rows.collect();
+            let ending = (0..).zip(part).filter_map(|(row, &(_, at))| {
+                let (ttl, state) = (items[at].ttl?, items[at].to.state());
+                let fields = Fields::ending(Some(ttl), state, self.shards.now_ms());
+                Some((row, fields.wrap(Version::ZERO, state)))
+            });
+            let ending: Vec<(usize, _)> = ending.collect();
+            for (row, entry) in &ending {
+                rows[*row].entry = entry.as_entry();
+            }
             let asker = Asker::Part { batch, share };
             let sent = self.write_rows((part[0].0.shard, needed), &mut rows, asker);
             if let Err(failure) = sent {

@@ -1,12 +1,36 @@
 //! What ends or is repeated when nothing arrives: deadlines, hedges, questions about the node.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use super::Router;
+use super::{Router, Waiting};
 use crate::base::time::Instant;
 use crate::cluster::{read, write};
+use crate::node::mailbox::Asker;
+use crate::node::peer::links::Heard;
+
+/// Pause between two attempts of a request that came too early.
+const EARLY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Router {
+    /// Whether a copy that calls itself incomplete may do so only because this node has just started.
+    pub(super) fn is_early(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.members.peers.is_new())
+    }
+
+    pub(super) fn again_soon(&mut self, begin: impl FnOnce(&mut Router) + 'static) {
+        let ticket = self.waiting.insert(Waiting::Paused(Box::new(begin)));
+        self.shards.wake_after(EARLY_PAUSE, Asker::Request(ticket));
+    }
+
+    pub(super) fn resume(&mut self, ticket: u64) {
+        if let Some(Waiting::Paused(begin)) = self.waiting.remove(ticket) {
+            begin(self);
+        }
+    }
+
     /// When the next deadline, hedge, comparison, dial or ping is due, if nothing arrives before.
     pub(crate) fn wake_at(&mut self) -> Option<Instant> {
         let survey = self.surveys.front().map(|(at, _)| *at);
@@ -51,9 +75,23 @@ impl Router {
             .as_mut()
             .and_then(|cluster| due(&mut cluster.deadlines, now))
         {
-            self.on_write(ticket, write::Event::Deadline);
-            self.on_read(ticket, read::Event::Deadline);
-            self.on_scan_overdue(ticket);
+            match self.waiting.get(ticket) {
+                Some(Waiting::Writing(_)) => self.on_write(ticket, write::Event::Deadline),
+                Some(Waiting::Reading(_)) => self.on_read(ticket, read::Event::Deadline),
+                Some(Waiting::Canvass(_)) => self.end_canvass(ticket),
+                Some(Waiting::Forwarded(_)) => self.on_forwarded(ticket, Heard::Lost),
+                _ => self.on_scan_overdue(ticket),
+            }
+        }
+    }
+
+    /// Gives what waits under this ticket NETWORK_TIMEOUT from now.
+    pub(super) fn set_deadline(&mut self, ticket: u64) {
+        let now = self.now();
+        if let Some(cluster) = &mut self.cluster {
+            cluster
+                .deadlines
+                .push_back((now + cluster.members.config.timeout, ticket));
         }
     }
 }

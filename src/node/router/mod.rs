@@ -6,7 +6,10 @@
 //!            read, scan ─┴─ other replicas ──▶ peer::peers ───────────────────────────┘
 //!
 //!  one write            write       whose key, its version, W replicas; many at once: batch
-//!  one read             read        own copy, R replicas, read repair
+//!                       canvass     what a majority says first
+//!  under a condition    motion      to the queue of its key, on whichever member
+//!                       decide      that queue
+//!  one read             read        R replicas, read repair; one copy alone: own_read
 //!  one scan             scan        over streams: rows in order
 //!                       readers     who reads which part, and who reads on when a reader is lost
 //!  how is the node      survey      asks every core
@@ -24,8 +27,12 @@
 
 mod backup;
 pub(super) mod batch;
+mod canvass;
+mod decide;
 mod due;
+mod motion;
 pub(super) mod outcome;
+mod own_read;
 mod read;
 mod readers;
 pub(super) mod scan;
@@ -38,15 +45,19 @@ use std::path::PathBuf;
 use std::task::{Context, Poll};
 
 use self::batch::Batch;
+use self::canvass::Canvass;
+use self::decide::{Decision, Decisions};
+use self::motion::{Appeal, Forwarded};
 use self::outcome::Outcome;
-use self::read::{OwnRead, Reading};
+use self::own_read::OwnRead;
+use self::read::Reading;
 use self::scan::ScanRun;
 use self::survey::Survey;
 use self::write::Writing;
 use super::counters::Written;
 use super::healing::Healing;
 use super::mailbox::{Asker, Job, Place};
-use super::mesh::{Ask, Failure, Left, Reply};
+use super::mesh::{Ask, Failure, Heed, Left, Reply};
 use super::peer::links::{Heard, What};
 use super::peer::membership::Membership;
 use super::peer::peers::{Arrived, NotSent};
@@ -55,9 +66,11 @@ use crate::base::hash::KeyHash;
 use crate::base::level::Level;
 use crate::base::limits::TURN_BUDGET;
 use crate::base::member::NodeId;
+use crate::base::slices::Slice;
 use crate::base::slots::Slots;
 use crate::base::time::Instant;
-use crate::cluster::{PeerState, Target};
+use crate::base::version::Version;
+use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::rt::Rt;
 use crate::rt::net::Token;
 use crate::rt::room::Grant;
@@ -70,6 +83,7 @@ pub(crate) struct Router {
     /// This core's part in the cluster; `None`: the node is alone.
     pub cluster: Option<Box<Cluster>>,
     waiting: Slots<Waiting>,
+    decisions: Decisions,
     /// Reads that wait for the disk or another core.
     reads_waiting: usize,
     scans: usize,
@@ -106,6 +120,12 @@ enum Waiting {
     OwnRead(Box<OwnRead>),
     Writing(Box<Writing>),
     Reading(Box<Reading>),
+    Canvass(Box<Canvass>),
+    Decision(Box<Decision>),
+    Forwarded(Box<Forwarded>),
+    Appeal(Box<Appeal>),
+    /// A request that is begun again in a moment.
+    Paused(Box<dyn FnOnce(&mut Router)>),
     Batch(Batch),
     Survey(Survey),
     Scan(Box<ScanRun>),
@@ -135,6 +155,7 @@ impl Router {
             shards,
             cluster,
             waiting: Slots::new(),
+            decisions: Decisions::default(),
             reads_waiting: 0,
             scans: 0,
             surveys: VecDeque::new(),
@@ -154,6 +175,7 @@ impl Router {
         if let Some(cluster) = &mut self.cluster {
             let peers = &mut cluster.members.peers;
             peers.watch_clock(now, wall_ms);
+            self.shards.skew_ms = peers.clocks.fenced();
             self.shards.shared.trust_clock(peers.clocks.is_confirmed());
         }
     }
@@ -208,6 +230,42 @@ impl Router {
         self.me() == Some(node)
     }
 
+    fn is_old(&self, node: NodeId) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.members.peers.is_old(node))
+    }
+
+    /// Requests to a majority heed promises; the others are promised no order.
+    fn heed_of(&self, needed: u16) -> Heed {
+        match self.cluster.is_some() && 2 * needed > self.copies() {
+            true => Heed::Promises,
+            false => Heed::Nothing,
+        }
+    }
+
+    /// The replicas of a key as they stand now, this node first; none if it is alone.
+    fn targets<'t>(&self, hash: KeyHash, out: &'t mut [Target; REPLICAS_MAX]) -> &'t [Target] {
+        let slice = Slice::of(hash.token());
+        let count = self
+            .cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.members.targets(slice, out));
+        &out[..count]
+    }
+
+    fn enough_are_alive(&self, hash: KeyHash, needed: u16) -> Result<(), Failure> {
+        let mut targets = [NOBODY; REPLICAS_MAX];
+        let down = self
+            .targets(hash, &mut targets)
+            .iter()
+            .filter(|it| it.state == PeerState::Down);
+        match self.copies() - down.count() as u16 {
+            alive if alive < needed => Err(Failure::NotApplied { alive, needed }),
+            _ => Ok(()),
+        }
+    }
+
     fn send(
         &mut self,
         node: NodeId,
@@ -234,6 +292,7 @@ impl Router {
                 rows,
                 needed,
             } => self.write_for(asker, (shard, needed), rows),
+            Ask::Decide(motion) => self.decide(asker, *motion),
             Ask::Own(ask) => self.shards.serve(asker, ask),
             Ask::Backup(order) => self.backup_for(asker, *order),
             Ask::Snapshot => {
@@ -317,13 +376,15 @@ impl Router {
                 }
             }
             Asker::Repair(ticket) => {
-                let done = matches!(reply, Reply::Applied(Ok(())));
-                self.on_own_repair(ticket, done);
+                if let Reply::Applied(outcome) = reply {
+                    self.on_own_repair(ticket, outcome);
+                }
             }
+            Asker::Decision(ticket) => self.on_step(ticket, reply),
+            Asker::Appeal(ticket) => self.on_appeal(ticket, &reply),
+            Asker::Nobody => {}
             Asker::Gather(ticket) => {
-                if let Reply::Applied(outcome) = reply
-                    && let Some((asker, reply)) = self.shards.gathered(ticket, outcome)
-                {
+                if let Some((asker, reply)) = self.shards.gathered(ticket, reply) {
                     self.reply(asker, reply);
                 }
             }
@@ -379,6 +440,8 @@ impl Router {
             (Some(Waiting::Writing(_)), Reply::Applied(outcome)) => {
                 self.on_own_write(ticket, outcome);
             }
+            (Some(Waiting::Paused(_)), _) => self.resume(ticket),
+            (Some(Waiting::Canvass(_)), reply) => self.on_vote(ticket, reply),
             (Some(Waiting::Survey(_)), Reply::Snapshot(snapshot)) => {
                 self.on_snapshot(ticket, &snapshot);
             }
@@ -412,16 +475,30 @@ impl Router {
             what,
             heard,
         } = arrived;
+        if let Heard::Outbid(by) = heard {
+            self.note_outbid(ticket, by, what);
+        }
         match what {
             What::Ping => {}
+            What::Canvass => self.on_vote(ticket, canvass::reply_of(heard)),
+            What::Decide => self.on_forwarded(ticket, heard),
             What::Write => self.on_write(ticket, write::event_of(node, &heard)),
             What::Full | What::Digest | What::Repair => {
-                self.on_read(ticket, read::event_of(node, what, heard));
+                self.on_peer_read(ticket, (node, what), heard);
             }
             What::Page(stream) => self.on_peer_page(ticket, (node, stream), heard),
             What::Handoff(_) | What::Comparison | What::Refill | What::Whole => {
                 self.heal(ticket, node, what, heard)
             }
+        }
+    }
+
+    /// Notes that the answer which a read or write is about to get comes with a higher promise.
+    fn note_outbid(&mut self, ticket: u64, by: Version, what: What) {
+        match self.waiting.get_mut(ticket) {
+            Some(Waiting::Reading(reading)) => reading.note_outbid(by, what),
+            Some(Waiting::Writing(writing)) => writing.note_outbid(by),
+            _ => {}
         }
     }
 

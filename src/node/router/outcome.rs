@@ -36,6 +36,8 @@ pub(crate) struct Partly {
 pub(crate) enum Denied {
     /// A consistency that cannot be met with this number of copies.
     Level { copies: u16 },
+    /// A conditional write to fewer replicas than this.
+    Minority { least: u16 },
     /// This node may not answer from what it holds. `write`: the request was a write.
     NotServing { why: NotServing, write: bool },
 }

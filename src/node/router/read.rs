@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  get ─▶ shard ─┬─ another core's ─▶ Ask::Get ─▶ its read_for
-//!                ├─ ours, R = 1, complete ─▶ the store alone, in memory or from disk (OwnRead)
+//!                ├─ ours, R = 1, complete ─▶ the store alone, in memory or from disk (`own_read`)
 //!                └─ else ─▶ machine ─ Full, Digest, Repair ─┬─ this node ──▶ get, apply ─┐
 //!                                                           └─ a peer ──▶ event_of ──────┴─▶ on_read ─▶ Answer, Finished
 //! ```
@@ -17,6 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::outcome::Denied;
+use super::own_read::is_stale;
 use super::{NOBODY, Router, Waiting};
 use crate::base::hash::KeyHash;
 use crate::base::level::Level;
@@ -25,14 +26,15 @@ use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
-use crate::cluster::REPLICAS_MAX;
 use crate::cluster::read::{self, Read};
+use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::counters::{Metric, Written};
 use crate::node::mailbox::{Asker, Place};
-use crate::node::mesh::{Ask, Failure, Reply};
+use crate::node::mesh::{Ask, Failure, Heed, Reply};
 use crate::node::peer::links::{Heard, What};
-use crate::store::{Got, Store};
-use crate::wire::message::Message;
+use crate::store::Got;
+use crate::wire::message::{Message, Why};
+use crate::wire::order::Order;
 
 /// A read that is not answered within this time asks one more replica.
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
@@ -50,6 +52,16 @@ pub(super) struct Reading {
     /// This node's shard is open and has not lost everything.
     has_rows: bool,
     own_lost: bool,
+    heed: Heed,
+    /// A replica has promised this, which is more than it holds: the queue of the key must answer (`motion`).
+    outbid: Option<Version>,
+    /// A repair was told of a promise, which may be that of another key. It is stored, so another read can tell.
+    is_unsure: bool,
+    /// A replica has said that its copy is incomplete.
+    met_partial: bool,
+    after: Version,
+    repeats: usize,
+    is_answered: bool,
 }
 
 /// What a read must achieve.
@@ -61,14 +73,25 @@ struct Demand {
     /// This node's own copy cannot be read and may be the only one that has the key, so its absence elsewhere is no
     /// answer.
     own_lost: bool,
+    /// How often it was begun before.
+    repeats: usize,
 }
 
-/// A read that is answered from this node's own copy alone.
-pub(super) struct OwnRead {
-    client: Asker,
-    key: Box<[u8]>,
-    hash: KeyHash,
-    after: Version,
+impl Reading {
+    pub(super) fn note_outbid(&mut self, by: Version, what: What) {
+        self.is_unsure = what == What::Repair && self.repeats < REPLICAS_MAX;
+        self.outbid = Some(by);
+    }
+
+    /// What this node's own copy tells the machine.
+    fn own_event(&mut self, me: NodeId, got: Result<Option<OwnedEntry>, Failure>) -> read::Event {
+        if let Err(Failure::Outbid(by)) = got {
+            self.outbid = Some(by);
+        }
+        got.map_or(read::Event::Failed(me), |entry| {
+            read::Event::Full(me, entry)
+        })
+    }
 }
 
 impl Demand {
@@ -77,6 +100,7 @@ impl Demand {
             needed,
             after,
             own_lost: false,
+            repeats: 0,
         }
     }
 }
@@ -216,65 +240,19 @@ impl Router {
             && members.ring.is_replica(slice, me)
             && !members.is_partial(slice, me)
             && self.shards.has_rows(shard)
+// The only copy is a majority.
+&& (members.copies() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
             && cluster.chance.u32(..CHECK_ONE_IN) > 0
     }
 
-    /// Answers a client from this node's own copy.
-    fn read_alone(&mut self, client: Asker, key: Box<[u8]>, hash: KeyHash, after: Version) {
-        let shard = hash.shard(self.shards.owners.shards());
-        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
-            let failure = self.shards.absence(shard);
-            return self.reply(client, Reply::Got(Err(failure)));
-        };
-        let got = store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned()));
-        match got {
-            Ok(Got::Answer(entry)) => self.settle_own_read(client, entry, after),
-            Ok(Got::Disk(miss)) => self.read_own(client, (store, miss.bytes()), key, (hash, after)),
-            Err(error) => {
-                let failure = self.shards.logger.unreadable(&error);
-                self.read_elsewhere(client, &key, hash, failure);
-            }
-        }
-    }
-
-    /// As [`Router::read_alone`], for a key that must be read from disk.
-    fn read_own(
+    /// Reads from all other replicas, because this node's own copy cannot be read.
+    pub(super) fn read_elsewhere(
         &mut self,
         client: Asker,
-        (store, bytes): (Rc<Store>, usize),
-        key: Box<[u8]>,
-        (hash, after): (KeyHash, Version),
+        key: &[u8],
+        hash: KeyHash,
+        failure: Failure,
     ) {
-        let own = OwnRead {
-            client,
-            key: key.clone(),
-            hash,
-            after,
-        };
-        let ticket = self.waiting.insert(Waiting::OwnRead(Box::new(own)));
-        self.shards
-            .read_later((store, bytes), key, hash, Asker::Request(ticket));
-    }
-
-    /// Takes in the disk's answer to [`Router::read_own`].
-    pub(super) fn on_own_read(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
-        let Some(Waiting::OwnRead(own)) = self.waiting.remove(ticket) else {
-            return;
-        };
-        let OwnRead {
-            client,
-            key,
-            hash,
-            after,
-        } = *own;
-        match got {
-            Err(failure) => self.read_elsewhere(client, &key, hash, failure),
-            Ok(entry) => self.settle_own_read(client, entry, after),
-        }
-    }
-
-    /// Reads from all other replicas, because this node's own copy cannot be read.
-    fn read_elsewhere(&mut self, client: Asker, key: &[u8], hash: KeyHash, failure: Failure) {
         let others = self.copies() - 1;
         if others == 0 {
             return self.reply(client, Reply::Got(Err(failure)));
@@ -283,8 +261,15 @@ impl Router {
             needed: others,
             after: Version::ZERO,
             own_lost: true,
+            repeats: 0,
         };
         self.start_read(client, key, hash, demand);
+    }
+
+    /// Reads a key of ours from a majority.
+    pub(super) fn read_majority(&mut self, asker: Asker, key: &[u8], hash: KeyHash) {
+        let demand = Demand::of_client(majority(self.copies()), Version::ZERO);
+        self.start_read(asker, key, hash, demand);
     }
 
     /// Starts a read over the replicas; the entry goes to the client.
@@ -329,8 +314,34 @@ impl Router {
             needed,
             has_rows,
             own_lost: demand.own_lost,
+            heed: self.heed_of(needed),
+            outbid: None,
+            is_unsure: false,
+            met_partial: false,
+            after,
+            repeats: demand.repeats,
+            is_answered: false,
         });
         self.drive_read(ticket, reading, actions);
+    }
+
+    /// Takes in a peer's answer to a question of a read.
+    pub(super) fn on_peer_read(&mut self, ticket: u64, (node, what): (NodeId, What), heard: Heard) {
+        if let (Heard::Refused(Why::Partial), Some(Waiting::Reading(reading))) =
+            (&heard, self.waiting.get_mut(ticket))
+        {
+            reading.met_partial = true;
+        }
+        self.on_read(ticket, event_of(node, what, heard));
+    }
+
+    fn read_again(&mut self, reading: &Reading, repeats: usize) {
+        let demand = Demand {
+            own_lost: reading.own_lost,
+            repeats,
+            ..Demand::of_client(reading.needed, reading.after)
+        };
+        self.start_read(reading.client, &reading.key, reading.hash, demand);
     }
 
     /// Passes an event to the machine of a read, and does what it asks for.
@@ -349,15 +360,39 @@ impl Router {
     fn drive_read(&mut self, ticket: u64, mut reading: Box<Reading>, first: Vec<read::Action>) {
         let mut actions = VecDeque::from(first);
         let mut more = Vec::new();
-        while let Some(action) = actions.pop_front() {
+        loop {
+            if let Some(by) = reading.outbid.filter(|_| !reading.is_answered) {
+                self.waiting.free(ticket);
+                return self.give_way(*reading, by);
+            }
+            let Some(action) = actions.pop_front() else {
+                break;
+            };
             match action {
-                read::Action::Full(node) => more.extend(self.ask_entry(node, ticket, &reading)),
-                read::Action::Digest(node) if self.is_me(node) => {
-                    more.extend(self.ask_entry(node, ticket, &reading));
+                read::Action::Full(node) | read::Action::Digest(node) if self.is_me(node) => {
+                    let got = self.shards.fetch(
+                        &reading.key,
+                        reading.hash,
+                        reading.heed,
+                        Asker::Request(ticket),
+                    );
+                    more.extend(got.map(|got| reading.own_event(node, got)));
                 }
-                read::Action::Digest(node) => more.extend(self.ask_digest(node, ticket, &reading)),
+                read::Action::Full(node) => {
+                    more.extend(self.ask_peer(node, (ticket, What::Full), &reading))
+                }
+                read::Action::Digest(node) => {
+                    more.extend(self.ask_peer(node, (ticket, What::Digest), &reading))
+                }
                 read::Action::Repair(node) => more.extend(self.repair(node, ticket, &reading)),
+                read::Action::Answer(read::Outcome::Unavailable { .. })
+                    if reading.met_partial && self.is_early() =>
+                {
+                    self.waiting.free(ticket);
+                    return self.again_soon(move |router| router.read_again(&reading, 0));
+                }
                 read::Action::Answer(outcome) => {
+                    reading.is_answered = true;
                     let mut found = found(outcome, reading.machine.newest());
                     if reading.own_lost && !matches!(found, Ok(Some(_))) {
                         found = Err(Failure::Unreadable);
@@ -382,6 +417,16 @@ impl Router {
         self.waiting.give_back(ticket, Waiting::Reading(reading));
     }
 
+    /// Hands a read over that has met a promise.
+    fn give_way(&mut self, reading: Reading, by: Version) {
+        let client = reading.client;
+        match client {
+            _ if reading.is_unsure => self.read_again(&reading, reading.repeats + 1),
+            Asker::Decision(_) => self.reply(client, Reply::Got(Err(Failure::Outbid(by)))),
+            _ => self.decide(client, self.inquiry(reading.key)),
+        }
+    }
+
     fn tell_machine(
         &self,
         reading: &mut Reading,
@@ -394,59 +439,17 @@ impl Router {
         reading.machine.on(event, actions);
     }
 
-    fn settle_own_read(&mut self, client: Asker, entry: Option<OwnedEntry>, after: Version) {
-        let version = entry.as_ref().map(|entry| entry.version);
-        self.shards.observe(version.unwrap_or(Version::ZERO));
-        let found = match is_stale(version, after) {
-            true => Err(Failure::Stale),
-            false => Ok(entry),
-        };
-        self.reply(client, Reply::Got(found));
-    }
-
-    /// Asks one replica for its entry; returns an event if the outcome is known at once.
-    fn ask_entry(&mut self, node: NodeId, ticket: u64, reading: &Reading) -> Option<read::Event> {
-        if !self.is_me(node) {
-            return self.ask_peer(node, (ticket, What::Full), reading, false);
-        }
-        let shard = reading.hash.shard(self.shards.owners.shards());
-        let Some(store) = self.shards.local(shard).cloned() else {
-            return Some(read::Event::Failed(node));
-        };
-        let own = |entry: Option<Entry<'_>>| entry.map(|entry| entry.to_owned());
-        match store.get(&reading.key, reading.hash, own) {
-            Ok(Got::Answer(entry)) => Some(read::Event::Full(node, entry)),
-            Ok(Got::Disk(miss)) => {
-                let asker = Asker::Request(ticket);
-                self.shards.read_later(
-                    (store, miss.bytes()),
-                    reading.key.clone(),
-                    reading.hash,
-                    asker,
-                );
-                None
-            }
-            Err(error) => {
-                self.shards.logger.unreadable(&error);
-                Some(read::Event::Failed(node))
-            }
-        }
-    }
-
-    fn ask_digest(&mut self, node: NodeId, ticket: u64, reading: &Reading) -> Option<read::Event> {
-        self.ask_peer(node, (ticket, What::Digest), reading, true)
-    }
-
+    /// Asks another replica; returns an event if the outcome is known at once.
     fn ask_peer(
         &mut self,
         node: NodeId,
         request: (u64, What),
         reading: &Reading,
-        digest_only: bool,
     ) -> Option<read::Event> {
-        let message = Message::Read {
-            key: &reading.key,
-            digest_only,
+        let (key, digest_only) = (&reading.key[..], request.1 == What::Digest);
+        let message = match reading.heed == Heed::Nothing || self.is_old(node) {
+            true => Message::Read { key, digest_only },
+            false => Message::Order(Order::Look { key, digest_only }),
         };
         let sent = self.send(node, Some(reading.hash), request, &message);
         sent.is_err().then_some(read::Event::Failed(node))
@@ -463,11 +466,11 @@ impl Router {
             let shard = reading.hash.shard(self.shards.owners.shards());
             let asker = Asker::Repair(ticket);
             let row = Row { key, entry };
-            self.shards.apply(shard, &[row], asker).is_ok()
+            self.shards
+                .apply(shard, &[row], reading.heed, asker)
+                .is_ok()
         } else {
-            let message = Message::Write {
-                rows: vec![Row { key, entry }],
-            };
+            let message = self.write_message(node, vec![Row { key, entry }], reading.heed);
             let request = (ticket, What::Repair);
             self.send(node, Some(reading.hash), request, &message)
                 .is_ok()
@@ -477,19 +480,21 @@ impl Router {
 
     /// Takes in this node's own copy, which the machine asked for.
     pub(super) fn on_own_copy(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
-        if let Some(me) = self.me() {
-            let event = match got {
-                Ok(entry) => read::Event::Full(me, entry),
-                Err(_) => read::Event::Failed(me),
-            };
+        if let Some(me) = self.me()
+            && let Some(Waiting::Reading(reading)) = self.waiting.get_mut(ticket)
+        {
+            let event = reading.own_event(me, got);
             self.on_read(ticket, event);
         }
     }
 
     /// Takes in whether this node's own copy could be repaired.
-    pub(super) fn on_own_repair(&mut self, ticket: u64, done: bool) {
+    pub(super) fn on_own_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
+        if let Err(Failure::Outbid(by)) = outcome {
+            self.note_outbid(ticket, by, What::Repair);
+        }
         if let Some(me) = self.me() {
-            let event = match done {
+            let event = match outcome.is_ok() {
                 true => read::Event::Repaired(me),
                 false => read::Event::RepairFailed(me),
             };
@@ -499,7 +504,7 @@ impl Router {
 }
 
 /// What a peer's answer to a question of a read tells the machine.
-pub(super) fn event_of(node: NodeId, what: What, heard: Heard) -> read::Event {
+fn event_of(node: NodeId, what: What, heard: Heard) -> read::Event {
     match (what, heard) {
         (What::Full, Heard::Got(entry)) => read::Event::Full(node, entry),
         (What::Digest, Heard::Digest(digest)) => read::Event::Digest(node, digest),
@@ -507,12 +512,6 @@ pub(super) fn event_of(node: NodeId, what: What, heard: Heard) -> read::Event {
         (What::Repair, _) => read::Event::RepairFailed(node),
         _ => read::Event::Failed(node),
     }
-}
-
-/// Whether this answer would take a client that has seen `after` back in time: a node that is alone may have been
-/// restored from a backup. An absent key is not stale: `after` may have been a deletion that is forgotten by now.
-fn is_stale(found: Option<Version>, after: Version) -> bool {
-    found.is_some_and(|found| found < after)
 }
 
 /// What a client is told about a read.

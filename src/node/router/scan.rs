@@ -92,7 +92,8 @@ impl Router {
         }
         let own = |end: Cow<'_, [u8]>| end.into_owned().into_boxed_slice();
         let sources = self.sources(needed)?;
-        let scan = Scan::new(from.map(own), to.map(own), rows_max, sources, writer);
+        let mut scan = Scan::new(from.map(own), to.map(own), rows_max, sources, writer);
+        scan.now_ms = self.shards.now_ms();
         let ticket = self.waiting.insert(Waiting::Scan(Box::new(ScanRun {
             place,
             limited: rows_max.is_some(),

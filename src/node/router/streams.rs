@@ -64,6 +64,9 @@ pub(crate) struct Scan {
     writer: &'static RowWriter,
     rows_left: u64,
     rows_written: u64,
+    /// Rows that have ended by this time are left out, and so many were.
+    pub now_ms: u64,
+    rows_ended: u64,
     /// The key of the last row, kept only where the answer may be cut.
     last_key: Vec<u8>,
 }
@@ -115,6 +118,8 @@ impl Scan {
             writer,
             rows_left,
             rows_written: 0,
+            now_ms: 0,
+            rows_ended: 0,
             last_key: Vec::new(),
         }
     }
@@ -185,7 +190,7 @@ impl Scan {
     fn page_rows(&self) -> usize {
         let streams = self.sources.streams.len() as f64;
         let chance = (f64::from(self.sources.copies) / streams).min(1.0);
-        let share = self.rows_left as f64 * chance;
+        let share = self.rows_left.saturating_add(self.rows_ended) as f64 * chance;
         let guess = share + 3.0 * (share * (1.0 - chance)).sqrt() + 1.0;
         (guess.ceil() as usize).clamp(1, SCAN_PAGE_ROWS)
     }
@@ -217,7 +222,11 @@ impl Scan {
                 return self.end(out, cut);
             }
             let row = match self.merge.next() {
-                Next::Row(row) => row,
+                Next::Row(row) if row.entry.is_live(self.now_ms) => row,
+                Next::Row(_) => {
+                    self.rows_ended += 1;
+                    continue;
+                }
                 Next::Blocked => return Progress::Blocked,
                 Next::Done => return self.end(out, false),
             };

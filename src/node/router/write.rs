@@ -10,6 +10,7 @@
 //! ```
 //!
 //! The core that owns the key coordinates, whether or not this node is a replica of it; versions are stamped here, once.
+//! A write to a majority asks first what it must exceed (`canvass`), and counts only where no more is promised (`motion`).
 //! The rows are kept until the machine is finished: a hint may still need them long after the client has been answered.
 //! If the client goes away, nothing changes: the write still goes to all replicas.
 //!
@@ -23,26 +24,48 @@ use super::{NOBODY, Router, Waiting};
 use crate::base::hash::KeyHash;
 use crate::base::level::Level;
 use crate::base::member::NodeId;
-use crate::base::record::{Entry, OwnedRow, Row, State};
-use crate::base::slices::Slice;
+use crate::base::planted::{self, Bug};
+use crate::base::record::{OwnedRow, Row};
 use crate::base::version::Version;
-use crate::cluster::REPLICAS_MAX;
 use crate::cluster::write::{self, Write};
+use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::counters::Written;
 use crate::node::mailbox::{Asker, Place};
-use crate::node::mesh::{Ask, Failure, Left, Reply};
+use crate::node::mesh::{Ask, Failure, Heed, Left, Reply};
 use crate::node::peer::links::{Heard, What};
 use crate::node::peer::peers::NotSent;
+use crate::node::shards::Then;
 use crate::wire::message::{Message, Why};
+use crate::wire::order::Order;
+
+/// Rows that share one preference list and one shard of this core, and who wants them written.
+#[derive(Clone)]
+pub(super) struct Draft {
+    pub client: Asker,
+    pub rows: Vec<OwnedRow>,
+    /// Of the first key.
+    pub hash: KeyHash,
+    pub shard: u16,
+    pub needed: u16,
+}
 
 /// A write on its way to its replicas.
 pub(super) struct Writing {
     machine: Write,
-    client: Asker,
-    rows: Vec<OwnedRow>,
-    shard: u16,
+    draft: Draft,
     version: Version,
-    needed: u16,
+    /// Replicas that have stored it under a higher promise, and the highest of those.
+    outbid: u16,
+    promised: Version,
+    /// Who is owed a hint if the row of a round is chosen. Until then it must not outlive the disks that promised it.
+    unhinted: Option<Vec<NodeId>>,
+}
+
+impl Writing {
+    pub(super) fn note_outbid(&mut self, by: Version) {
+        self.outbid += 1;
+        self.promised = self.promised.max(by);
+    }
 }
 
 impl Router {
@@ -64,22 +87,18 @@ impl Router {
         needed.ok_or(Denied::Level { copies })
     }
 
-    /// Writes one key. `Ok`: the outcome goes to `place` later.
+    /// Writes one key; the version of the row says only whether it has fields. `Ok`: the outcome goes to `place` later.
     pub(crate) fn write(
         &mut self,
-        key: &[u8],
-        state: State<'_>,
+        row: Row<'_>,
         needed: u16,
         written: Written,
         place: Place,
     ) -> Result<(), Failure> {
-        let shard = KeyHash::of(key).shard(self.shards.owners.shards());
-        let entry = Entry {
-            version: Version::ZERO,
-            state,
-        };
+        let shard = KeyHash::of(row.key).shard(self.shards.owners.shards());
+
         let asker = Asker::Client { place, written };
-        self.write_rows((shard, needed), &mut [Row { key, entry }], asker)
+        self.write_rows((shard, needed), &mut [row], asker)
     }
 
     /// Stamps rows of one shard with one version and writes them, whichever core owns it. `Ok`: the asker is told the
@@ -92,12 +111,8 @@ impl Router {
     ) -> Result<(), Failure> {
         // Even a shard that is closed has its writes coordinated here, for the other replicas.
         let is_ours = self.shards.is_ours(shard);
-        if is_ours && self.cluster.is_none() {
-            let version = self.shards.stamp();
-            for row in &mut *rows {
-                row.entry.version = version;
-            }
-            return self.shards.log(shard, rows, asker, Some(version));
+        if is_ours && self.cluster.is_none() && !self.holds_back(rows.iter().map(|row| row.key)) {
+            return self.stamp_and_log(shard, rows, asker);
         }
         if is_ours {
             let rows = rows.iter().map(OwnedRow::of).collect();
@@ -117,53 +132,79 @@ impl Router {
     /// Stamps and writes rows of a shard of ours. The asker is told the version.
     pub(super) fn write_for(
         &mut self,
-        asker: Asker,
-        (shard, needed): (u16, u16),
-        mut rows: Vec<OwnedRow>,
-    ) {
-        let version = self.shards.stamp();
-        for row in &mut rows {
-            row.entry.version = version;
-        }
-        if self.cluster.is_some() {
-            return self.start_write(asker, (shard, needed), rows, version);
-        }
-        let rows: Vec<Row<'_>> = rows.iter().map(OwnedRow::as_row).collect();
-        if let Err(failure) = self.shards.log(shard, &rows, asker, Some(version)) {
-            self.reply(asker, Reply::Written(Err(failure)));
-        }
-    }
-
-    /// Starts a write of rows that share one preference list and one shard of this node; the outcome goes to the
-    /// client.
-    fn start_write(
-        &mut self,
         client: Asker,
         (shard, needed): (u16, u16),
         rows: Vec<OwnedRow>,
-        version: Version,
     ) {
-        let now = self.now();
-        let Some((cluster, first)) = self.cluster.as_mut().zip(rows.first()) else {
-            return self.reply(client, Reply::Written(Ok(version)));
-        };
-        let members = &cluster.members;
-        let mut targets = [NOBODY; REPLICAS_MAX];
-        let slice = Slice::of(KeyHash::of(&first.key).token());
-        let count = members.targets(slice, &mut targets);
-        let mut actions = Vec::with_capacity(REPLICAS_MAX);
-        let own = Some(members.config.me);
-        let machine = Write::start(&targets[..count], needed, own, &mut actions);
-        let ticket = self.waiting.reserve();
-        let deadline = now + members.config.timeout;
-        cluster.deadlines.push_back((deadline, ticket));
-        let writing = Box::new(Writing {
-            machine,
+        let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
+        let draft = Draft {
             client,
             rows,
+            hash,
             shard,
-            version,
             needed,
+        };
+        if self.cluster.is_none() {
+            return match self.holds_back(draft.rows.iter().map(|row| &row.key[..])) {
+                true => self.decisions.held.push_back(draft),
+                false => self.write_alone(&draft),
+            };
+        }
+        if self.heed_of(needed) == Heed::Nothing || planted::is(Bug::StampedUnasked) {
+            let version = self.shards.stamp();
+            return self.start_write(draft, version, self.me());
+        }
+        match self.enough_are_alive(hash, needed) {
+            Ok(()) => self.canvass_for_write(draft),
+            Err(failure) => self.reply(client, Reply::Written(Err(failure))),
+        }
+    }
+
+    /// Whether a write to so many replicas gets its version only when others have answered.
+    pub(crate) fn is_stamped_later(&self, needed: u16) -> bool {
+        self.heed_of(needed) != Heed::Nothing
+    }
+
+    pub(super) fn write_alone(&mut self, draft: &Draft) {
+        let mut rows: Vec<Row<'_>> = draft.rows.iter().map(OwnedRow::as_row).collect();
+        if let Err(failure) = self.stamp_and_log(draft.shard, &mut rows, draft.client) {
+            self.reply(draft.client, Reply::Written(Err(failure)));
+        }
+    }
+
+    fn stamp_and_log(
+        &mut self,
+        shard: u16,
+        rows: &mut [Row<'_>],
+        asker: Asker,
+    ) -> Result<(), Failure> {
+        let version = stamp(
+            rows.iter_mut().map(|row| &mut row.entry.version),
+            self.shards.stamp(),
+        );
+        self.shards.log(shard, rows, asker, Then::Stamped(version))
+    }
+
+    /// Sends a write to its replicas under this version; the outcome goes to its client. `door`: the node that has the
+    /// client, whose copy is waited for so that it can be read there.
+    pub(super) fn start_write(&mut self, mut draft: Draft, version: Version, door: Option<NodeId>) {
+        let version = stamp(
+            draft.rows.iter_mut().map(|row| &mut row.entry.version),
+            version,
+        );
+        let mut targets = [NOBODY; REPLICAS_MAX];
+        let targets = self.targets(draft.hash, &mut targets);
+        let mut actions = Vec::with_capacity(REPLICAS_MAX);
+        let machine = Write::start(targets, draft.needed, door, &mut actions);
+        let ticket = self.waiting.reserve();
+        self.set_deadline(ticket);
+        let writing = Box::new(Writing {
+            machine,
+            version,
+            outbid: 0,
+            promised: Version::ZERO,
+            unhinted: matches!(draft.client, Asker::Decision(_)).then(Vec::new),
+            draft,
         });
         self.drive_write(ticket, writing, actions);
     }
@@ -188,6 +229,10 @@ impl Router {
         };
         let event = match outcome {
             Ok(()) => write::Event::Applied(me),
+            Err(Failure::Outbid(by)) => {
+                self.note_outbid(ticket, by, What::Write);
+                write::Event::Applied(me)
+            }
             Err(Failure::Full(_)) => write::Event::Refused(me, write::Refusal::Full),
             Err(Failure::Busy) => write::Event::Refused(me, write::Refusal::Busy),
             Err(Failure::Closed) => write::Event::Refused(me, write::Refusal::Closed),
@@ -207,18 +252,17 @@ impl Router {
                     // Its own copy comes first, so nobody has the write yet. If others stored it now, reads through
                     // this node would not show what it has acknowledged.
                     Err(write::Refusal::Busy) if self.is_me(node) => {
-                        self.reply(writing.client, Reply::Written(Err(Failure::Busy)));
+                        self.reply(writing.draft.client, Reply::Written(Err(Failure::Busy)));
                         return self.waiting.free(ticket);
                     }
                     // The machine is told only after everything it asked for has been done.
                     Err(refusal) => more.push(write::Event::Refused(node, refusal)),
                 },
-                write::Action::Hint(node) => self.owe(node, &writing),
-                write::Action::Answer(outcome) => {
-                    let outcome = written(outcome, writing.version, writing.needed);
-                    let outcome = outcome.map_err(|why| self.blame(why, writing.shard));
-                    self.reply(writing.client, Reply::Written(outcome));
-                }
+                write::Action::Hint(node) => match &mut writing.unhinted {
+                    Some(nodes) => nodes.push(node),
+                    None => self.owe(node, &writing),
+                },
+                write::Action::Answer(outcome) => self.answer_write(&mut writing, outcome),
                 write::Action::Finished => return self.waiting.free(ticket),
             }
             if actions.is_empty() {
@@ -232,24 +276,53 @@ impl Router {
         self.waiting.give_back(ticket, Waiting::Writing(writing));
     }
 
+    fn answer_write(&mut self, writing: &mut Writing, outcome: write::Outcome) {
+        let Draft {
+            client,
+            shard,
+            needed,
+            ..
+        } = writing.draft;
+        let outcome = match outcome {
+            write::Outcome::Stored { acks }
+                if writing.outbid > 0 && acks < majority(self.copies()) + writing.outbid =>
+            {
+                match client {
+                    Asker::Decision(_) => Err(Failure::Outbid(writing.promised)),
+                    _ => return self.appeal(writing.draft.clone()),
+                }
+            }
+            _ => written(outcome, writing.version, needed).map_err(|why| self.blame(why, shard)),
+        };
+        for node in writing
+            .unhinted
+            .take_if(|_| outcome.is_ok())
+            .unwrap_or_default()
+        {
+            self.owe(node, writing);
+        }
+        self.reply(client, Reply::Written(outcome));
+    }
+
     fn send_write(
         &mut self,
         node: NodeId,
         ticket: u64,
         writing: &Writing,
     ) -> Result<(), write::Refusal> {
-        let rows: Vec<Row<'_>> = writing.rows.iter().map(OwnedRow::as_row).collect();
+        let rows: Vec<Row<'_>> = writing.draft.rows.iter().map(OwnedRow::as_row).collect();
+        let heed = self.heed_of(writing.draft.needed);
         if self.is_me(node) {
             let asker = Asker::Request(ticket);
-            let sent = self.shards.apply(writing.shard, &rows, asker);
+            let sent = self.shards.apply(writing.draft.shard, &rows, heed, asker);
             return sent.map_err(|failure| match failure {
                 Failure::Full(_) => write::Refusal::Full,
                 Failure::Closed => write::Refusal::Closed,
                 _ => write::Refusal::Busy,
             });
         }
-        let message = Message::Write { rows };
-        let hash = writing.rows.first().map(|row| KeyHash::of(&row.key));
+        let message = self.write_message(node, rows, heed);
+        let hash = Some(writing.draft.hash);
         let request = (ticket, What::Write);
         self.send(node, hash, request, &message)
             .map_err(|not_sent| match not_sent {
@@ -258,19 +331,46 @@ impl Router {
             })
     }
 
+    /// What has a member store these rows. One of an earlier version has promised nothing.
+    pub(super) fn write_message<'a>(
+        &self,
+        node: NodeId,
+        rows: Vec<Row<'a>>,
+        heed: Heed,
+    ) -> Message<'a> {
+        match heed == Heed::Nothing || self.is_old(node) {
+            true => Message::Write { rows },
+            false => Message::Order(Order::Put { rows }),
+        }
+    }
+
     /// Keeps the write for a replica that has missed it.
     fn owe(&mut self, node: NodeId, writing: &Writing) {
         if let Some(cluster) = &mut self.cluster {
             let (members, healing) = (&cluster.members, &mut cluster.healing);
-            healing.owe(&self.shards, members, node, writing.shard, &writing.rows);
+            healing.owe(
+                &self.shards,
+                members,
+                node,
+                writing.draft.shard,
+                &writing.draft.rows,
+            );
         }
     }
+}
+
+/// Gives rows a version; each goes on saying whether it has fields. Returns that of the last.
+fn stamp<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Version) -> Version {
+    rows.fold(version, |_, row| {
+        *row = version.with_fields(row.has_fields());
+        *row
+    })
 }
 
 /// What a peer's answer to a write tells the machine.
 pub(super) fn event_of(node: NodeId, heard: &Heard) -> write::Event {
     match heard {
-        Heard::Written => write::Event::Applied(node),
+        Heard::Written | Heard::Outbid(_) => write::Event::Applied(node),
         Heard::Refused(Why::Busy) => write::Event::Refused(node, write::Refusal::Busy),
         Heard::Refused(Why::Full) => write::Event::Refused(node, write::Refusal::Full),
         Heard::Refused(Why::Closed | Why::Unsupported) => {

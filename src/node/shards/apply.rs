@@ -1,15 +1,16 @@
 //! Makes rows durable that come with their versions: those of other members, of repairs and of hints.
 
-use super::{Shards, Ticket};
+use super::{Shards, Then, Ticket};
 use crate::base::record::{OwnedRow, Row};
 use crate::node::mailbox::Asker;
-use crate::node::mesh::{Ask, Failure, OwnCopy, Reply};
+use crate::node::mesh::{Ask, Bound, Failure, Heed, OwnCopy, Reply};
 
-/// A write whose rows went to several shards.
+/// A request that went to several shards.
 pub(super) struct Gather {
     asker: Asker,
     left: usize,
-    outcome: Result<(), Failure>,
+    /// What those that have answered add up to.
+    sum: Reply,
 }
 
 impl Shards {
@@ -17,27 +18,23 @@ impl Shards {
     pub(crate) fn apply_all(
         &mut self,
         rows: &[(u16, Row<'_>)],
+        heed: Heed,
         asker: Asker,
     ) -> Result<(), Failure> {
         let parts = rows.chunk_by(|a, b| a.0 == b.0);
         let count = parts.clone().count();
         if count <= 1 {
             return match rows.first() {
-                Some((shard, _)) => self.apply(*shard, &plain(rows), asker),
+                Some((shard, _)) => self.apply(*shard, &plain(rows), heed, asker),
                 None => {
                     self.mailbox.push((asker, Reply::Applied(Ok(()))));
                     Ok(())
                 }
             };
         }
-        let ticket = self.tickets.insert(Ticket::Gather(Gather {
-            asker,
-            left: count,
-            outcome: Ok(()),
-        }));
+        let asker = self.gather(asker, count, Reply::Applied(Ok(())));
         for part in parts {
-            let asker = Asker::Gather(ticket);
-            if let Err(failure) = self.apply(part[0].0, &plain(part), asker) {
+            if let Err(failure) = self.apply(part[0].0, &plain(part), heed, asker) {
                 self.mailbox.push((asker, Reply::Applied(Err(failure))));
             }
         }
@@ -49,14 +46,17 @@ impl Shards {
         &mut self,
         shard: u16,
         rows: &[Row<'_>],
+        heed: Heed,
         asker: Asker,
     ) -> Result<(), Failure> {
-        if self.local(shard).is_some() {
+        if let Some(store) = self.local(shard) {
+            let promised = (heed != Heed::Nothing).then(|| store.promised_against(rows));
+            let then = promised.flatten().map_or(Then::Applied, Then::Outbid);
             // The next write to any of these keys is stamped here, and must win.
             for row in rows {
                 self.observe(row.entry.version);
             }
-            return self.log(shard, rows, asker, None);
+            return self.log(shard, rows, asker, then);
         }
         let core = self.way_to(shard).map_err(|failure| match failure {
             // Nothing was written, so it is owed.
@@ -64,28 +64,41 @@ impl Shards {
             other => other,
         })?;
         let rows = rows.iter().map(OwnedRow::of).collect();
-        self.ask(core, asker, Ask::Own(OwnCopy::Apply { shard, rows }));
+        self.ask(core, asker, Ask::Own(OwnCopy::Apply { shard, rows, heed }));
         Ok(())
     }
 
-    /// Takes in the outcome of one part of a write over several shards; returns that of the whole with the last.
-    pub(crate) fn gathered(
-        &mut self,
-        ticket: u64,
-        outcome: Result<(), Failure>,
-    ) -> Option<(Asker, Reply)> {
+    /// Returns who waits for so many parts in the asker's place. `sum`: the reply if there were none.
+    pub(super) fn gather(&mut self, asker: Asker, left: usize, sum: Reply) -> Asker {
+        Asker::Gather(
+            self.tickets
+                .insert(Ticket::Gather(Gather { asker, left, sum })),
+        )
+    }
+
+    /// Takes in the reply to one part of a request to several shards; returns that of the whole with the last.
+    pub(crate) fn gathered(&mut self, ticket: u64, reply: Reply) -> Option<(Asker, Reply)> {
         let Some(Ticket::Gather(gather)) = self.tickets.get_mut(ticket) else {
             return None;
         };
-        gather.left -= 1;
-        // If any part fails the whole has failed, as `Unknown`: the other parts may have been written.
-        gather.outcome = gather.outcome.and(outcome);
-        if gather.left > 0 {
-            return None;
+        match (&mut gather.sum, reply) {
+            (Reply::Applied(sum), Reply::Applied(part @ (Ok(()) | Err(Failure::Outbid(_))))) => {
+                *sum = sum.and(part)
+            }
+            // The other parts may have been written.
+            (Reply::Applied(sum), _) => *sum = Err(Failure::Unknown),
+            (Reply::Bound(Ok(sum)), Reply::Bound(Ok(Bound { version, partial }))) => {
+                sum.version = sum.version.max(version);
+                sum.partial |= partial;
+            }
+            (sum @ Reply::Bound(Ok(_)), failed) => *sum = failed,
+            _ => {}
         }
-        let (asker, outcome) = (gather.asker, gather.outcome.map_err(|_| Failure::Unknown));
-        self.tickets.remove(ticket);
-        Some((asker, Reply::Applied(outcome)))
+        gather.left -= 1;
+        match (gather.left == 0).then(|| self.tickets.remove(ticket))?? {
+            Ticket::Gather(Gather { asker, sum, .. }) => Some((asker, sum)),
+            _ => None,
+        }
     }
 }
 

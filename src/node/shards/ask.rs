@@ -8,7 +8,7 @@ use crate::base::limits::MESH_IN_FLIGHT_MAX;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::node::counters::Metric;
 use crate::node::mailbox::Asker;
-use crate::node::mesh::{Ask, Failure, Kind, Msg, OwnCopy, Reply};
+use crate::node::mesh::{Ask, Failure, Heed, Kind, Msg, OwnCopy, Reply};
 use crate::store::Got;
 
 impl Shards {
@@ -60,14 +60,29 @@ impl Shards {
     /// Does what another core asks of our shards. The asker gets its reply when it is ready.
     pub(crate) fn serve(&mut self, asker: Asker, ask: OwnCopy) {
         match ask {
-            OwnCopy::Fetch { key, hash } => {
-                if let Some(got) = self.fetch(key, hash, asker) {
+            OwnCopy::Fetch { key, hash, heed } => {
+                if let Some(got) = self.fetch(&key, hash, heed, asker) {
                     self.mailbox.push((asker, Reply::Got(got)));
                 }
             }
-            OwnCopy::Apply { shard, rows } => {
+            OwnCopy::Newest {
+                shard,
+                keys,
+                horizon,
+                partial,
+            } => {
+                if let Some(bound) = self.newest_in(shard, &keys, (horizon, partial), asker) {
+                    self.mailbox.push((asker, Reply::Bound(bound)));
+                }
+            }
+            OwnCopy::Promise { key, ballot, adds } => {
+                if let Err(failure) = self.promise(key, (ballot, adds), asker) {
+                    self.mailbox.push((asker, Reply::Got(Err(failure))));
+                }
+            }
+            OwnCopy::Apply { shard, rows, heed } => {
                 let rows: Vec<Row<'_>> = rows.iter().map(OwnedRow::as_row).collect();
-                if let Err(failure) = self.apply(shard, &rows, asker) {
+                if let Err(failure) = self.apply(shard, &rows, heed, asker) {
                     self.mailbox.push((asker, Reply::Applied(Err(failure))));
                 }
             }
@@ -81,20 +96,24 @@ impl Shards {
     }
 
     /// Reads this node's own copy of a key of ours; the entry goes to the asker if it is not returned.
-    fn fetch(
+    pub(crate) fn fetch(
         &mut self,
-        key: Box<[u8]>,
+        key: &[u8],
         hash: KeyHash,
+        heed: Heed,
         asker: Asker,
     ) -> Option<Result<Option<OwnedEntry>, Failure>> {
         let shard = hash.shard(self.owners.shards());
         let Some(store) = self.local(shard).map(Rc::clone) else {
             return Some(Err(self.absence(shard)));
         };
-        match store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned())) {
-            Ok(Got::Answer(entry)) => Some(Ok(entry)),
+        match store.get(key, hash, |entry| entry.map(|entry| entry.to_owned())) {
+            Ok(Got::Answer(entry)) => {
+                let version = entry.as_ref().map(|entry| entry.version);
+                Some(heed.check(&store, key, version).map(|()| entry))
+            }
             Ok(Got::Disk(miss)) => {
-                self.read_later((store, miss.bytes()), key, hash, asker);
+                self.read_later((store, miss.bytes()), (key.into(), hash), heed, asker);
                 None
             }
             Err(error) => Some(Err(self.logger.unreadable(&error))),

@@ -19,10 +19,12 @@ mod ask;
 mod compare;
 pub(super) mod owners;
 mod pages;
+mod votes;
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use self::apply::Gather;
 use self::owners::Owners;
@@ -31,8 +33,8 @@ use super::counters::{Counters, Metric, Snapshot};
 use super::journal::Logger;
 use super::mailbox::{Asker, Mailbox};
 use super::memory::Memory;
-use super::mesh::{Failure, Left, Msg, Reply};
-use crate::base::hash::KeyHash;
+use super::mesh::{Failure, Heed, Left, Msg, Reply};
+use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::{BODY_COPIES, HELD_BYTES_FREE, ROOM_PATIENCE};
 use crate::base::record::Row;
 use crate::base::slots::Slots;
@@ -58,12 +60,18 @@ pub(crate) struct Shards {
     pub clock: Clock,
     /// Wall clock of this turn, milliseconds.
     pub wall_ms: u64,
+    /// How far most members' clocks are ahead of that, if this node's is wrong.
+    pub skew_ms: Option<i64>,
     pub counters: Rc<Counters>,
     pub memory: Rc<Memory>,
     pub logger: Logger,
     /// Replies of this core's own tasks.
     mailbox: Rc<Mailbox<(Asker, Reply)>>,
     tickets: Slots<Ticket>,
+    /// By shard of this core, the ticket of the last write that was stamped on its way into the log.
+    last_stamped: Vec<Option<u64>>,
+    /// Who waits for such tickets.
+    behind: Map<u64, Vec<Asker>>,
     /// Unanswered requests to each core, pages of scans excepted.
     in_flight: Vec<usize>,
     pages: Pages,
@@ -91,12 +99,28 @@ pub(crate) struct Shut {
 enum Ticket {
     /// Something that another core does for the asker.
     Asked(Asker),
-    /// Rows on their way into our log. `stamped`: the version they got here; `None` if they came with theirs.
+    /// Rows on their way into our log.
     Logged {
         asker: Asker,
-        stamped: Option<Version>,
+        then: Then,
+    },
+    /// A promise on its way there.
+    Promised {
+        asker: Asker,
+        key: Box<[u8]>,
+        ballot: Version,
     },
     Gather(Gather),
+}
+
+/// What the writer of rows is told once they are durable.
+#[derive(Clone, Copy)]
+pub(crate) enum Then {
+    Applied,
+    /// The version that they got here.
+    Stamped(Version),
+    /// That this had been promised when they came.
+    Outbid(Version),
 }
 
 impl Shards {
@@ -118,11 +142,14 @@ impl Shards {
             port,
             clock: Clock::new(origin),
             wall_ms: rt.wall_ms(),
+            skew_ms: None,
             counters: Rc::default(),
             memory: Rc::new(Memory::new(rt.room())),
             logger,
             mailbox: Rc::default(),
             tickets: Slots::new(),
+            last_stamped: vec![None; owners.shards_of(rt.core()).len()],
+            behind: Map::default(),
             pages: Pages::default(),
             comparing: Rc::default(),
         }
@@ -251,13 +278,13 @@ impl Shards {
         self.clock.observe_within(version, self.wall_ms);
     }
 
-    /// Writes rows of a shard of ours into its log. `stamped`: the version that the asker is told.
+    /// Writes rows of a shard of ours into its log.
     pub(crate) fn log(
         &mut self,
         shard: u16,
         rows: &[Row<'_>],
         asker: Asker,
-        stamped: Option<Version>,
+        then: Then,
     ) -> Result<(), Failure> {
         let store = self.local(shard).map(Rc::clone);
         let store = store.ok_or_else(|| self.absence(shard))?;
@@ -266,14 +293,33 @@ impl Shards {
         if is_guest && store.is_queue_half_full() {
             return Err(Failure::Busy);
         }
-        let ticket = self.tickets.insert(Ticket::Logged { asker, stamped });
-        store.write(rows, ticket).map_err(|refused| {
-            self.tickets.remove(ticket);
-            match refused {
-                Refused::Full => self.fullness(shard),
-                other => Failure::from(other),
-            }
-        })
+        let ticket = self.tickets.insert(Ticket::Logged { asker, then });
+        let taken = store.write(rows, ticket);
+        taken.map_err(|refused| self.take_back(shard, ticket, refused))?;
+        if let Then::Stamped(_) = then {
+            let at = usize::from(shard - self.first());
+            self.last_stamped[at] = Some(ticket);
+        }
+        Ok(())
+    }
+
+    /// Frees the ticket of what a log has refused.
+    fn take_back(&mut self, shard: u16, ticket: u64, refused: Refused) -> Failure {
+        self.tickets.remove(ticket);
+        match refused {
+            Refused::Full => self.fullness(shard),
+            other => Failure::from(other),
+        }
+    }
+
+    /// Whether writes that were stamped for a shard of ours are not visible yet. If so, the asker is told when they are.
+    pub(crate) fn waits_for_log(&mut self, shard: u16, asker: Asker) -> bool {
+        let last = self.last_stamped[usize::from(shard - self.first())];
+        let last = last.filter(|ticket| self.tickets.get(*ticket).is_some());
+        if let Some(ticket) = last {
+            self.behind.entry(ticket).or_default().push(asker);
+        }
+        last.is_some()
     }
 
     /// That there is no room for puts, and what is left if it is the disk of a shard of ours.
@@ -288,15 +334,30 @@ impl Shards {
 
     /// Takes in the log's answer to a write.
     pub(crate) fn on_done(&mut self, done: Done) -> Option<(Asker, Reply)> {
-        let Some(Ticket::Logged { asker, stamped }) = self.tickets.remove(done.ticket) else {
-            return None;
-        };
+        if !self.behind.is_empty() {
+            for asker in self.behind.remove(&done.ticket).unwrap_or_default() {
+                self.reply_soon(asker, Reply::Applied(Ok(())));
+            }
+        }
         let outcome = done.result.map_err(Failure::from);
-        let reply = match stamped {
-            Some(version) => Reply::Written(outcome.map(|()| version)),
-            None => Reply::Applied(outcome),
-        };
-        Some((asker, reply))
+        match self.tickets.remove(done.ticket)? {
+            Ticket::Logged { asker, then } => {
+                let reply = match then {
+                    Then::Applied => Reply::Applied(outcome),
+                    Then::Stamped(version) => Reply::Written(outcome.map(|()| version)),
+                    Then::Outbid(by) => Reply::Applied(outcome.and(Err(Failure::Outbid(by)))),
+                };
+                Some((asker, reply))
+            }
+            Ticket::Promised { asker, key, ballot } => {
+                let got = match outcome {
+                    Ok(()) => self.fetch(&key, KeyHash::of(&key), Heed::Above(ballot), asker)?,
+                    Err(failure) => Err(failure),
+                };
+                Some((asker, Reply::Got(got)))
+            }
+            Ticket::Asked(_) | Ticket::Gather(_) => None,
+        }
     }
 
     /// Asks for room for a large request of a client. Whether there is any, the connection hears later.
@@ -314,8 +375,8 @@ impl Shards {
     pub(crate) fn read_later(
         &self,
         (store, bytes): (Rc<Store>, usize),
-        key: Box<[u8]>,
-        hash: KeyHash,
+        (key, hash): (Box<[u8]>, KeyHash),
+        heed: Heed,
         asker: Asker,
     ) {
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
@@ -333,12 +394,30 @@ impl Shards {
                 true => Err(Failure::Busy),
                 false => {
                     let got = store.get_from_disk(&key, hash).await;
-                    got.map_err(|error| logger.unreadable(&error))
+                    let got = got.map_err(|error| logger.unreadable(&error));
+                    got.and_then(|entry| {
+                        let version = entry.as_ref().map(|entry| entry.version);
+                        heed.check(&store, &key, version).map(|()| entry)
+                    })
                 }
             };
             mailbox.push((asker, Reply::Got(got)));
             // The loop takes all replies, and counts what it keeps of them, before it begins another read.
             memory.disk_reads.update(|sum| sum - small);
+        });
+    }
+
+    /// Hands a reply to the loop, for an asker that cannot take it now.
+    pub(crate) fn reply_soon(&self, asker: Asker, reply: Reply) {
+        self.mailbox.push((asker, reply));
+    }
+
+    /// Tells the asker when this time has passed.
+    pub(crate) fn wake_after(&self, pause: Duration, asker: Asker) {
+        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        self.rt.spawn(async move {
+            rt.sleep(pause).await;
+            mailbox.push((asker, Reply::Applied(Ok(()))));
         });
     }
 

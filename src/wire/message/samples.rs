@@ -1,6 +1,7 @@
 //! One message of each shape, as spelled by tests/golden/wire/frame.py.
 
 use super::*;
+use crate::base::condition::Condition;
 use crate::base::slices::Slice;
 use crate::wire::compare::{Sum, Window};
 
@@ -167,7 +168,56 @@ fn answers() -> Vec<Message<'static>> {
     answers
 }
 
+fn orders() -> Vec<Message<'static>> {
+    let (key, five) = (&b"a"[..], version(5));
+    let orders = [
+        Order::Newest {
+            horizon: five,
+            keys: vec![key, b"bc"],
+        },
+        Order::Put { rows: rows() },
+        Order::Look {
+            key,
+            digest_only: true,
+        },
+        Order::Promise {
+            key,
+            ballot: five,
+            adds: true,
+        },
+        Order::Bound {
+            version: five,
+            partial: true,
+        },
+        Order::Outbid { by: five },
+        Order::Verdict {
+            done: true,
+            version: five,
+        },
+    ];
+    let conditions = [
+        Condition::Any,
+        Condition::Absent,
+        Condition::Present,
+        Condition::Is(five),
+        Condition::Missed(five),
+        Condition::Never,
+    ];
+    let decides = conditions.map(|condition| Order::Decide {
+        key,
+        condition,
+        needed: 2,
+        change: row(key, 0, live(b"xy", true)).entry,
+    });
+    let orders = orders.into_iter().chain(decides).map(Message::Order);
+    orders
+        .chain([Message::Refused {
+            why: Why::Contended,
+        }])
+        .collect()
+}
+
 pub(crate) fn all() -> Vec<Message<'static>> {
     let unknown = [0x7f, 0xff].map(Message::Unknown);
-    [requests(), answers(), unknown.to_vec()].concat()
+    [requests(), answers(), unknown.to_vec(), orders()].concat()
 }

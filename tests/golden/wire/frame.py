@@ -91,6 +91,19 @@ for code, why in enumerate("Busy Full Closed Unknown Unreadable Unsupported Part
     messages.append((f"Refused: {why}", 0x83, bytes([code])))
 messages.append(("A request of a later version", 0x7F, b""))
 messages.append(("An answer of a later version", 0xFF, b""))
+messages += [
+    ("Newest of a and bc", 0x10, version(5) + b"\x02" + text(b"a") + text(b"bc")),
+    ("Put of four rows", 0x11, rows(*four)),
+    ("Look for a digest", 0x12, b"\x01" + text(b"a")),
+    ("Promise", 0x13, b"\x01" + version(5) + text(b"a")),
+    ("Bound of a partial copy", 0x90, b"\x01" + version(5)),
+    ("Outbid", 0x91, version(5)),
+    ("Verdict: done", 0x92, b"\x01" + version(5)),
+]
+for code, name in enumerate("ANY ABSENT PRESENT IS MISSED NEVER".split()):
+    condition = bytes([code]) + (version(5) if name in ("IS", "MISSED") else b"")
+    messages.append((f"Decide: {name}", 0x14, condition + struct.pack("<H", 2) + live(0, b"xy", True) + text(b"a")))
+messages.append(("Refused: Contended", 0x83, b"\x08"))
 
 for at, (title, kind, body) in enumerate(messages):
     head = struct.pack("<HBBIQ", 0x4B56, 1, kind, len(body), 0x0102030405060700 + at)

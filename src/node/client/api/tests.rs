@@ -16,7 +16,7 @@ fn story(text: &str) -> String {
     };
     match parser.next(bytes.as_bytes(), &|head| judge(head, &admission, false)) {
         Next::Request { request, .. } => match decode(&request, &admission, true) {
-            Ok(op) => format!("{op:?}"),
+            Ok(op) => format!("{op:?}").replace(", ttl: None, condition: None, attempt: None", ""),
             Err(refusal) => {
                 let problem = refusal.problem();
                 format!("{} {}", problem.status.code(), problem.text)
@@ -69,7 +69,13 @@ fn no_write_ignores_a_condition() {
             let request =
                 format!("{line} HTTP/1.1\nHost: localhost\n{condition}: *\nContent-Length: 0\n\n");
             let answer = story(&request);
-            assert!(answer.starts_with("501 "), "{line} {condition}: {answer}");
+            let wanted = match (condition, line.contains("/kv/")) {
+                ("If-Match", true) => "condition: Some(Present)",
+                ("if-none-match", true) => "condition: Some(Absent)",
+                ("If-Match" | "if-none-match", false) => "400 If-Match and If-None-Match hold",
+                _ => "501 ",
+            };
+            assert!(answer.contains(wanted), "{line} {condition}: {answer}");
         }
     }
 }
@@ -83,7 +89,7 @@ fn parameters_without_effect_are_refused() {
         ))
     };
     for name in ["consistancy", "W", "r"] {
-        let known = format!("400 unknown parameter {name}; known here: consistency, w");
+        let known = format!("400 unknown parameter {name}; known here: consistency, w, ttl, if");
         assert_eq!(put(&format!("?{name}=3")), known);
     }
     let long = format!("?{}=1", "x".repeat(1000));
@@ -173,11 +179,11 @@ fn methods_and_paths() {
     );
     assert_eq!(
         with("DELETE", "/delete?key=a"),
-        "Delete { key: [97], level: Default }"
+        "Delete { key: [97], terms: Terms { level: Default } }"
     );
     assert_eq!(
         with("POST", "/delete?key=a"),
-        "Delete { key: [97], level: Default }"
+        "Delete { key: [97], terms: Terms { level: Default } }"
     );
     assert_eq!(
         with("GET", "/delete?key=a"),
@@ -212,7 +218,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     assert_eq!(
         with("PUT", "/kv/a/b+c%20d?w=2", "x"),
         format!(
-            "PutBytes {{ key: {:?}, value: [120], level: Exactly(2) }}",
+            "PutBytes {{ key: {:?}, value: [120], terms: Terms {{ level: Exactly(2) }} }}",
             b"a/b+c d"
         )
     );
@@ -222,7 +228,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     );
     assert_eq!(
         with("DELETE", "/kv/a", ""),
-        "Delete { key: [97], level: Default }"
+        "Delete { key: [97], terms: Terms { level: Default } }"
     );
     for (method, target, answer) in [
         ("PUT", "/kv/", "400 missing key: it must follow /kv/"),
@@ -247,7 +253,7 @@ fn bodies_are_judged_before_anything_is_done() {
     };
     assert_eq!(
         put(r#"{"key":"a","value":"b"}"#),
-        r#"Put(Item { key: "a", value: "b" }, Default)"#
+        r#"Put(Item { key: "a", value: "b" }, Terms { level: Default })"#
     );
     assert_eq!(put("{}"), "400 key must be a non-empty string");
 }

@@ -8,14 +8,14 @@ use super::{
     BadBody, Fault, FieldName, Fields, Item, Said, Shape, Skip, Value, judge_key, judge_length,
     object, skip_array,
 };
-use crate::base::level::Level;
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::status::Status;
+use crate::node::client::terms::{IF_IN_BATCH, Terms};
 use crate::node::router::batch::{Change, Content};
 
 /// Parses a batch that writes text and nothing else.
 pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
-    let item = |(place, Change { key, to })| match to {
+    let item = |(place, Change { key, to, .. })| match to {
         Content::Text(value) => Ok(Item { key, value }),
         _ => Err(BadBody::new(format!("items[{place}] writes no text"))),
     };
@@ -27,15 +27,18 @@ pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
         .collect()
 }
 
-/// Parses any batch: its items, and the consistency. Either all are good, or the error names the first that is not.
-pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Level), BadBody> {
+/// Parses any batch: its items, and the terms. Either all are good, or the error names the first that is not.
+pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Terms), BadBody> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
     if batch.twice {
         return Err(BadBody::new("duplicate field: items"));
     }
-    let level = batch.said.level()?;
+    let terms = batch.said.terms()?;
+    if terms.condition.is_some() {
+        return Err(BadBody::new(IF_IN_BATCH));
+    }
     match batch.items {
-        Value::Good(items) => Ok((items.0?, level)),
+        Value::Good(items) => Ok((items.0?, terms)),
         Value::Absent | Value::Null => Err(BadBody::new(batch.said.absent("items is required"))),
         other => Err(BadBody::new(format!(
             "items must be a JSON array (got {})",
@@ -45,10 +48,11 @@ pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Level), BadBody>
 }
 
 impl Said<'_> {
-    /// An item cannot say more than its key and value.
+    /// An item cannot say more than its key, value and time to live.
     fn judge_item(&self) -> Result<(), Fault> {
         let has = |value: &Value<'_, Skip>| !matches!(value, Value::Absent | Value::Null);
         let field = match (has(&self.consistency), has(&self.w)) {
+            _ if has(&self.condition) => return Err(Fault::new("if", IF_IN_BATCH.to_owned())),
             (true, _) => "consistency",
             (_, true) => "w",
             _ => {
@@ -64,6 +68,7 @@ impl Said<'_> {
 impl<'a> Fields<'a> {
     fn judge_change(self) -> Result<Change<'a>, Fault> {
         self.said.judge_item()?;
+        let ttl = self.said.ttl().map_err(|bad| Fault { field: "ttl", bad })?;
         let has_value = !matches!(self.value, Value::Absent | Value::Null);
         let encoded = match &self.base64 {
             Value::Text(encoded) => Some(encoded),
@@ -75,6 +80,7 @@ impl<'a> Fields<'a> {
                 return Ok(Change {
                     key,
                     to: Content::Text(value),
+                    ttl,
                 });
             }
             (false, None, true, _) => Content::Deleted,
@@ -89,6 +95,7 @@ impl<'a> Fields<'a> {
         Ok(Change {
             key: judge_key(self.key, &self.said)?,
             to,
+            ttl,
         })
     }
 }

@@ -30,7 +30,7 @@ fn puts() {
             "A\n😀=\"/",
         ),
         (
-            r#"{"ttl":[1,{"a":null}],"key":"a","value":"x","more":{"value":5}}"#,
+            r#"{"tag":[1,{"a":null}],"key":"a","value":"x","more":{"value":5}}"#,
             "a=x",
         ),
     ] {

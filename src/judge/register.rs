@@ -1,0 +1,405 @@
+//! Pure. Whether the calls on keys with conditional writes are linearizable.
+//!
+//! Nearly every answer names a version, so the order need not be searched for: it is that of the versions.
+//!
+//! - Each version is of one write that was not refused, and each write has one version.
+//! - A call sees no less than any that was over before it began, and a write exceeds it.
+//! - A condition was true of the version right before its write, or false of the one that its `412` names.
+//! - A value is gone when its time is over, and not earlier.
+//!
+//! One kind of write may stand elsewhere than its version says: a plain one that nobody has seen, right before another
+//! plain one that was under way at the same time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use super::record::{Outcome, Unexplained};
+use crate::base::condition::Condition;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+
+/// One request to a majority, as its client saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub key: u16,
+    pub invoke: Instant,
+    pub complete: Instant,
+    /// `None`: a read.
+    pub write: Option<Change>,
+    pub told: Told,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// Unique; `None`: a delete.
+    pub value: Option<u64>,
+    pub condition: Option<Condition>,
+    pub ttl: Option<Duration>,
+}
+
+/// Versions are zero where the answer named none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Told {
+    Wrote(Outcome),
+    Unmet(Version),
+    Saw(Option<u64>, Version),
+}
+
+/// What the nodes are allowed.
+#[derive(Clone, Copy, Debug)]
+pub struct Leeway {
+    /// How far their clocks may be off; `None`: by any amount.
+    pub clocks: Option<Duration>,
+    /// They may have forgotten deletions.
+    pub forgets: bool,
+}
+
+pub fn check(calls: &[Call], leeway: Leeway) -> Result<(), Unexplained> {
+    let mut by_key: BTreeMap<u16, Vec<&Call>> = BTreeMap::new();
+    for call in calls {
+        if !(leeway.forgets && call.seen() == Some(Version::ZERO)) {
+            by_key.entry(call.key).or_default().push(call);
+        }
+    }
+    by_key.into_iter().try_for_each(|(key, calls)| {
+        let checked = Key::new(&calls, leeway).and_then(|key| key.check());
+        checked.map_err(|text| Unexplained { key, text })
+    })
+}
+
+impl Call {
+    fn seen(&self) -> Option<Version> {
+        match self.told {
+            Told::Unmet(version) | Told::Saw(_, version) => Some(version),
+            Told::Wrote(_) => None,
+        }
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        self.write?.condition
+    }
+
+    fn value(&self) -> Option<u64> {
+        self.write?.value
+    }
+
+    /// When it has taken effect at the latest.
+    fn end(&self) -> Instant {
+        match self.told {
+            Told::Wrote(Outcome::Unknown) => Instant(u64::MAX),
+            _ => self.complete,
+        }
+    }
+}
+
+struct Key<'c> {
+    leeway: Leeway,
+    /// Every version that was named, with its write if that is known.
+    writes: BTreeMap<Version, Option<&'c Call>>,
+    /// Writes that may have taken effect, under a version that is not known.
+    open: Vec<&'c Call>,
+    sights: Vec<(Version, &'c Call)>,
+}
+
+impl<'c> Key<'c> {
+    fn new(calls: &[&'c Call], leeway: Leeway) -> Result<Key<'c>, String> {
+        let sights: Vec<_> = calls
+            .iter()
+            .filter_map(|call| Some((call.seen()?, *call)))
+            .collect();
+        let mut writes: BTreeMap<_, _> =
+            sights.iter().map(|(version, _)| (*version, None)).collect();
+        writes.insert(Version::ZERO, None);
+        let read = calls.iter().filter_map(|call| match call.told {
+            Told::Saw(value, version) => Some((value?, version)),
+            _ => None,
+        });
+        let (read, mut open): (BTreeMap<u64, Version>, _) = (read.collect(), Vec::new());
+        for &call in calls {
+            let version = match call.told {
+                Told::Wrote(Outcome::Acked(Some(version))) => Some(version),
+                Told::Wrote(Outcome::Acked(None) | Outcome::Unknown) => {
+                    call.value().and_then(|value| read.get(&value).copied())
+                }
+                _ => continue,
+            };
+            match version.map(|version| writes.insert(version, Some(call))) {
+                Some(Some(Some(other))) => {
+                    return Err(format!("one version for [{call}] and [{other}]"));
+                }
+                Some(_) => {}
+                None => open.push(call),
+            }
+        }
+        Ok(Key {
+            leeway,
+            writes,
+            open,
+            sights,
+        })
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if let Some((_, call)) = self
+            .sights
+            .iter()
+            .find(|(version, call)| !self.explains(*version, call))
+        {
+            return Err(format!("no write explains [{call}]"));
+        }
+        if self.writes.values().filter(|write| write.is_none()).count() > 1 + self.open.len() {
+            return Err("there are more versions than writes".to_owned());
+        }
+        self.check_times()?;
+        let seen = self.sights.iter().map(|(version, _)| *version).collect();
+        self.known()
+            .try_for_each(|(version, call)| self.check_condition(version, call, &seen))
+    }
+
+    fn known(&self) -> impl Iterator<Item = (Version, &'c Call)> {
+        self.writes
+            .iter()
+            .filter_map(|(version, call)| Some((*version, (*call)?)))
+    }
+
+    /// Whether a call can have been told what it was, of this version.
+    fn explains(&self, version: Version, call: &Call) -> bool {
+        let may_be = |present| self.may_be(version, present, call);
+        match (call.told, call.condition()) {
+            (Told::Saw(None, _), _) | (_, Some(Condition::Present)) => may_be(false),
+            (Told::Saw(value, _), _) => {
+                self.writes[&version].and_then(Call::value) == value && may_be(true)
+            }
+            (_, Some(Condition::Absent)) => may_be(true),
+            (_, Some(Condition::Is(named))) => named != version && (may_be(true) || may_be(false)),
+            _ => false,
+        }
+    }
+
+    /// Whether this version can have been a value, or none, during a call.
+    fn may_be(&self, version: Version, present: bool, during: &Call) -> bool {
+        match self.writes[&version] {
+            _ if version == Version::ZERO => !present,
+            Some(write) => self.may_leave(write, present, during),
+            None => self
+                .open
+                .iter()
+                .any(|write| self.may_leave(write, present, during)),
+        }
+    }
+
+    fn may_leave(&self, write: &Call, present: bool, during: &Call) -> bool {
+        let fits = match (
+            write.write.and_then(|change| change.ttl),
+            self.leeway.clocks,
+        ) {
+            (None, _) => write.value().is_some() == present,
+            (Some(_), None) => true,
+            (Some(ttl), Some(off)) if present => during.invoke.since(write.end()) <= ttl + off,
+            (Some(ttl), Some(off)) => during.end().since(write.invoke) + off >= ttl,
+        };
+        fits && write.invoke < during.end()
+    }
+
+    fn check_times(&self) -> Result<(), String> {
+        let mut all: Vec<_> = self.known().chain(self.sights.iter().copied()).collect();
+        all.sort_by_key(|(version, _)| *version);
+        // Of the calls with lower versions, the one that began last. Nor may a whole write lie between the two.
+        let mut last: Option<&Call> = None;
+        for same in all.chunk_by(|a, b| a.0 == b.0) {
+            let calls = same.iter().map(|(_, call)| *call);
+            let first = calls
+                .clone()
+                .min_by_key(|call| call.end())
+                .expect("a chunk is not empty");
+            if let Some(last) = last.filter(|last| first.end() < last.invoke) {
+                return Err(format!("[{first}] was over when [{last}] began"));
+            }
+            let latest = calls
+                .max_by_key(|call| call.invoke)
+                .expect("a chunk is not empty");
+            if let Some(lost) = self
+                .open
+                .iter()
+                .find(|it| first.end() < it.invoke && it.end() < latest.invoke)
+            {
+                return Err(format!("[{lost}] lies between [{first}] and [{latest}]"));
+            }
+            last = last
+                .filter(|last| last.invoke > latest.invoke)
+                .or(Some(latest));
+        }
+        Ok(())
+    }
+
+    fn check_condition(
+        &self,
+        version: Version,
+        call: &Call,
+        seen: &BTreeSet<Version>,
+    ) -> Result<(), String> {
+        let Some(condition) = call.condition().filter(|it| *it != Condition::Any) else {
+            return Ok(());
+        };
+        let present = condition == Condition::Present;
+        for (&before, write) in self.writes.range(..version).rev() {
+            let holds = match condition {
+                Condition::Is(named) => named == before,
+                _ => {
+                    self.may_be(before, present, call)
+                        || self.open.iter().any(|it| self.may_leave(it, present, call))
+                }
+            };
+            if holds {
+                return Ok(());
+            }
+            let later = self.writes.range(version..).filter_map(|(_, write)| *write);
+            let mut plain = later
+                .chain(self.open.iter().copied())
+                .filter(|it| it.condition().is_none());
+            let may_move = write.is_some_and(|write| {
+                write.condition().is_none()
+                    && !seen.contains(&before)
+                    && plain.any(|it| it.invoke < write.end())
+            });
+            if !may_move {
+                return Err(format!("[{call}] follows {before}"));
+            }
+        }
+        Err(format!("[{call}] follows nothing"))
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}..{} us ",
+            self.invoke.0 / 1_000,
+            self.complete.0 / 1_000
+        )?;
+        match (self.write, self.value()) {
+            (None, _) => write!(f, "get k{}", self.key)?,
+            (_, Some(value)) => write!(f, "put k{} #{value}", self.key)?,
+            (_, None) => write!(f, "delete k{}", self.key)?,
+        }
+        if let Some(condition) = self.condition() {
+            write!(f, " if={condition}")?;
+        }
+        if let Some(ttl) = self.write.and_then(|change| change.ttl) {
+            write!(f, " ttl={ttl:?}")?;
+        }
+        match self.told {
+            Told::Wrote(Outcome::Acked(Some(version))) => write!(f, " ok {version}"),
+            Told::Wrote(outcome) => write!(f, " {outcome:?}"),
+            Told::Unmet(version) => write!(f, " unmet by {version}"),
+            Told::Saw(Some(value), version) => write!(f, " saw #{value} {version}"),
+            Told::Saw(None, version) => write!(f, " saw nothing {version}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Condition::{Absent, Is};
+
+    fn v(ms: u64) -> Version {
+        Version::at_ms(ms)
+    }
+
+    fn call(seconds: (u64, u64), write: Option<Change>, told: Told) -> Call {
+        let [invoke, complete] = [seconds.0, seconds.1].map(|it| Instant(it * 1_000_000_000));
+        Call {
+            key: 0,
+            invoke,
+            complete,
+            write,
+            told,
+        }
+    }
+
+    /// Value and version are the same number.
+    fn put(seconds: (u64, u64), value: u64, condition: Option<Condition>) -> Call {
+        let change = Change {
+            value: Some(value),
+            condition,
+            ttl: None,
+        };
+        call(
+            seconds,
+            Some(change),
+            Told::Wrote(Outcome::Acked(Some(v(value)))),
+        )
+    }
+
+    fn get(seconds: (u64, u64), value: u64) -> Call {
+        call(seconds, None, Told::Saw(Some(value), v(value)))
+    }
+
+    fn holds(calls: &[Call]) -> bool {
+        check(
+            calls,
+            Leeway {
+                clocks: Some(Duration::ZERO),
+                forgets: false,
+            },
+        )
+        .is_ok()
+    }
+
+    #[test]
+    fn a_lock_has_one_holder() {
+        let (first, second) = (put((0, 9), 1, Some(Absent)), put((0, 9), 2, Some(Absent)));
+        assert!(!holds(&[first, second]));
+        let refused = Call {
+            told: Told::Unmet(v(1)),
+            ..second
+        };
+        assert!(holds(&[first, refused]));
+        assert!(!holds(&[refused]));
+        assert!(!holds(&[first, refused, get((10, 11), 2)]));
+    }
+
+    #[test]
+    fn a_later_write_wins_and_an_unknown_one_may_come_late() {
+        assert!(!holds(&[put((0, 1), 2, None), put((2, 3), 1, None)]));
+        let unknown = Call {
+            told: Told::Wrote(Outcome::Unknown),
+            ..put((0, 1), 2, None)
+        };
+        let late = [unknown, put((2, 3), 1, None), get((4, 5), 2)];
+        assert!(holds(&late));
+        assert!(!holds(&[&late[..], &[get((6, 7), 1)]].concat()));
+        let batch = Call {
+            told: Told::Wrote(Outcome::Acked(None)),
+            ..put((2, 3), 2, None)
+        };
+        assert!(!holds(&[put((0, 1), 1, None), batch, get((4, 5), 1)]));
+    }
+
+    #[test]
+    fn a_condition_passes_over_a_write_only_if_another_hides_it() {
+        let lost = [
+            put((0, 1), 1, None),
+            put((2, 9), 2, None),
+            put((2, 9), 3, Some(Is(v(1)))),
+        ];
+        let with = |more: &[Call]| holds(&[&lost[..], more].concat());
+        assert!(!with(&[]));
+        assert!(with(&[put((3, 9), 4, None)]));
+        assert!(!with(&[put((10, 11), 4, None)]));
+        assert!(!with(&[put((3, 9), 4, None), get((3, 9), 2)]));
+    }
+
+    #[test]
+    fn a_value_ends_in_time() {
+        let mut ending = put((0, 1), 1, None);
+        ending.write.as_mut().unwrap().ttl = Some(Duration::from_secs(5));
+        let gone = |seconds| call(seconds, None, Told::Saw(None, v(1)));
+        assert!(holds(&[ending, get((2, 3), 1), gone((7, 8))]));
+        assert!(!holds(&[ending, gone((2, 3))]));
+        assert!(!holds(&[ending, get((7, 8), 1)]));
+    }
+}

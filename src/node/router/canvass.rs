@@ -1,0 +1,233 @@
+//! Puts one question to all replicas of a key, and goes on when a majority has answered (`cluster::tally`).
+//!
+//! ```text
+//!  before a write to a majority    Newest ──▶ the highest version ─▶ stamp above it ─▶ `write`
+//!  in a round of `decide`          Promise ─▶ the newest row ─▶ the asker
+//! ```
+//!
+//! The first is why a later write wins whatever the clocks say. It touches no disk, and leaves with whatever else the
+//! turn has for that member. Nothing has been written when either fails.
+
+use super::write::Draft;
+use super::{NOBODY, Router, Waiting};
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::record::OwnedEntry;
+use crate::base::slices::Slice;
+use crate::base::version::Version;
+use crate::cluster::tally::{Tally, Voice};
+use crate::cluster::{PeerState, REPLICAS_MAX, majority};
+use crate::node::mailbox::Asker;
+use crate::node::mesh::{Bound, Failure, Left, Reply};
+use crate::node::peer::links::{Heard, What};
+use crate::node::peer::peers::NotSent;
+use crate::wire::message::{Message, Why};
+use crate::wire::order::Order;
+
+/// A question on its way.
+pub(super) struct Canvass {
+    votes: Votes,
+    purpose: Purpose,
+}
+
+enum Purpose {
+    Write(Draft),
+    Round(Asker),
+}
+
+/// What the answers so far add up to.
+#[derive(Default)]
+struct Votes {
+    tally: Tally,
+    version: Version,
+    row: Option<OwnedEntry>,
+    /// Why a replica has refused, if that says more than that it is missing.
+    refusal: Option<Failure>,
+}
+
+impl Votes {
+    fn add(&mut self, reply: Reply) {
+        let voice = match reply {
+            Reply::Bound(Ok(Bound { version, partial })) => {
+                self.version = self.version.max(version);
+                if partial {
+                    Voice::Partial
+                } else {
+                    Voice::Whole
+                }
+            }
+            Reply::Got(Ok(row)) => {
+                let rows = self.row.take().into_iter().chain(row);
+                self.row = rows.max_by(|a, b| a.as_entry().order(&b.as_entry()));
+                Voice::Whole
+            }
+            Reply::Bound(Err(failure)) | Reply::Got(Err(failure)) => {
+                if let Failure::Outbid(_) | Failure::Busy | Failure::Full(_) | Failure::Damaged(_) =
+                    failure
+                {
+                    self.refusal = Some(failure);
+                }
+                Voice::Missing
+            }
+            _ => Voice::Missing,
+        };
+        self.tally.add(voice);
+    }
+
+    /// Who is outbid tries again at once: the others may be silent.
+    fn are_in(&self) -> bool {
+        self.tally.is_enough().is_some() || matches!(self.refusal, Some(Failure::Outbid(_)))
+    }
+}
+
+impl Router {
+    /// Learns what is in effect for the keys of a write, and then stamps and sends it.
+    pub(super) fn canvass_for_write(&mut self, draft: Draft) {
+        let keys = draft.rows.iter().map(|row| &row.key[..]).collect();
+        let horizon = self.shards.horizon();
+        let (ticket, votes) = self.ask_all(draft.hash, Order::Newest { horizon, keys });
+        self.await_votes(
+            ticket,
+            Canvass {
+                votes,
+                purpose: Purpose::Write(draft),
+            },
+        );
+    }
+
+    /// Has a majority promise a ballot. The asker gets the newest of their rows.
+    pub(super) fn canvass_for_round(
+        &mut self,
+        asker: Asker,
+        key: &[u8],
+        (ballot, adds): (Version, bool),
+    ) {
+        let (ticket, votes) = self.ask_all(KeyHash::of(key), Order::Promise { key, ballot, adds });
+        self.await_votes(
+            ticket,
+            Canvass {
+                votes,
+                purpose: Purpose::Round(asker),
+            },
+        );
+    }
+
+    /// Returns a ticket that is reserved for the answers, and those that are known at once.
+    fn ask_all(&mut self, hash: KeyHash, order: Order<'_>) -> (u64, Votes) {
+        let (ticket, message) = (self.waiting.reserve(), Message::Order(order));
+        let mut targets = [NOBODY; REPLICAS_MAX];
+        let mut votes = Votes {
+            tally: Tally::new(self.copies()),
+            ..Votes::default()
+        };
+        for target in self.targets(hash, &mut targets) {
+            let reply = match target.state {
+                PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
+                _ if self.is_me(target.node) => self.ask_self(ticket, &message),
+                _ => self.ask_member(target.node, (ticket, hash), &message),
+            };
+            reply.into_iter().for_each(|reply| votes.add(reply));
+        }
+        (ticket, votes)
+    }
+
+    fn ask_self(&mut self, ticket: u64, message: &Message<'_>) -> Option<Reply> {
+        let (members, asker) = (&self.cluster.as_ref()?.members, Asker::Request(ticket));
+        let is_partial = |key: &&[u8]| {
+            members.is_partial(Slice::of(KeyHash::of(key).token()), members.config.me)
+        };
+        match message {
+            Message::Order(Order::Newest { horizon, keys }) => {
+                let partial = keys.iter().any(is_partial);
+                self.shards
+                    .newest(keys, *horizon, partial, asker)
+                    .map(Reply::Bound)
+            }
+            Message::Order(Order::Promise { key, ballot, adds }) if !is_partial(key) => {
+                let made = self
+                    .shards
+                    .promise(Box::from(*key), (*ballot, *adds), asker);
+                made.err().map(|failure| Reply::Got(Err(failure)))
+            }
+            _ => Some(Reply::Got(Err(Failure::Closed))),
+        }
+    }
+
+    fn ask_member(
+        &mut self,
+        node: NodeId,
+        (ticket, hash): (u64, KeyHash),
+        message: &Message<'_>,
+    ) -> Option<Reply> {
+        if self.is_old(node) && matches!(message, Message::Order(Order::Newest { .. })) {
+            // It cannot say. Until it is upgraded, writes are in the order of the clocks.
+            return Some(Reply::Bound(Ok(Bound::default())));
+        }
+        let failure = match self
+            .send(node, Some(hash), (ticket, What::Canvass), message)
+            .err()?
+        {
+            NotSent::Down => Failure::Closed,
+            NotSent::Busy => Failure::Busy,
+        };
+        Some(Reply::Got(Err(failure)))
+    }
+
+    fn await_votes(&mut self, ticket: u64, canvass: Canvass) {
+        let are_in = canvass.votes.are_in();
+        self.waiting
+            .give_back(ticket, Waiting::Canvass(Box::new(canvass)));
+        match are_in {
+            true => self.end_canvass(ticket),
+            false => self.set_deadline(ticket),
+        }
+    }
+
+    /// Takes in the answer of one replica.
+    pub(super) fn on_vote(&mut self, ticket: u64, reply: Reply) {
+        if let Some(Waiting::Canvass(canvass)) = self.waiting.get_mut(ticket) {
+            canvass.votes.add(reply);
+            if canvass.votes.are_in() {
+                self.end_canvass(ticket);
+            }
+        }
+    }
+
+    /// Goes on with the answers that there are. The ticket must be that of a canvass.
+    pub(super) fn end_canvass(&mut self, ticket: u64) {
+        let Some(Waiting::Canvass(canvass)) = self.waiting.remove(ticket) else {
+            return;
+        };
+        let Canvass { votes, purpose } = *canvass;
+        let (alive, needed) = (votes.tally.whole(), majority(self.copies()));
+        let failure = votes
+            .refusal
+            .unwrap_or(Failure::NotApplied { alive, needed });
+        match (purpose, votes.tally.is_enough() == Some(true)) {
+            (Purpose::Write(draft), true) => {
+                let version = self.shards.stamp_above(votes.version);
+                self.start_write(draft, version, self.me());
+            }
+            (Purpose::Write(draft), false) if votes.tally.any_is_partial() && self.is_early() => {
+                self.again_soon(|router| router.canvass_for_write(draft));
+            }
+            (Purpose::Write(draft), false) => {
+                self.reply(draft.client, Reply::Written(Err(failure)))
+            }
+            (Purpose::Round(asker), true) => self.reply(asker, Reply::Got(Ok(votes.row))),
+            (Purpose::Round(asker), false) => self.reply(asker, Reply::Got(Err(failure))),
+        }
+    }
+}
+
+/// A member's answer, as this node's own shards would give it.
+pub(super) fn reply_of(heard: Heard) -> Reply {
+    Reply::Got(match heard {
+        Heard::Bound { version, partial } => return Reply::Bound(Ok(Bound { version, partial })),
+        Heard::Got(row) => Ok(row),
+        Heard::Outbid(by) => Err(Failure::Outbid(by)),
+        Heard::Refused(Why::Busy) => Err(Failure::Busy),
+        Heard::Refused(Why::Full) => Err(Failure::Full(Left::Unknown)),
+        _ => Err(Failure::Lost),
+    })
+}

@@ -1,0 +1,101 @@
+//! A read that this node's own copy answers alone, but not at once: it is another core's, or needs the disk.
+
+use std::rc::Rc;
+
+use super::{Router, Waiting};
+use crate::base::hash::KeyHash;
+use crate::base::record::OwnedEntry;
+use crate::base::version::Version;
+use crate::node::mailbox::Asker;
+use crate::node::mesh::{Failure, Heed, Reply};
+use crate::store::{Got, Store};
+
+/// A read that is answered from this node's own copy alone.
+pub(super) struct OwnRead {
+    client: Asker,
+    key: Box<[u8]>,
+    hash: KeyHash,
+    after: Version,
+}
+
+impl Router {
+    /// Answers a client from this node's own copy.
+    pub(super) fn read_alone(
+        &mut self,
+        client: Asker,
+        key: Box<[u8]>,
+        hash: KeyHash,
+        after: Version,
+    ) {
+        let shard = hash.shard(self.shards.owners.shards());
+        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
+            let failure = self.shards.absence(shard);
+            return self.reply(client, Reply::Got(Err(failure)));
+        };
+        let got = store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned()));
+        match got {
+            Ok(Got::Answer(entry)) => self.settle_own_read(client, entry, after),
+            Ok(Got::Disk(miss)) => self.read_own(client, (store, miss.bytes()), key, (hash, after)),
+            Err(error) => {
+                let failure = self.shards.logger.unreadable(&error);
+                self.read_elsewhere(client, &key, hash, failure);
+            }
+        }
+    }
+
+    /// As [`Router::read_alone`], for a key that must be read from disk.
+    pub(super) fn read_own(
+        &mut self,
+        client: Asker,
+        (store, bytes): (Rc<Store>, usize),
+        key: Box<[u8]>,
+        (hash, after): (KeyHash, Version),
+    ) {
+        let own = OwnRead {
+            client,
+            key: key.clone(),
+            hash,
+            after,
+        };
+        let ticket = self.waiting.insert(Waiting::OwnRead(Box::new(own)));
+        self.shards.read_later(
+            (store, bytes),
+            (key, hash),
+            Heed::Nothing,
+            Asker::Request(ticket),
+        );
+    }
+
+    /// Takes in the disk's answer to [`Router::read_own`].
+    pub(super) fn on_own_read(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
+        let Some(Waiting::OwnRead(own)) = self.waiting.remove(ticket) else {
+            return;
+        };
+        let OwnRead {
+            client,
+            key,
+            hash,
+            after,
+        } = *own;
+        match got {
+            Err(failure) => self.read_elsewhere(client, &key, hash, failure),
+            Ok(entry) => self.settle_own_read(client, entry, after),
+        }
+    }
+
+    fn settle_own_read(&mut self, client: Asker, entry: Option<OwnedEntry>, after: Version) {
+        let version = entry.as_ref().map(|entry| entry.version);
+        self.shards.observe(version.unwrap_or(Version::ZERO));
+        let found = match is_stale(version, after) {
+            true => Err(Failure::Stale),
+            false => Ok(entry),
+        };
+        self.reply(client, Reply::Got(found));
+    }
+}
+
+/// Whether this answer would take a client that has seen `after` back in time: a node that is alone may have been
+/// restored from a backup. An absent key is not stale: `after` may have been a deletion that is forgotten by now.
+pub(super) fn is_stale(found: Option<Version>, after: Version) -> bool {
+    found.is_some_and(|found| found < after)
+}

@@ -1,0 +1,153 @@
+//! This node's part in the order of writes: it names its newest versions, stamps above those of others, and promises.
+
+use std::rc::Rc;
+
+use super::{Shards, Ticket};
+use crate::base::hash::KeyHash;
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::version::Version;
+use crate::node::mailbox::Asker;
+use crate::node::mesh::{Ask, Bound, Failure, OwnCopy, Reply};
+
+/// Keys that are looked up between two yields.
+const LOOKUPS_PER_SLICE: usize = 128;
+
+impl Shards {
+    /// The time by which values end: the wall clock of this turn or, if that is wrong, that of most members.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.wall_ms
+            .saturating_add_signed(self.skew_ms.unwrap_or(0))
+    }
+
+    /// The clock of this core follows any version up to this one.
+    pub(crate) fn horizon(&self) -> Version {
+        let ahead = Version::at_ms(self.wall_ms + CLOCK_SKEW_MAX.as_millis() as u64);
+        Version {
+            origin: u32::MAX,
+            ..ahead.max(self.clock.reached())
+        }
+    }
+
+    /// A version above `seen`, whatever the clocks say.
+    pub(crate) fn stamp_above(&mut self, seen: Version) -> Version {
+        if self.skew_ms.is_none() && seen <= self.horizon() {
+            self.clock.observe(seen);
+            return self.stamp();
+        }
+        let seen = seen.max(Version::at_ms(self.now_ms()));
+        self.clock.stamp_beyond(seen, self.rt.entropy())
+    }
+
+    /// Names a version that none of these keys exceeds here; it goes to the asker if it is not returned. `partial`:
+    /// this copy is known to be.
+    pub(crate) fn newest(
+        &mut self,
+        keys: &[&[u8]],
+        horizon: Version,
+        partial: bool,
+        asker: Asker,
+    ) -> Option<Result<Bound, Failure>> {
+        let shards = self.owners.shards();
+        let shard_of = |key: &[u8]| KeyHash::of(key).shard(shards);
+        let first = keys.first().map_or(0, |key| shard_of(key));
+        if keys.iter().skip(1).all(|key| shard_of(key) == first) {
+            return self.newest_in(first, keys, (horizon, partial), asker);
+        }
+        let mut keys = keys.to_vec();
+        keys.sort_by_cached_key(|key| shard_of(key));
+        let parts = keys.chunk_by(|a, b| shard_of(a) == shard_of(b));
+        let asker = self.gather(
+            asker,
+            parts.clone().count(),
+            Reply::Bound(Ok(Bound::default())),
+        );
+        for part in parts {
+            if let Some(bound) = self.newest_in(shard_of(part[0]), part, (horizon, partial), asker)
+            {
+                self.reply_soon(asker, Reply::Bound(bound));
+            }
+        }
+        None
+    }
+
+    /// The same for keys of one shard. The newest version of the whole shard costs nothing. Keys are looked up only if
+    /// that is beyond the horizon: one row of a clock that ran away must not take all others along.
+    pub(super) fn newest_in(
+        &mut self,
+        shard: u16,
+        keys: &[impl AsRef<[u8]>],
+        (horizon, partial): (Version, bool),
+        asker: Asker,
+    ) -> Option<Result<Bound, Failure>> {
+        let owned = || {
+            keys.iter()
+                .map(|key| Box::from(key.as_ref()))
+                .collect::<Vec<_>>()
+        };
+        let Some(store) = self.local(shard) else {
+            let ask = Ask::Own(OwnCopy::Newest {
+                shard,
+                keys: owned(),
+                horizon,
+                partial,
+            });
+            return self
+                .way_to(shard)
+                .map(|core| self.ask(core, asker, ask))
+                .err()
+                .map(Err);
+        };
+        let (of_all, partial) = (store.newest_version(), partial || store.is_hollow());
+        if of_all <= horizon {
+            return Some(Ok(Bound {
+                version: of_all,
+                partial,
+            }));
+        }
+        let (store, keys) = (Rc::clone(store), owned());
+        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        self.rt.spawn(async move {
+            let mut version = Version::ZERO;
+            for (count, key) in (1..).zip(&keys) {
+                let found = store.get_from_disk(key, KeyHash::of(key)).await;
+                let found = found.map(|entry| entry.map_or(Version::ZERO, |entry| entry.version));
+                let found = found.map(|row| store.promised_above(key, row).unwrap_or(row));
+                version = version.max(found.unwrap_or(of_all));
+                if count % LOOKUPS_PER_SLICE == 0 {
+                    rt.yield_now().await;
+                }
+            }
+            mailbox.push((asker, Reply::Bound(Ok(Bound { version, partial }))));
+        });
+        None
+    }
+
+    /// Promises a ballot, whichever core owns the key. When that is durable, the asker gets the newest row. `adds`: it
+    /// is of no use on a full disk.
+    pub(crate) fn promise(
+        &mut self,
+        key: Box<[u8]>,
+        (ballot, adds): (Version, bool),
+        asker: Asker,
+    ) -> Result<(), Failure> {
+        let shard = KeyHash::of(&key).shard(self.owners.shards());
+        let Some(store) = self.local(shard).map(Rc::clone) else {
+            let core = self.way_to(shard)?;
+            self.ask(
+                core,
+                asker,
+                Ask::Own(OwnCopy::Promise { key, ballot, adds }),
+            );
+            return Ok(());
+        };
+        if adds && store.refuses_puts() {
+            return Err(self.fullness(shard));
+        }
+        self.observe(ballot);
+        let ticket = self.tickets.reserve();
+        let taken = store.promise(&key, ballot, ticket);
+        self.tickets
+            .give_back(ticket, Ticket::Promised { asker, key, ballot });
+        taken.map_err(|refused| self.take_back(shard, ticket, refused))
+    }
+}

@@ -1,0 +1,209 @@
+//! Pure. The messages that put the writes of one key in order. Members before 0.5.0 know none of them.
+//!
+//! ```text
+//! 10 Newest   horizon version, count varint, key*        90 Bound    flags u8, version
+//! 11 Put      rows                                       Written, or 91 Outbid  version
+//! 12 Look     flags u8, key                              Got or Digest, or Outbid
+//! 13 Promise  flags u8, ballot version, key              Got, or Outbid
+//! 14 Decide   condition, needed u16, entry, key          92 Verdict  flags u8, version; or Got
+//!
+//! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
+//! flags     = Look: 1 DIGEST    Promise: 1 ADDS    Bound: 1 PARTIAL    Verdict: 1 DONE
+//! ```
+
+use super::message::{
+    Malformed, put_entry, put_rows, read_entry, read_flags, read_key, read_rows, read_version,
+};
+use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
+use crate::base::condition::Condition;
+use crate::base::limits::MESSAGE_ROWS_MAX;
+use crate::base::record::{Entry, Row};
+use crate::base::version::Version;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Order<'a> {
+    /// Name a version that none of these keys exceeds. Any up to `horizon` will do, so nothing need be looked up.
+    Newest {
+        horizon: Version,
+        keys: Vec<&'a [u8]>,
+    },
+    /// As `Write`; but say `Outbid`, once they are durable, if more was promised for any of them.
+    Put {
+        rows: Vec<Row<'a>>,
+    },
+    /// As `Read`; but say `Outbid` if more was promised than is there.
+    Look {
+        key: &'a [u8],
+        digest_only: bool,
+    },
+    /// Promise this durably, and show your row. `adds`: a value is to follow, so refuse if the disk is full.
+    Promise {
+        key: &'a [u8],
+        ballot: Version,
+        adds: bool,
+    },
+    /// Carry out this conditional write of my client.
+    Decide {
+        key: &'a [u8],
+        condition: Condition,
+        needed: u16,
+        change: Entry<'a>,
+    },
+
+    /// `partial`: this copy is still being sent its rows.
+    Bound {
+        version: Version,
+        partial: bool,
+    },
+    Outbid {
+        by: Version,
+    },
+    /// The version that was written or, if the condition is false, the one in force.
+    Verdict {
+        done: bool,
+        version: Version,
+    },
+}
+
+const NEWEST: u8 = 0x10;
+const PUT: u8 = 0x11;
+const LOOK: u8 = 0x12;
+const PROMISE: u8 = 0x13;
+const DECIDE: u8 = 0x14;
+const BOUND: u8 = 0x90;
+const OUTBID: u8 = 0x91;
+const VERDICT: u8 = 0x92;
+
+impl<'a> Order<'a> {
+    pub(super) fn kind(&self) -> u8 {
+        match self {
+            Order::Newest { .. } => NEWEST,
+            Order::Put { .. } => PUT,
+            Order::Look { .. } => LOOK,
+            Order::Promise { .. } => PROMISE,
+            Order::Decide { .. } => DECIDE,
+            Order::Bound { .. } => BOUND,
+            Order::Outbid { .. } => OUTBID,
+            Order::Verdict { .. } => VERDICT,
+        }
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Order::Newest { horizon, keys } => {
+                put_version(out, *horizon);
+                put_varint(out, keys.len() as u64);
+                keys.iter().for_each(|key| put_prefixed(out, key));
+            }
+            Order::Put { rows } => put_rows(out, rows),
+            Order::Look { key, digest_only } => {
+                out.push(u8::from(*digest_only));
+                put_prefixed(out, key);
+            }
+            Order::Promise { key, ballot, adds } => {
+                out.push(u8::from(*adds));
+                put_version(out, *ballot);
+                put_prefixed(out, key);
+            }
+            Order::Decide {
+                key,
+                condition,
+                needed,
+                change,
+            } => {
+                put_condition(out, *condition);
+                out.extend_from_slice(&needed.to_le_bytes());
+                put_entry(out, change);
+                put_prefixed(out, key);
+            }
+            Order::Bound {
+                version,
+                partial: flag,
+            }
+            | Order::Verdict {
+                done: flag,
+                version,
+            } => {
+                out.push(u8::from(*flag));
+                put_version(out, *version);
+            }
+            Order::Outbid { by } => put_version(out, *by),
+        }
+    }
+
+    /// `None`: it is of another kind.
+    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<Order<'a>>, Malformed> {
+        let flag = |cursor: &mut Cursor<'_>| read_flags(cursor, 1).map(|flags| flags != 0);
+        Ok(Some(match kind {
+            NEWEST => Order::Newest {
+                horizon: read_version(cursor)?,
+                keys: read_keys(cursor)?,
+            },
+            PUT => Order::Put {
+                rows: read_rows(cursor)?,
+            },
+            LOOK => Order::Look {
+                digest_only: flag(cursor)?,
+                key: read_key(cursor)?,
+            },
+            PROMISE => Order::Promise {
+                adds: flag(cursor)?,
+                ballot: read_version(cursor)?,
+                key: read_key(cursor)?,
+            },
+            DECIDE => Order::Decide {
+                condition: read_condition(cursor)?,
+                needed: cursor.u16()?,
+                change: read_entry(cursor)?.ok_or(Malformed)?,
+                key: read_key(cursor)?,
+            },
+            BOUND => Order::Bound {
+                partial: flag(cursor)?,
+                version: read_version(cursor)?,
+            },
+            OUTBID => Order::Outbid {
+                by: read_version(cursor)?,
+            },
+            VERDICT => Order::Verdict {
+                done: flag(cursor)?,
+                version: read_version(cursor)?,
+            },
+            _ => return Ok(None),
+        }))
+    }
+}
+
+fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<&'a [u8]>, Malformed> {
+    let count = cursor.varint()?;
+    if !(1..=MESSAGE_ROWS_MAX as u64).contains(&count) {
+        return Err(Malformed);
+    }
+    (0..count).map(|_| read_key(cursor)).collect()
+}
+
+fn put_condition(out: &mut Vec<u8>, condition: Condition) {
+    out.push(match condition {
+        Condition::Any => 0,
+        Condition::Absent => 1,
+        Condition::Present => 2,
+        Condition::Is(_) => 3,
+        Condition::Missed(_) => 4,
+        Condition::Never => 5,
+    });
+    if let Condition::Is(version) | Condition::Missed(version) = condition {
+        put_version(out, version);
+    }
+}
+
+fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
+    Ok(match cursor.u8()? {
+        0 => Condition::Any,
+        1 => Condition::Absent,
+        2 => Condition::Present,
+        // A client may name a version that no clock can have stamped.
+        3 => Condition::Is(cursor.version()?),
+        4 => Condition::Missed(read_version(cursor)?),
+        5 => Condition::Never,
+        _ => return Err(Malformed),
+    })
+}
