@@ -217,6 +217,12 @@ fn a_node_with_compressed_tables() {
     a_lone_node_opens("one-compressed");
 }
 
+/// Rows of conditional writes, and values that have ended.
+#[test]
+fn a_node_with_fields() {
+    a_lone_node_opens("one-fields");
+}
+
 #[test]
 fn a_node_that_was_killed_in_the_middle_of_writes() {
     a_lone_node_opens("one-killed");
@@ -233,7 +239,7 @@ fn copy(cwd: &Path) {
 
 #[test]
 fn files_are_whole_and_a_copy_of_them_has_the_same_versions() {
-    for name in ["one-stopped", "one-compressed", "one-killed"] {
+    for name in ["one-stopped", "one-compressed", "one-fields", "one-killed"] {
         for_each_format(name, |dir, rows| {
             copy(&dir.join("1"));
             agrees(&Node::start(&dir.join("1/new"), &SETTINGS, &[]), "", &rows);

@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER        for example: make.py target/released/7357970/kvstore format1
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format5
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -64,15 +64,15 @@ class Client:
     def __init__(self, port):
         self.line = http.client.HTTPConnection("localhost", port, timeout=30)
 
-    def ask(self, method, target, body=None):
-        self.line.request(method, target, body)
+    def ask(self, method, target, body=None, fields=None):
+        self.line.request(method, target, body, fields or {})
         answer = self.line.getresponse()
         return answer.status, answer.getheader("X-KV-Version"), answer.read()
 
-    def write(self, key, value):
+    def write(self, key, value, query=""):
         """Puts a value, or deletes the key."""
         method = "DELETE" if value is DELETED else "PUT"
-        status, _, text = self.ask(method, path(key), value)
+        status, _, text = self.ask(method, path(key) + query, value, {"Idempotency-Key": "one"})
         assert status in (200, 201, 204), (key, status, text)
 
     def batch(self, items):
@@ -199,17 +199,43 @@ def one_damaged(place):
     return "one node, one shard, with a damaged block that became a gap", lines
 
 
-def one_compressed(place):
-    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "1", "COMPRESSION": "lz4"})
-    wanted = fill([node.port], random.Random(7), "one", 600)
-    lines = found(node.port, certain(wanted))
-    node.end(signal.SIGTERM)
+def table_formats(place):
     formats = set()
     for path in glob.glob(f"{place}/1/data/shards/0000/sst/*.sst"):
         with open(path, "rb") as table:
             table.seek(-4096, os.SEEK_END)
             formats.add(table.read(16)[8])
-    assert formats == {1, 2}, formats
+    return formats
+
+
+def add_fields(port, wanted):
+    """Writes some keys again under a condition, deletes some, and lets some end."""
+    client, ended = Client(port), None
+    for at, key in enumerate(list(wanted)[::4]):
+        value = [b"under a condition " * 40, DELETED, b"for a second"][at % 3]
+        client.write(key, value, "?ttl=1" if at % 3 == 2 else "?if=any")
+        wanted[key], ended = (DELETED, key) if at % 3 == 2 else (value, ended)
+    until("values have ended", lambda: client.ask("GET", path(ended))[0] == 404)
+
+
+def one_fields(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "1", "COMPRESSION": "lz4"})
+    wanted = {}
+    for prefix in ["one", "two", "six"]:
+        wanted |= fill([node.port], random.Random(8), prefix, 200)
+        add_fields(node.port, wanted)
+    lines = found(node.port, certain(wanted))
+    node.end(signal.SIGKILL)
+    assert {3, 4} <= table_formats(place), table_formats(place)
+    return "one node, one shard, with marks and ended values in its log and tables, ended by SIGKILL", lines
+
+
+def one_compressed(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "1", "COMPRESSION": "lz4"})
+    wanted = fill([node.port], random.Random(7), "one", 600)
+    lines = found(node.port, certain(wanted))
+    node.end(signal.SIGTERM)
+    assert table_formats(place) == {1, 2}
     return "one node, one shard, with compressed tables in its lower levels", lines
 
 
@@ -279,7 +305,9 @@ def three_hints(place):
     missed |= {key: b"changed meanwhile" for key in wanted if key.startswith(b"all:row:") and key.endswith(b"4")}
     for at, (key, value) in enumerate(missed.items()):
         Client(PORTS[at % 2]).write(key, value)
-    lines = found(PORTS[0], certain(wanted | missed))
+    wanted |= missed
+    add_fields(PORTS[0], wanted)
+    lines = found(PORTS[0], certain(wanted))
     assert all(node.metric("hint_bytes") > 0 for node in nodes[:2])
     nodes[0].end(signal.SIGTERM)
     nodes[1].end(signal.SIGKILL)
@@ -287,15 +315,18 @@ def three_hints(place):
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
-        sys.exit("usage: make.py PROGRAM FOLDER")
-    PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:])
+    if len(sys.argv) < 3:
+        sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
+    PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
-    for make in [one_stopped, one_damaged, one_compressed, one_killed, three_stopped, three_hints]:
+    for make in [one_stopped, one_damaged, one_compressed, one_fields, one_killed, three_stopped, three_hints]:
+        name = make.__name__.replace("_", "-")
+        if name not in (sys.argv[3:] or [name]):
+            continue
         place = tempfile.mkdtemp(prefix="kvstore-stored-")
         try:
             about, lines = make(place)
-            pack(make.__name__.replace("_", "-"), place, about, lines)
+            pack(name, place, about, lines)
         finally:
             for process in RUNNING:
                 process.kill()
