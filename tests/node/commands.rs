@@ -301,3 +301,29 @@ fn help_and_version_are_words_and_a_wrong_word_leads_to_the_right_one() {
         assert!(hint.contains(&format!("did you mean {meant}?")), "{hint}");
     }
 }
+
+/// Whether a connection to this port holds bytes that nobody has read.
+fn has_unread(port: u16) -> bool {
+    let sockets = std::fs::read_to_string("/proc/net/tcp").expect("Linux has it");
+    sockets.lines().any(|line| {
+        let cells: Vec<&str> = line.split_whitespace().collect();
+        let is_ours = cells[1].ends_with(&format!(":{port:04X}")) && cells[3] == "01";
+        is_ours && !cells[4].ends_with(":00000000")
+    })
+}
+
+#[test]
+fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let url = format!("127.0.0.1:{}", node.port);
+    node.signal("STOP");
+    std::thread::scope(|scope| {
+        let put = scope.spawn(|| run(dir.path(), &url, "put -timeout 60s k 1"));
+        while !has_unread(node.port) && !put.is_finished() {
+            std::thread::yield_now();
+        }
+        node.kill();
+        refused(&put.join().expect("it ends"), 4);
+    });
+}
