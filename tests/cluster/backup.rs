@@ -143,3 +143,14 @@ fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_
             .ok_or(found)
     });
 }
+
+/// Replicas log a promise for each conditional write, which is no row.
+#[test]
+fn a_promise_takes_no_row_from_the_export_of_directories() {
+    let (mut trio, scratch) = (Trio::start(&[]), scratch());
+    put(trio.node(0), "/put?w=3&if=absent", "k", "v");
+    let data = trio.node(0).cwd.join("data");
+    trio.kill(0);
+    fs::rename(data, scratch.path().join("data")).expect("one file system");
+    assert!(run(scratch.path(), "export -dir data").starts_with(r#"{"key":"k","value":"v","#));
+}

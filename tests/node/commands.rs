@@ -327,3 +327,56 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
         refused(&put.join().expect("it ends"), 4);
     });
 }
+
+#[test]
+fn the_counter_of_the_manual_loses_nothing() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &[]);
+    let mut manual = include_str!("../../docs/commands.md").lines();
+    let add = manual
+        .find(|line| line.starts_with("while v="))
+        .expect("the loop");
+    let script = format!(
+        "kvstore() {{ \"$0\" \"$@\"; }}; for _ in 1 2 3 4 5 6; do ({add}) & done; wait; kvstore get n"
+    );
+    let mut bash = Command::new("bash");
+    bash.args(["-c", &script])
+        .arg(command(dir.path()).get_program());
+    bash.current_dir(dir.path()).env("KVSTORE_URL", url(&node));
+    assert_eq!(bash.output().expect("there is a shell").stdout, b"6");
+}
+
+#[test]
+fn a_write_for_one_version_is_repeated_and_a_false_condition_proves_nothing_then() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let version = printed(&run(dir.path(), &url(&node), "put -version k 1"), 0);
+    let line = format!("put -if {} k ", version.trim_end());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let both = format!(
+        "{},{}",
+        listener.local_addr().expect("it has one"),
+        url(&node)
+    );
+    // Passes on a request without a body, and loses the answer.
+    let relay = || {
+        let (mut stream, _) = listener.accept().expect("the command connects");
+        let (mut request, mut direct) = ([0; 4096], node.connect());
+        let read = stream.read(&mut request).expect("it sends a request");
+        direct
+            .send(&request[..read])
+            .and_then(|()| direct.answer())
+            .expect("an answer");
+    };
+    for (line, exit) in [(&*line, 0), (&line, 4), ("put -if present k ", 4)] {
+        std::thread::scope(|scope| {
+            scope.spawn(relay);
+            assert_eq!(
+                run(dir.path(), &both, line).status.code(),
+                Some(exit),
+                "{line}"
+            );
+        });
+    }
+    refused(&run(dir.path(), &url(&node), &line), 1);
+}

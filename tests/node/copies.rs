@@ -207,3 +207,62 @@ fn a_backup_in_use_is_not_removed_and_half_a_backup_is_not_used() {
             .contains("not whole")
     );
 }
+
+#[test]
+fn rows_keep_their_ends_and_if_absent_keeps_what_is_there() {
+    let site = Site::new();
+    for line in [
+        "put -ttl 1s gone 0",
+        "put -ttl 1h a 1",
+        "put -if absent b 2",
+        "put c 3",
+        "del -if present c",
+    ] {
+        site.ask(line);
+    }
+    refused(&site.feed("put -if absent b 3", ""), 1);
+    while site.feed("get gone", "").status.success() {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    let export = site.ask("export -q");
+    site.ask("backup b");
+    assert_eq!(site.ask("export -q -dir data/backups/b"), export);
+    let ends = |lines: &str| {
+        let row: serde_json::Value =
+            serde_json::from_str(lines.lines().next().expect("a row")).expect("JSON");
+        row["ends"].as_u64().expect("an end")
+    };
+    let input = format!("{export}{{\"key\":\"old\",\"value\":\"\",\"ends\":1}}\n");
+    for (flags, b, counts) in [
+        ("-partial", "2", "1 ended, 0 present"),
+        ("-partial -if absent", "mine", "1 ended, 1 present"),
+    ] {
+        site.ask("del a");
+        site.ask("put b mine");
+        let told = site.feed(&format!("import {flags}"), &input);
+        assert!(
+            String::from_utf8_lossy(&told.stderr).contains(counts),
+            "{told:?}"
+        );
+        assert_eq!([site.ask("scan -keys"), site.ask("get b")], ["a\nb\n", b]);
+        assert!(ends(&site.ask("scan")).abs_diff(ends(&export)) < 600_000);
+    }
+    let (dir, backup) = (scratch(), site.1.path().join("data/backups/b"));
+    std::fs::rename(backup, dir.path().join("data")).expect("one file system");
+    let copy = Site(Node::start(dir.path(), &[], &[]), dir);
+    assert_eq!(copy.ask("export -q"), export);
+}
+
+/// An earlier program would show the fields of a row as a part of its value.
+#[test]
+fn a_backup_of_rows_with_fields_has_their_format() {
+    let dir = scratch();
+    let site = Site(Node::start(dir.path(), &[], &["-shards", "1"]), dir);
+    site.ask("put -if absent k 1");
+    site.ask("backup b");
+    let manifest = site
+        .1
+        .path()
+        .join("data/backups/b/shards/0000/MANIFEST-000001");
+    assert_eq!(std::fs::read(manifest).expect("it was made")[8], 3);
+}

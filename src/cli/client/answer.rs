@@ -13,6 +13,8 @@ use crate::remote::line::{Answered, Trouble};
 pub(super) enum Kind {
     Read,
     Write,
+    /// A write under a condition that names a version: however often it is sent, it is done once.
+    WriteOnce,
 }
 
 const AGAIN: &str =
@@ -39,7 +41,7 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
     let Some(code) = told["error"].as_str().or(ours.then_some("")) else {
         // A proxy that has passed the write on may have lost the answer.
         return Err(match kind {
-            Kind::Write if !(400..500).contains(&status) => failed(
+            Kind::Write | Kind::WriteOnce if !(400..500).contains(&status) => failed(
                 UNKNOWN,
                 format!("{node} answers {status}, not as a node of kvstore"),
                 AGAIN,
@@ -59,6 +61,11 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
             NOT_FOUND,
             error,
             "kvstore scan -keys lists the keys that have a value",
+        ),
+        ("unmatched", _) => failed(
+            NOT_FOUND,
+            error,
+            "kvstore get -version prints the version in force",
         ),
         ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS),
         ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS),
@@ -82,16 +89,28 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
     })
 }
 
+/// What a failure means if an earlier attempt may have been done: that may even be what has made a condition false.
+pub(super) fn after_doubt(failure: StartError) -> StartError {
+    failed(
+        UNKNOWN,
+        format!(
+            "an attempt has an unknown outcome, and then: {}",
+            failure.error
+        ),
+        AGAIN,
+    )
+}
+
 /// Whether another node may be sent the same request.
 pub(super) fn may_go_on(trouble: &Trouble, kind: Kind) -> bool {
-    kind == Kind::Read || !trouble.sent && trouble.error.kind() == ErrorKind::ConnectionRefused
+    kind != Kind::Write || !trouble.sent && trouble.error.kind() == ErrorKind::ConnectionRefused
 }
 
 /// Nobody has answered. `nodes`: who was asked.
 pub(super) fn silence(trouble: &Trouble, kind: Kind, nodes: &str) -> StartError {
     let error = format!("no answer from {nodes}: {}", trouble.error);
     match kind {
-        Kind::Write if trouble.sent => failed(UNKNOWN, error, AGAIN),
+        Kind::Write | Kind::WriteOnce if trouble.sent => failed(UNKNOWN, error, AGAIN),
         _ => failed(
             NOT_DONE,
             error,

@@ -126,11 +126,12 @@ async fn from_trees(
         prefix, start, end, ..
     } = &export.range;
     let (mut text, mut rows, mut is_read) = (Vec::new(), 0, Ok(true));
+    let now_ms = rt.wall_ms();
     let mut take = |row: Row<'_>| {
         if !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
-        if row.entry.value().is_some() {
+        if row.entry.is_live(now_ms) {
             put_line(&mut text, row, true);
             rows += 1;
         }

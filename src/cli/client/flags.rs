@@ -11,6 +11,7 @@ use super::Command;
 use super::backup::Backup;
 use super::export::Export;
 use super::import::Import;
+use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
@@ -18,6 +19,7 @@ use crate::cli::args::{command_of, is_on, matches, switch, valued};
 use crate::cli::bench::url;
 use crate::cli::values::{duration, whole};
 use crate::node::backups::Name;
+use crate::node::client::terms::{BAD_TTL, ttl_of};
 
 /// What a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,10 +40,11 @@ pub(super) enum Act {
         key: Vec<u8>,
         /// `None`: it comes from standard input.
         value: Option<Vec<u8>>,
+        terms: Terms,
         /// Print the version that was written.
         version: bool,
     },
-    Delete(Vec<Vec<u8>>),
+    Delete(Vec<Vec<u8>>, Terms),
     DeletePrefix {
         prefix: Vec<u8>,
         /// Without a question.
@@ -56,6 +59,13 @@ pub(super) enum Act {
     Export(Export),
     Import(Import),
     Backup(Backup),
+}
+
+/// What a write of one key may say besides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Terms {
+    pub(super) condition: Option<Condition>,
+    pub(super) ttl: Option<Duration>,
 }
 
 /// Which keys a scan reads; what is empty does not count.
@@ -90,11 +100,11 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
     let bytes = value_parser!(OsString);
     let (switches, texts): (&[_], &[_]) = match command {
         Command::Get => (&["version"], &["after"]),
-        Command::Put => (&["version"], &[]),
-        Command::Del => (&["yes"], &["prefix"]),
+        Command::Put => (&["version"], &["if", "ttl"]),
+        Command::Del => (&["yes"], &["prefix", "if"]),
         Command::Scan => (&["keys", "reverse"], &["limit", "start", "end"]),
         Command::Export => (&[], &["prefix", "start", "end", "dir", "continue"]),
-        Command::Import => (&["partial"], &["skip"]),
+        Command::Import => (&["partial"], &["skip", "if"]),
         Command::Backup => (&["rm", "list"], &[]),
     };
     let words = Arg::new(WORDS)
@@ -206,6 +216,12 @@ fn act(command: Command, given: &Given<'_>) -> Result<Act, StartError> {
         (Command::Put, [key, value @ ..]) if value.len() < 2 => Ok(Act::Put {
             key: given.key(key)?,
             value: value.first().cloned(),
+            terms: Terms {
+                condition: given.value("if", condition)?,
+                ttl: given.value("ttl", |text| {
+                    ttl_of(text.as_bytes()).ok_or_else(|| BAD_TTL.to_owned())
+                })?,
+            },
             version: given.is_on("version")?,
         }),
         (Command::Put, _) => {
@@ -227,13 +243,22 @@ fn act(command: Command, given: &Given<'_>) -> Result<Act, StartError> {
                 .value("skip", |text| whole(text, 0..=u64::MAX))?
                 .unwrap_or(0),
             partial: given.is_on("partial")?,
+            if_absent: given
+                .value("if", |text| {
+                    (text == "absent")
+                        .then_some(())
+                        .ok_or_else(|| "absent".to_owned())
+                })?
+                .is_some(),
         })),
         (Command::Backup, words) => backup(words.first(), given).map(Act::Backup),
     }
 }
 
 fn delete(keys: &[Vec<u8>], given: &Given<'_>) -> Result<Act, StartError> {
+    let condition = given.value("if", condition)?;
     match (keys, given.bytes("prefix")) {
+        _ if condition.is_some() && keys.len() != 1 => Err(given.refused("del -if takes one KEY")),
         ([], None) => Err(given.refused("del needs a KEY, or -prefix")),
         // A variable that is not set must not cost all data.
         ([], Some(prefix)) if prefix.is_empty() => {
@@ -246,9 +271,18 @@ fn delete(keys: &[Vec<u8>], given: &Given<'_>) -> Result<Act, StartError> {
         (_, Some(_)) => Err(given.refused("del takes keys or -prefix, not both")),
         (keys, None) => {
             let keys = keys.iter().map(|key| given.key(key));
-            Ok(Act::Delete(keys.collect::<Result<_, _>>()?))
+            let terms = Terms {
+                condition,
+                ttl: None,
+            };
+            Ok(Act::Delete(keys.collect::<Result<_, _>>()?, terms))
         }
     }
+}
+
+fn condition(text: &str) -> Result<Condition, String> {
+    Condition::of_word(text.as_bytes())
+        .ok_or_else(|| "absent, present, any, or a version as get -version prints it".to_owned())
 }
 
 /// `absent`, as `get -version` prints it, asks for nothing.
@@ -359,8 +393,12 @@ mod tests {
 
     #[test]
     fn flags_may_stand_anywhere_before_a_bare_double_dash() {
-        let keys =
-            |keys: &[&str]| Act::Delete(keys.iter().map(|key| key.as_bytes().to_vec()).collect());
+        let keys = |keys: &[&str]| {
+            Act::Delete(
+                keys.iter().map(|key| key.as_bytes().to_vec()).collect(),
+                Terms::default(),
+            )
+        };
         for (line, want) in [
             ("del a b", keys(&["a", "b"])),
             ("del a -q b -w 2 c", keys(&["a", "b", "c"])),
@@ -419,6 +457,11 @@ mod tests {
             ("backup", "needs a NAME"),
             ("backup localhost:8081", "the name of a backup"),
             ("backup -rm -list", "not both"),
+            ("del -if present a b", "one KEY"),
+            ("del -if present -prefix a", "one KEY"),
+            ("put -if= a b", "-if \"\""),
+            ("put -ttl 0 a b", "-ttl \"0\""),
+            ("import -if any", "-if \"any\""),
             ("scan a b", "one PREFIX"),
             ("scan -limit 0", "-limit \"0\""),
             ("scan -r all", "-r \"all\""),

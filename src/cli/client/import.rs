@@ -1,19 +1,22 @@
 //! `kvstore import`: the lines on standard input become new writes. One wave is read while the one before is sent.
 
 use std::io::IsTerminal;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
-use super::flags::How;
+use super::NOT_FOUND;
+use super::flags::{How, Terms};
 use super::lines::Row;
-use super::nodes::Nodes;
+use super::nodes::{Nodes, spelt_ttl};
 use super::progress::Progress;
 use super::waves::Waves;
-use crate::base::limits::IMPORT_BATCHES;
+use crate::base::condition::Condition;
+use crate::base::limits::{IMPORT_BATCHES, TTL_MIN};
 use crate::cli::StartError;
-use crate::rt::plain::threads;
+use crate::rt::plain::{threads, wall_ms};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
@@ -21,6 +24,16 @@ pub(super) struct Import {
     pub(super) skip: u64,
     /// The input need not end as an export does.
     pub(super) partial: bool,
+    /// Keys that have a value keep it.
+    pub(super) if_absent: bool,
+}
+
+/// Numbers of rows that were not stored.
+#[derive(Default)]
+struct LeftOut {
+    /// Or about to end.
+    ended: u64,
+    present: u64,
 }
 
 #[derive(Serialize)]
@@ -30,6 +43,8 @@ struct Item<'a> {
     value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<String>,
 }
 
 pub(super) fn import(import: &Import, how: &How) -> Result<(), StartError> {
@@ -45,40 +60,73 @@ pub(super) fn import(import: &Import, how: &How) -> Result<(), StartError> {
     let mut progress = Progress::start(how.quiet);
     let mut waves = Waves::new(input, import.skip, import.partial);
     let mut next = Some(waves.next());
+    let (mut ended, mut present) = (0, 0);
     while let Some(wave) = next.take() {
         let sent = threads::each(
             senders.iter_mut().zip(&wave.batches),
-            |(nodes, rows)| send(nodes, rows),
+            |(nodes, rows)| send(nodes, rows, import.if_absent),
             || next = wave.end.is_none().then(|| waves.next()),
         );
         // A doubt outweighs a refusal.
         if let Some(failure) = sent
-            .into_iter()
-            .filter_map(Result::err)
+            .iter()
+            .filter_map(|it| it.as_ref().err())
             .max_by_key(|it| it.exit)
         {
             let hint = format!(
                 "-skip {} goes on behind what is stored for certain; {}",
                 wave.after, failure.hint
             );
-            return Err(StartError { hint, ..failure });
+            return Err(StartError {
+                exit: failure.exit,
+                ..StartError::new(&failure.error, hint)
+            });
+        }
+        for left_out in sent.iter().flatten() {
+            ended += left_out.ended;
+            present += left_out.present;
         }
         let rows = wave.batches.iter().map(|rows| rows.len() as u64).sum();
         progress.add(rows, wave.bytes, &wave.last_key);
         wave.end.transpose()?;
     }
-    progress.end("imported", "");
+    progress.rows -= ended + present;
+    let more = match ended + present {
+        0 => String::new(),
+        _ => format!("; left out: {ended} ended, {present} present"),
+    };
+    progress.end("imported", &more);
     Ok(())
 }
 
-fn send(nodes: &mut Nodes, rows: &[Row]) -> Result<(), StartError> {
-    let items = rows.iter().map(|row| {
-        let value = str::from_utf8(&row.value).ok();
-        Item {
-            key: &row.key,
-            value,
-            base64: value.is_none().then(|| STANDARD.encode(&row.value)),
+fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<LeftOut, StartError> {
+    let (mut items, mut left_out) = (Vec::new(), LeftOut::default());
+    for row in rows {
+        let ttl = row
+            .ends_ms
+            .map(|ends_ms| Duration::from_millis(ends_ms.saturating_sub(wall_ms())));
+        if ttl.is_some_and(|ttl| ttl < TTL_MIN) {
+            left_out.ended += 1;
+        } else if if_absent {
+            let condition = Some(Condition::Absent);
+            match nodes.put(
+                row.key.as_bytes(),
+                row.value.clone(),
+                Terms { condition, ttl },
+            ) {
+                Err(failure) if failure.exit == NOT_FOUND => left_out.present += 1,
+                put => drop(put?),
+            }
+        } else {
+            // A node that would ignore `ttl`, and keep the row for ever, refuses `base64`.
+            let value = str::from_utf8(&row.value).ok().filter(|_| ttl.is_none());
+            items.push(Item {
+                key: &row.key,
+                value,
+                base64: value.is_none().then(|| STANDARD.encode(&row.value)),
+                ttl: ttl.map(spelt_ttl),
+            });
         }
-    });
-    nodes.batch(&items.collect::<Vec<_>>())
+    }
+    nodes.batch(&items).map(|()| left_out)
 }

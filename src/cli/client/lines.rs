@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"key":"a","value":"1","version":"01a20f70ca4e0000.00000001"}
-//! {"key":"b","base64":"/wA=","version":"01a20f70ca4e0001.00000001"}
+//! {"key":"b","base64":"/wA=","ends":1764000000000,"version":"01a20f70ca4e0001.00000001"}
 //! {"end":true,"rows":2}
 //! ```
 
@@ -27,6 +27,8 @@ pub(super) enum Line {
 pub(super) struct Row {
     pub(super) key: String,
     pub(super) value: Vec<u8>,
+    /// Milliseconds since 1970.
+    pub(super) ends_ms: Option<u64>,
 }
 
 /// Other fields are refused: what they mean would be lost without a word.
@@ -36,6 +38,7 @@ struct Fields {
     key: Option<String>,
     value: Option<String>,
     base64: Option<String>,
+    ends: Option<u64>,
     #[serde(rename = "version")]
     _version: Option<serde::de::IgnoredAny>,
     end: Option<bool>,
@@ -100,7 +103,11 @@ pub(super) fn parse(line: &[u8]) -> Result<Line, Cow<'static, str>> {
         _ => return Err(EXPECTED.into()),
     };
     match (key.len(), value.len()) {
-        (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(Line::Row(Row { key, value })),
+        (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(Line::Row(Row {
+            key,
+            value,
+            ends_ms: fields.ends,
+        })),
         (1..=KEY_BYTES_MAX, bytes) => {
             Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into())
         }

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Data go to standard output, byte for byte, errors and hints to standard error. Exit codes: 0 done or found, 1 not
-//! found, 2 usage, 3 not done (refused, or nobody answers), 4 unknown: a write that may have been done or not.
+//! found or the condition is false, 2 usage, 3 not done (refused, or nobody answers), 4 unknown: a write that may have
+//! been done or not.
 
 mod answer;
 mod backup;
@@ -24,13 +25,12 @@ use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 
-use self::flags::{Act, Asked, How, Range};
+use self::flags::{Act, Asked, How, Range, Terms};
 use self::nodes::{Nodes, put_parameter};
 use self::pages::Pages;
 use super::{StartError, deliver_bytes, say};
 use crate::base::limits::{IMPORT_BATCH_ROWS, VALUE_BYTES_MAX};
 use crate::base::version::Version;
-use crate::http::client::put_query_value;
 use crate::http::request::Method;
 
 const DONE: u8 = 0;
@@ -114,13 +114,17 @@ fn perform(act: Act, how: How) -> Result<u8, StartError> {
         Act::Put {
             key,
             value,
+            terms,
             version,
         } => {
             let mut nodes = Nodes::new(how)?;
             let value = value.map_or_else(|| typed(quiet), Ok)?;
-            put(&mut nodes, &key, value, version)?;
+            let answered = nodes.put(&key, value, terms)?;
+            if version {
+                print(spelt(answered.version).as_bytes())?;
+            }
         }
-        Act::Delete(keys) => delete(&mut Nodes::new(how)?, &keys)?,
+        Act::Delete(keys, terms) => delete(&mut Nodes::new(how)?, &keys, terms)?,
         Act::DeletePrefix { prefix, yes } => {
             delete_prefix(&mut Nodes::new(how)?, prefix, yes, quiet)?
         }
@@ -188,16 +192,6 @@ fn spelt(version: Option<Version>) -> String {
     version.map_or_else(String::new, |version| format!("{version}\n"))
 }
 
-fn put(nodes: &mut Nodes, key: &[u8], value: Vec<u8>, version: bool) -> Result<(), StartError> {
-    let mut target = "/kv/".to_owned();
-    put_query_value(&mut target, key);
-    let answered = nodes.write(Method::Put, target, Some(value))?;
-    match version {
-        true => print(spelt(answered.version).as_bytes()).map(drop),
-        false => Ok(()),
-    }
-}
-
 /// The value on standard input. What is too long is not read to its end, which it may not have.
 fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     let mut value = Vec::new();
@@ -220,11 +214,11 @@ fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     }
 }
 
-fn delete(nodes: &mut Nodes, keys: &[Vec<u8>]) -> Result<(), StartError> {
+fn delete(nodes: &mut Nodes, keys: &[Vec<u8>], terms: Terms) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
         let mut target = "/delete".to_owned();
         put_parameter(&mut target, "key", key);
-        let deleted = nodes.write(Method::Post, target, None);
+        let deleted = nodes.write(Method::Post, target, None, terms);
         deleted.map_err(after_deleting(at, keys.len()))?;
     }
     Ok(())

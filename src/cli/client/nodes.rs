@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use super::answer::{Kind, judge, may_go_on, silence};
-use super::flags::{How, nodes};
-use super::{NOT_DONE, UNKNOWN, not_done};
+use super::answer::{Kind, after_doubt, judge, may_go_on, silence};
+use super::flags::{How, Terms, nodes};
+use super::{NOT_FOUND, UNKNOWN, not_done};
+use crate::base::condition::Condition;
 use crate::cli::{StartError, status, tokens};
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
@@ -14,6 +15,7 @@ use crate::remote::line::{Answered, Line, Trouble};
 use crate::remote::{Request, Server};
 use crate::rt::early;
 use crate::rt::plain::Clock;
+use crate::rt::uring::random_u64;
 
 /// The first and the longest pause before a request is repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -82,15 +84,38 @@ impl Nodes {
         self.ask(request, Kind::Read)
     }
 
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        value: Vec<u8>,
+        terms: Terms,
+    ) -> Result<Answered, StartError> {
+        let mut target = "/kv/".to_owned();
+        put_query_value(&mut target, key);
+        self.write(Method::Put, target, Some(value), terms)
+    }
+
     pub(super) fn write(
         &mut self,
         method: Method,
-        target: String,
+        mut target: String,
         body: Option<Vec<u8>>,
+        terms: Terms,
     ) -> Result<Answered, StartError> {
+        if let Some(ttl) = terms.ttl {
+            put_parameter(&mut target, "ttl", spelt_ttl(ttl).as_bytes());
+        }
+        let mark = terms.condition.map(|condition| {
+            put_parameter(&mut target, "if", condition.to_string().as_bytes());
+            format!("{:016x}{:016x}", random_u64(), random_u64())
+        });
         let mut request = Request::new(method, self.with_copies(target, "w", self.how.w));
         request.body = body;
-        self.ask(request, Kind::Write)
+        let kind = match terms.condition {
+            Some(Condition::Is(_)) => Kind::WriteOnce,
+            _ => Kind::Write,
+        };
+        self.ask(request.with("Idempotency-Key", mark.as_deref()), kind)
     }
 
     /// Sends the items of a batch, if there are any.
@@ -100,8 +125,13 @@ impl Nodes {
         }
         let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
         let body = body.expect("items are words and numbers");
-        self.write(Method::Post, "/batch".to_owned(), Some(body))
-            .map(drop)
+        self.write(
+            Method::Post,
+            "/batch".to_owned(),
+            Some(body),
+            Terms::default(),
+        )
+        .map(drop)
     }
 
     fn with_copies(&self, mut target: String, name: &str, copies: Option<u8>) -> String {
@@ -120,11 +150,11 @@ impl Nodes {
         let (clock, mut pause, mut deadline) = (Clock::start(), PAUSE_MIN, None);
         let mut is_in_doubt = false;
         loop {
-            let heard = self.hear(&request, kind);
+            let heard = self.hear(&request, kind, &mut is_in_doubt);
             let may_pass = match &heard {
                 Ok(answered) => matches!(answered.status, 502..=504),
                 // Where nobody has ever been, nobody is waited for.
-                Err(failure) => self.has_heard || is_in_doubt || failure.exit == UNKNOWN,
+                Err(_) => self.has_heard || is_in_doubt,
             };
             let is_refused = heard.is_ok();
             let failure = match heard.and_then(|it| judge(it, kind, &self.how.nodes[self.at])) {
@@ -133,12 +163,13 @@ impl Nodes {
             };
             let deadline = *deadline.get_or_insert(clock.now() + self.how.patience);
             if !self.is_bulk || !may_pass || clock.now() >= deadline {
-                let exit = if is_in_doubt && failure.exit == NOT_DONE {
-                    UNKNOWN
+                // To an import it is the same who has written a key that is there.
+                let is_told = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
+                return Err(if is_in_doubt && !is_told {
+                    after_doubt(failure)
                 } else {
-                    failure.exit
-                };
-                return Err(StartError { exit, ..failure });
+                    failure
+                });
             }
             is_in_doubt |= failure.exit == UNKNOWN;
             if is_refused {
@@ -155,8 +186,13 @@ impl Nodes {
         self.at = (self.at + 1) % self.how.nodes.len();
     }
 
-    /// Gets an answer, whatever it says.
-    fn hear(&mut self, request: &Request, kind: Kind) -> Result<Answered, StartError> {
+    /// Gets an answer, whatever it says. Sets `is_in_doubt` if a write was sent and got none.
+    fn hear(
+        &mut self,
+        request: &Request,
+        kind: Kind,
+        is_in_doubt: &mut bool,
+    ) -> Result<Answered, StartError> {
         let mut asked = Vec::new();
         loop {
             let node = self.how.nodes[self.at].clone();
@@ -164,6 +200,7 @@ impl Nodes {
                 Ok(answered) => return Ok(answered),
                 Err(trouble) => trouble,
             };
+            *is_in_doubt |= trouble.sent && kind != Kind::Read;
             asked.push(node);
             self.turn_to_next();
             if asked.len() == self.how.nodes.len() || !may_go_on(&trouble, kind) {
@@ -199,6 +236,10 @@ impl Nodes {
         }
         Err(why)
     }
+}
+
+pub(super) fn spelt_ttl(ttl: Duration) -> String {
+    format!("{}ms", ttl.as_millis())
 }
 
 /// Adds a parameter to a target, encoded.

@@ -22,6 +22,8 @@ fn own(command: Command) -> &'static str {
         Command::Put => {
             "kvstore put [flags] KEY [VALUE]\n\n\
              Stores a value of any bytes; without VALUE, what comes from standard input.\n\n\
+             \x20 -ttl 30s      the value ends after this time\n\
+             \x20 -if C         only if the key is absent, is present, or has this version; any: always\n\
              \x20 -version      print the version that was written\n"
         }
         Command::Del => {
@@ -29,6 +31,7 @@ fn own(command: Command) -> &'static str {
              kvstore del [flags] -prefix P\n\n\
              Deletes keys. It is no error if there are none.\n\n\
              \x20 -prefix P     all keys that begin with P; says how many, and asks first on a terminal\n\
+             \x20 -if C         one KEY, and only if it is present, or has this version\n\
              \x20 -yes          do not ask\n"
         }
         Command::Scan => {
@@ -58,6 +61,7 @@ const EXPORT: &str = "kvstore export [flags] [URL..] > FILE\n\n\
 
 const IMPORT: &str = "kvstore import [flags] [URL..] < FILE\n\n\
     Stores the rows of an export, as new writes. It ends at the first bad line, and says how to go on.\n\n\
+    \x20 -if absent    keep the values that are there; much slower, a request for each row\n\
     \x20 -skip N       leave out the first N lines\n\
     \x20 -partial      the lines are no whole export: the last one, which counts the rows, may be missing or wrong\n\
     \x20 -w N          copies a write waits for [a majority]\n";
@@ -77,13 +81,14 @@ const BULK: &str = "\
 
 const COMMON: &str = "\
     \x20 -url U[,U]    nodes to ask, the next one if the first does not answer; a write only goes to the next if the\n\
-    \x20               connection was refused [KVSTORE_URL, or the node that a start here would run]\n\
+    \x20               connection was refused or -if names a version [KVSTORE_URL, or the node that a start here would run]\n\
     \x20 -w N          copies a write waits for [as the node is set]\n\
     \x20 -r N          copies a read asks [as the node is set]\n\
     \x20 -timeout 5s   longest wait for an answer\n\
     \x20 -q            no errors, hints and counts: the exit code tells\n\n\
     A KEY or VALUE that begins with a dash follows a bare --. The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.\n\n\
-    Exit codes: 0 done or found, 1 not found, 2 usage, 3 not done (refused, or no answer), 4 unknown: perhaps done\n";
+    Exit codes: 0 done or found, 1 not found or -if is false, 2 usage, 3 not done (refused, or no answer),\n\
+    4 unknown: perhaps done\n";
 
 #[cfg(test)]
 mod tests {

@@ -33,7 +33,7 @@ mod routes;
 pub(crate) mod rows;
 pub(super) mod scan;
 mod several;
-mod terms;
+pub(crate) mod terms;
 pub mod tokens;
 
 /// The names that these types had in the first release.

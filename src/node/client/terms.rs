@@ -19,7 +19,7 @@ use crate::base::version::Version;
 use crate::http::fields;
 use crate::http::request::Request;
 
-pub(super) const BAD_TTL: &str = "ttl is from 1 second to 10 years: a whole number of seconds, or with a unit as in 90s, 30m, 12h, 7d";
+pub(crate) const BAD_TTL: &str = "ttl is from 1 second to 10 years: a whole number of seconds, or with a unit as in 90s, 30m, 12h, 7d";
 pub(super) const BAD_IF: &str =
     "if is absent, present, any, or a version as X-KV-Version spells it";
 pub(super) const IF_IN_BATCH: &str =
@@ -35,7 +35,7 @@ pub(crate) struct Terms {
 }
 
 /// Reads a value of `ttl`.
-pub(super) fn ttl_of(text: &[u8]) -> Option<Duration> {
+pub(crate) fn ttl_of(text: &[u8]) -> Option<Duration> {
     let text = str::from_utf8(text).ok()?;
     let ttl = match text.strip_suffix('d') {
         Some(days) => Duration::from_secs(24 * 3600) * days.parse::<u16>().ok()?.into(),

@@ -86,7 +86,11 @@ async fn sources(rt: &Rt, tree: &Tree) -> Result<Vec<Source>, Unreadable> {
         tables.push((level, table.map_err(within(tree))?));
     }
     let mut log = Memtable::default();
-    let mut apply = |seq, row: Row<'_>| log.insert(row.key, row.entry, true, seq);
+    let mut apply = |seq, row: Row<'_>| {
+        if !row.entry.is_promise() {
+            log.insert(row.key, row.entry, true, seq);
+        }
+    };
     replay(
         rt,
         &tree.path("wal"),
