@@ -176,14 +176,9 @@ fn down(levels: &[Vec<&TableMeta>], from: usize, table: &TableMeta) -> Job {
 
 /// The first compaction from the top that is worth its cost for the tombstones alone.
 fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
-    if let Some(job) = oldest_of_level_0(levels, policy) {
-        let upper = levels.first()?.iter().copied();
-        let upper: Vec<&TableMeta> = upper
-            .filter(|table| job.upper.contains(&table.id))
-            .collect();
-        if pays(levels, 0, &upper, policy) {
-            return Some(job);
-        }
+    // With little room a job takes only the oldest tables, which have to go before those with the tombstones can.
+    if pays(levels, 0, levels.first()?, policy) {
+        return oldest_of_level_0(levels, policy);
     }
     (1..LEVELS).find_map(|level| {
         let mut tables = levels.get(level)?.iter();
@@ -387,6 +382,17 @@ mod tests {
             .collect()
     }
 
+    fn policy() -> Policy {
+        Policy {
+            l0_files_max: 4,
+            ended_ms: 0,
+            upper_bytes_max: u64::MAX,
+            base_bytes: 100,
+            purge_before: version(500),
+            settled_before: version(100),
+        }
+    }
+
     fn answer(lines: &[&str]) -> String {
         let mut levels: Vec<Vec<TableMeta>> = (0..LEVELS).map(|_| Vec::new()).collect();
         for line in lines {
@@ -396,17 +402,7 @@ mod tests {
         let view: Vec<Vec<&TableMeta>> =
             levels.iter().map(|level| level.iter().collect()).collect();
         let mut out = String::new();
-        match pick(
-            &view,
-            &Policy {
-                ended_ms: 0,
-                l0_files_max: 4,
-                upper_bytes_max: u64::MAX,
-                base_bytes: 100,
-                purge_before: version(500),
-                settled_before: version(100),
-            },
-        ) {
+        match pick(&view, &policy()) {
             None => out.push_str("nothing\n"),
             Some((_, job)) => writeln!(
                 out,
@@ -420,6 +416,17 @@ mod tests {
             .expect("a string takes all"),
         }
         out
+    }
+
+    #[test]
+    fn with_little_room_older_tables_make_way_for_tombstones() {
+        let tables = parse("3:a-z:5!100 2:a-k:50 1:l-z:50");
+        let policy = Policy {
+            upper_bytes_max: 0,
+            ..policy()
+        };
+        let picked = pick(&[tables.iter().collect()], &policy);
+        assert_eq!(picked.map(|(_, job)| job.upper), Some(vec![1]));
     }
 
     #[test]
