@@ -8,7 +8,7 @@
 
 #![expect(
     unsafe_code,
-    reason = "fstat on a borrowed descriptor, mmap, renameat2"
+    reason = "fstat and statx on a borrowed descriptor, mmap, renameat2"
 )]
 
 use std::cell::Cell;
@@ -38,6 +38,8 @@ const PAGE: u64 = DISK_PAGE_BYTES as u64;
 pub(in crate::rt) struct File {
     file: Rc<DmaFile>,
     len: Cell<u64>,
+    /// Reads begin and end at multiples of this.
+    sector: u64,
     /// Set if writes must be durable when they return.
     durable: Option<Durable>,
 }
@@ -81,6 +83,7 @@ impl File {
             forced: preflight::writes_through(facts.dev()),
         });
         Ok(File {
+            sector: sector_bytes(&file),
             file: Rc::new(file),
             len: Cell::new(facts.len()),
             durable,
@@ -98,12 +101,12 @@ impl File {
     pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let end = pos
             .checked_add(len as u64)
-            .and_then(|end| end.checked_next_multiple_of(PAGE))
+            .and_then(|end| end.checked_next_multiple_of(self.sector))
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         if len == 0 {
             return Ok(Vec::new());
         }
-        let first = pos - pos % PAGE;
+        let first = pos - pos % self.sector;
         let head = usize::try_from(pos - first).expect("less than a page");
         let span = usize::try_from(end - first).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let _under_way = turn::queued();
@@ -213,6 +216,29 @@ fn facts(file: &DmaFile) -> io::Result<Metadata> {
     // SAFETY: the descriptor is open for as long as `file` lives; ManuallyDrop leaves closing it to `file`.
     let borrowed = ManuallyDrop::new(unsafe { std::fs::File::from_raw_fd(file.as_raw_fd()) });
     borrowed.metadata()
+}
+
+/// The least that can be read of this file: a block of a table seldom lies in one page. Kernels before 6.1 and some file
+/// systems do not say, and then it is a page.
+fn sector_bytes(file: &DmaFile) -> u64 {
+    let (fd, wanted) = (file.as_raw_fd(), libc::STATX_DIOALIGN);
+    // SAFETY: plain numbers, which stay zero unless the kernel fills them in; the path ends in a zero.
+    let told = unsafe {
+        let mut told: libc::statx = std::mem::zeroed();
+        libc::syscall(
+            libc::SYS_statx,
+            fd,
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH,
+            wanted,
+            &raw mut told,
+        );
+        told
+    };
+    match u64::from(told.stx_dio_offset_align) {
+        bytes @ 512..PAGE => bytes,
+        _ => PAGE,
+    }
 }
 
 /// The system's own error, without what the library adds: the callers know the file.
