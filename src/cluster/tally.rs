@@ -1,4 +1,4 @@
-//! Pure. Counts the answers to a question that was put to all replicas of a key, until they have shown whatever is in
+//! Pure. Counts the answers to a question that was put to the replicas of a key, until they have shown whatever is in
 //! effect: an answered write, or what a read of a majority has returned.
 //!
 //! Half of the replicas hold such a row, so any majority of whole copies meets it. Copies that are still being sent
@@ -49,6 +49,12 @@ impl Tally {
     #[must_use]
     pub fn any_is_partial(&self) -> bool {
         self.partial > 0
+    }
+
+    /// Of those that have answered so far.
+    #[must_use]
+    pub fn are_all_whole(&self) -> bool {
+        self.partial + self.missing == 0
     }
 
     /// Whether enough have answered; `None`: that depends on those that are still silent.

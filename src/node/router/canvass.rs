@@ -1,4 +1,4 @@
-//! Puts one question to all replicas of a key, and goes on when a majority has answered (`cluster::tally`).
+//! Puts one question to the replicas of a key, and goes on when a majority has answered (`cluster::tally`).
 //!
 //! ```text
 //!  before a write to a majority    Newest ──▶ the highest version ─▶ stamp above it ─▶ `write`
@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The first is why a later write wins whatever the clocks say. It touches no disk, and leaves with whatever else the
-//! turn has for that member. Nothing has been written when either fails.
+//! turn has for that member. It goes to a bare majority, and to the others only if one of those fails or is slow. Nothing
+//! has been written when either fails.
 
 use super::write::Draft;
 use super::{NOBODY, Router, Waiting};
@@ -24,6 +25,8 @@ use crate::node::peer::peers::NotSent;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
+const _: () = assert!(REPLICAS_MAX <= u8::BITS as usize);
+
 /// A question on its way.
 pub(super) struct Canvass {
     votes: Votes,
@@ -39,6 +42,8 @@ enum Purpose {
 #[derive(Default)]
 struct Votes {
     tally: Tally,
+    /// The places among the replicas of those that have been asked, a bit each.
+    asked: u8,
     version: Version,
     row: Option<OwnedEntry>,
     /// Why a replica has refused, if that says more than that it is missing.
@@ -46,6 +51,13 @@ struct Votes {
 }
 
 impl Votes {
+    fn new(copies: u16) -> Votes {
+        Votes {
+            tally: Tally::new(copies),
+            ..Votes::default()
+        }
+    }
+
     fn add(&mut self, reply: Reply) {
         let voice = match reply {
             Reply::Bound(Ok(Bound { version, partial })) => {
@@ -83,9 +95,9 @@ impl Votes {
 impl Router {
     /// Learns what is in effect for the keys of a write, and then stamps and sends it.
     pub(super) fn canvass_for_write(&mut self, draft: Draft) {
-        let keys = draft.rows.iter().map(|row| &row.key[..]).collect();
-        let horizon = self.shards.horizon();
-        let (ticket, votes) = self.ask_all(draft.hash, Order::Newest { horizon, keys });
+        let (ticket, mut votes) = (self.waiting.reserve(), Votes::new(self.copies()));
+        self.ask_newest((ticket, &mut votes), &draft, majority(self.copies()));
+
         self.await_votes(
             ticket,
             Canvass {
@@ -102,7 +114,13 @@ impl Router {
         key: &[u8],
         (ballot, adds): (Version, bool),
     ) {
-        let (ticket, votes) = self.ask_all(KeyHash::of(key), Order::Promise { key, ballot, adds });
+        let (ticket, mut votes) = (self.waiting.reserve(), Votes::new(self.copies()));
+        self.ask_replicas(
+            (ticket, &mut votes),
+            KeyHash::of(key),
+            Order::Promise { key, ballot, adds },
+            self.copies(),
+        );
         self.await_votes(
             ticket,
             Canvass {
@@ -112,15 +130,47 @@ impl Router {
         );
     }
 
-    /// Returns a ticket that is reserved for the answers, and those that are known at once.
-    fn ask_all(&mut self, hash: KeyHash, order: Order<'_>) -> (u64, Votes) {
-        let (ticket, message) = (self.waiting.reserve(), Message::Order(order));
-        let mut targets = [NOBODY; REPLICAS_MAX];
-        let mut votes = Votes {
-            tally: Tally::new(self.copies()),
-            ..Votes::default()
+    /// Asks those that have been left out. The ticket must be that of a canvass.
+    pub(super) fn widen_canvass(&mut self, ticket: u64) {
+        let Some(Waiting::Canvass(mut canvass)) = self.waiting.lend(ticket) else {
+            return;
         };
-        for target in self.targets(hash, &mut targets) {
+        if let Purpose::Write(draft) = &canvass.purpose {
+            self.ask_newest((ticket, &mut canvass.votes), draft, self.copies());
+        }
+        let are_in = canvass.votes.are_in();
+        self.waiting.give_back(ticket, Waiting::Canvass(canvass));
+        if are_in {
+            self.end_canvass(ticket);
+        }
+    }
+
+    fn ask_newest(&mut self, canvass: (u64, &mut Votes), draft: &Draft, count: u16) {
+        let keys = draft.rows.iter().map(|row| &row.key[..]).collect();
+        let horizon = self.shards.horizon();
+        self.ask_replicas(canvass, draft.hash, Order::Newest { horizon, keys }, count);
+    }
+
+    /// Sees to it that so many replicas are asked; all, if any of them disappoints or is not up.
+    fn ask_replicas(
+        &mut self,
+        (ticket, votes): (u64, &mut Votes),
+        hash: KeyHash,
+        order: Order<'_>,
+        count: u16,
+    ) {
+        let (message, me) = (Message::Order(order), self.me());
+        let mut targets = [NOBODY; REPLICAS_MAX];
+        let copies = self.targets(hash, &mut targets).len();
+        let targets = &mut targets[..copies];
+        // The same member for most keys, so that the questions of a turn leave together.
+        targets.sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
+        let are_up = targets.iter().all(|it| it.state == PeerState::Up);
+        for (at, target) in (0..).zip(targets) {
+            if votes.asked >> at & 1 != 0 || at >= count && are_up && votes.tally.are_all_whole() {
+                continue;
+            }
+            votes.asked |= 1 << at;
             let reply = match target.state {
                 PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
                 _ if self.is_me(target.node) => self.ask_self(ticket, &message),
@@ -128,7 +178,6 @@ impl Router {
             };
             reply.into_iter().for_each(|reply| votes.add(reply));
         }
-        (ticket, votes)
     }
 
     fn ask_self(&mut self, ticket: u64, message: &Message<'_>) -> Option<Reply> {
@@ -179,7 +228,7 @@ impl Router {
             .give_back(ticket, Waiting::Canvass(Box::new(canvass)));
         match are_in {
             true => self.end_canvass(ticket),
-            false => self.set_deadline(ticket),
+            false => self.set_hedged_deadline(ticket),
         }
     }
 
@@ -189,6 +238,8 @@ impl Router {
             canvass.votes.add(reply);
             if canvass.votes.are_in() {
                 self.end_canvass(ticket);
+            } else if !canvass.votes.tally.are_all_whole() {
+                self.widen_canvass(ticket);
             }
         }
     }

@@ -9,6 +9,8 @@ use crate::cluster::{read, write};
 use crate::node::mailbox::Asker;
 use crate::node::peer::links::Heard;
 
+/// Who is not answered within this time asks further replicas.
+const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// Pause between two attempts of a request that came too early.
 const EARLY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -68,7 +70,10 @@ impl Router {
             .as_mut()
             .and_then(|cluster| due(&mut cluster.hedges, now))
         {
-            self.on_read(ticket, read::Event::Hedge);
+            match self.waiting.get(ticket) {
+                Some(Waiting::Canvass(_)) => self.widen_canvass(ticket),
+                _ => self.on_read(ticket, read::Event::Hedge),
+            }
         }
         while let Some(ticket) = self
             .cluster
@@ -82,6 +87,17 @@ impl Router {
                 Some(Waiting::Forwarded(_)) => self.on_forwarded(ticket, Heard::Lost),
                 _ => self.on_scan_overdue(ticket),
             }
+        }
+    }
+
+    /// As [`Router::set_deadline`], and has further replicas asked long before.
+    pub(super) fn set_hedged_deadline(&mut self, ticket: u64) {
+        let now = self.now();
+        if let Some(cluster) = &mut self.cluster {
+            cluster
+                .deadlines
+                .push_back((now + cluster.members.config.timeout, ticket));
+            cluster.hedges.push_back((now + HEDGE_AFTER, ticket));
         }
     }
 

@@ -109,7 +109,7 @@ pub(crate) struct Cluster {
     pub healing: Healing,
     /// When requests are given up, by ticket. One queue, because all have the same timeout.
     deadlines: VecDeque<(Instant, u64)>,
-    /// When reads ask one more replica.
+    /// When reads and canvasses ask further replicas.
     hedges: VecDeque<(Instant, u64)>,
     chance: fastrand::Rng,
 }

@@ -14,7 +14,6 @@
 
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::Duration;
 
 use super::outcome::Denied;
 use super::own_read::is_stale;
@@ -36,8 +35,6 @@ use crate::store::Got;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// A read that is not answered within this time asks one more replica.
-const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// One in this many reads with R=1 compares all replicas, so that stale ones are found even if nothing else looks; the
 /// others ask one.
 const CHECK_ONE_IN: u32 = 16;
@@ -276,7 +273,6 @@ impl Router {
     fn start_read(&mut self, client: Asker, key: &[u8], hash: KeyHash, demand: Demand) {
         let Demand { needed, after, .. } = demand;
         self.shards.observe(after);
-        let now = self.now();
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));
         };
@@ -302,10 +298,9 @@ impl Router {
             check_all: needed == 1 && (drawn || cluster.chance.u32(..CHECK_ONE_IN) == 0),
         };
         let machine = Read::start(&plan, &mut actions);
-        let deadline = now + members.config.timeout;
+
         let ticket = self.waiting.reserve();
-        cluster.deadlines.push_back((deadline, ticket));
-        cluster.hedges.push_back((now + HEDGE_AFTER, ticket));
+        self.set_hedged_deadline(ticket);
         let reading = Box::new(Reading {
             machine,
             client,
