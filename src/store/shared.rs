@@ -19,10 +19,9 @@ use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
-/// How often shards are asked whether deletions wait in memory,
+/// How often shards are asked for work that comes with time,
 const REVIEW_PAUSE: Duration = Duration::from_secs(10);
-/// and idle ones whether they have work that comes with time: memtables that never fill up, and tombstones that may be
-/// dropped by now.
+/// and whether they have memtables that never fill up.
 const SETTLE_PAUSE: Duration = Duration::from_secs(3600);
 
 /// One per core, created before its shards.
@@ -290,18 +289,16 @@ async fn review(rt: Rt, shared: Weak<Shared>) {
             store.tell_room();
             store.freeze_deletions();
             store.make_reserve().await;
-            if store.has_fields.get() {
-                // Values may have ended.
-                shared.wake();
-            }
             if has_time_passed {
                 store.freeze_settled();
             }
         }
         if has_time_passed {
             settled = rt.now();
-            shared.wake();
         }
+        // Values may have ended, tombstones may be old enough, and a read ahead whose error nobody took may have made a
+        // table suspect.
+        shared.wake();
     }
 }
 

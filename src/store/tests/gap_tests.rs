@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::{Shard, options, world};
+use super::{LONG, Shard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::planted::{self, Bug};
 use crate::base::record::{Entry, OwnedState, Row, State};
@@ -14,6 +14,7 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::store::format::ASIDE_SUFFIX;
+use crate::store::format::Corrupt;
 use crate::store::format::edit::TableMeta;
 use crate::store::{ReadError, ScanRange};
 
@@ -194,4 +195,21 @@ fn a_damaged_block_costs_its_own_rows_until_others_have_sent_them() {
         });
     }
     assert!((1..=16).contains(&most), "{most} of 60 keys");
+}
+
+/// Otherwise this copy would never call itself whole, and a damaged replica would wait for that for ever.
+#[test]
+fn a_suspicion_that_nobody_reports_is_looked_into() {
+    let world = world(3623);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = Shard::open(&rt, options(), 0).await;
+        shard.write(&[("a", Some("1"))]).await;
+        shard.store.flush().await;
+        rt.sleep(LONG).await;
+        shard.store.levels().level(0)[0].damaged_at(b"a", Corrupt("as if"));
+        assert!(shard.store.vouch().is_err());
+        rt.sleep(LONG).await;
+        assert!(shard.store.vouch().is_ok());
+    });
 }
