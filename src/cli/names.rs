@@ -51,7 +51,8 @@ fn with_other_prefix(name: &str) -> Option<&'static Setting> {
     let words_before = |row: &Setting| {
         let before = row.env.strip_suffix(bare)?;
         let is_whole = before.is_empty() || before.ends_with('_');
-        is_whole.then(|| before.matches('_').count())
+        // Who writes KVSTORE_TOKEN means the token that every guarded node has.
+        (is_whole && before != "ADMIN_").then(|| before.matches('_').count())
     };
     let fewest = SETTINGS.iter().filter_map(words_before).min()?;
     let mut meant = SETTINGS

@@ -32,6 +32,8 @@ pub struct Settings {
     pub token: TokenSource,
     /// The same for clients that only read.
     pub read_token: TokenSource,
+    /// The same for those who change the cluster.
+    pub admin_token: TokenSource,
     /// As typed: the banner repeats it.
     pub dir: String,
     pub listen: Vec<IpAddr>,
@@ -112,7 +114,12 @@ pub struct Setting {
 }
 
 /// Settings whose values are never shown, not even to say what is wrong with them.
-pub(super) const SECRETS: [&str; 3] = ["CLUSTER_SECRET", "CLIENT_TOKEN", "CLIENT_READ_TOKEN"];
+pub(super) const SECRETS: [&str; 4] = [
+    "CLUSTER_SECRET",
+    "ADMIN_TOKEN",
+    "CLIENT_TOKEN",
+    "CLIENT_READ_TOKEN",
+];
 /// A refused value is shown up to this many characters.
 const VALUE_CHARS_SHOWN: usize = 200;
 
@@ -199,6 +206,20 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         help: "file of such tokens instead",
         set: |s, v| put(&mut s.read_token.file, path(v).map(Some)),
+    },
+    Setting {
+        env: "ADMIN_TOKEN",
+        flag: None,
+        default: "",
+        help: "a token that reads, writes and changes the cluster; without one CLIENT_TOKEN changes the cluster",
+        set: |s, v| put(&mut s.admin_token.value, token(v).map(Some)),
+    },
+    Setting {
+        env: "ADMIN_TOKEN_FILE",
+        flag: None,
+        default: "",
+        help: "file of such tokens instead",
+        set: |s, v| put(&mut s.admin_token.file, path(v).map(Some)),
     },
     Setting {
         env: "KVSTORE_DIR",

@@ -300,7 +300,9 @@ mod tests {
             let file = env_file::parse(&format!("{}=", row.env)).unwrap();
             let applied = settings.apply_file(".env", &file);
             match row.env {
-                "CLIENT_TOKEN" | "CLIENT_READ_TOKEN" => assert!(applied.is_err(), "{}", row.env),
+                "CLIENT_TOKEN" | "CLIENT_READ_TOKEN" | "ADMIN_TOKEN" => {
+                    assert!(applied.is_err(), "{}", row.env)
+                }
                 _ => {
                     assert_eq!(applied, Ok(vec![]), "{}", row.env);
                     assert_eq!(settings, Settings::defaults(), "{}", row.env);

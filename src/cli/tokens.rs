@@ -3,6 +3,7 @@
 //! ```text
 //! CLIENT_TOKEN       CLIENT_TOKEN_FILE        may read and write    a file has one token per line, all of them valid:
 //! CLIENT_READ_TOKEN  CLIENT_READ_TOKEN_FILE   may read              so a new one comes before the old one goes
+//! ADMIN_TOKEN        ADMIN_TOKEN_FILE         may change the cluster, too
 //! ```
 //!
 //! Tokens are never arguments, which `ps` shows to everybody, and never in messages: errors name setting and line.
@@ -28,10 +29,17 @@ pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
             format!("set CLIENT_TOKEN too ({MAKE_ONE})"),
         ));
     }
+    if settings.admin_token.is_set() && !settings.token.is_set() {
+        return Err(StartError::new(
+            "ADMIN_TOKEN is set and CLIENT_TOKEN is not: every client would need the token that changes the cluster",
+            format!("set CLIENT_TOKEN too ({MAKE_ONE})"),
+        ));
+    }
     let mut tokens = Tokens::default();
     for (source, name, right) in [
         (&settings.token, "CLIENT_TOKEN", Right::Write),
         (&settings.read_token, "CLIENT_READ_TOKEN", Right::Read),
+        (&settings.admin_token, "ADMIN_TOKEN", Right::Admin),
     ] {
         for token in listed(settings, source, name)? {
             tokens.add(&token, right);
@@ -43,13 +51,21 @@ pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
 /// The `Authorization` a command sends. Its token is read like a node's, but from the environment only, and it is the
 /// first one if there are several in a file.
 pub(super) fn of_client() -> Result<Option<String>, StartError> {
-    let names = ["CLIENT_TOKEN", "CLIENT_TOKEN_FILE"];
+    in_environment("CLIENT_TOKEN", |settings| &settings.token)
+}
+
+/// The `Authorization` for the token in the variable `name`, or in the file that `name` with `_FILE` names.
+pub(super) fn in_environment(
+    name: &str,
+    source: fn(&Settings) -> &TokenSource,
+) -> Result<Option<String>, StartError> {
+    let names = [name, &format!("{name}_FILE")];
     let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|it| name == it));
     let mut settings = Settings::defaults();
     let found = settings
         .apply_environment(variables)
         .map_err(refused)
-        .and_then(|_| listed(&settings, &settings.token, "CLIENT_TOKEN"));
+        .and_then(|_| listed(&settings, source(&settings), name));
     match found {
         Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {token}"))),
         // These commands use 1 for a verdict.
@@ -208,5 +224,10 @@ mod tests {
         assert!(error.contains("nobody could write"), "{error}");
         settings.token.value = Some(GOOD.to_string());
         assert_eq!(format!("{:?}", of_node(&settings).unwrap()), "Tokens(2)");
+        settings.admin_token = std::mem::take(&mut settings.read_token);
+        assert_eq!(format!("{:?}", of_node(&settings).unwrap()), "Tokens(2)");
+        settings.token.value = None;
+        let error = of_node(&settings).unwrap_err().error;
+        assert!(error.starts_with("ADMIN_TOKEN is set and"), "{error}");
     }
 }

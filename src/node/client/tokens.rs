@@ -21,6 +21,8 @@ pub enum Right {
     Read,
     /// Includes reading.
     Write,
+    /// To change the members of the cluster; includes writing. Where no token has it, those that write do.
+    Admin,
 }
 
 /// Why a client is not let in, or not that far.
@@ -29,6 +31,7 @@ pub(crate) enum BadToken {
     Missing,
     Unknown,
     ReadsOnly,
+    NoAdmin,
 }
 
 impl BadToken {
@@ -45,6 +48,11 @@ impl BadToken {
                 "read_only_token",
                 "this token is for reading only",
             ),
+            BadToken::NoAdmin => (
+                Status::Forbidden,
+                "not_admin_token",
+                "this token may not change the cluster: send the one in ADMIN_TOKEN",
+            ),
         };
         (status, code, text.into())
     }
@@ -54,7 +62,7 @@ impl BadToken {
         match self {
             BadToken::Missing => Some("Bearer realm=\"kvstore\""),
             BadToken::Unknown => Some("Bearer realm=\"kvstore\", error=\"invalid_token\""),
-            BadToken::ReadsOnly => None,
+            BadToken::ReadsOnly | BadToken::NoAdmin => None,
         }
     }
 }
@@ -94,7 +102,9 @@ impl Tokens {
         }
         match found {
             None => Err(BadToken::Unknown),
-            Some(right) if right < needed => Err(BadToken::ReadsOnly),
+            Some(right) if right >= needed => Ok(()),
+            Some(Right::Read) => Err(BadToken::ReadsOnly),
+            Some(_) if self.0.iter().any(|it| it.1 == Right::Admin) => Err(BadToken::NoAdmin),
             Some(_) => Ok(()),
         }
     }
@@ -148,6 +158,22 @@ mod tests {
         let reader = format!("Bearer {READ}");
         assert_eq!(judge(&reader, Right::Read), Ok(()));
         assert_eq!(judge(&reader, Right::Write), Err(BadToken::ReadsOnly));
+    }
+
+    #[test]
+    fn writers_change_the_cluster_until_there_is_a_token_for_that() {
+        let judge = |tokens: &Tokens, token: &str, needed| {
+            tokens.judge(Some(format!("Bearer {token}").as_bytes()), needed)
+        };
+        let mut tokens = tokens();
+        assert_eq!(judge(&tokens, ALL, Right::Admin), Ok(()));
+        assert_eq!(judge(&tokens, READ, Right::Admin), Err(BadToken::ReadsOnly));
+        tokens.add("the operator", Right::Admin);
+        assert_eq!(judge(&tokens, ALL, Right::Admin), Err(BadToken::NoAdmin));
+        assert_eq!(judge(&tokens, ALL, Right::Write), Ok(()));
+        for right in [Right::Read, Right::Write, Right::Admin] {
+            assert_eq!(judge(&tokens, "the operator", right), Ok(()));
+        }
     }
 
     #[test]

@@ -258,15 +258,64 @@ fn bodies_are_judged_before_anything_is_done() {
     assert_eq!(put("{}"), "400 key must be a non-empty string");
 }
 
-/// Tries each route and an unknown path, with each method, as each kind of client. The routes that need no token
-/// are listed here a second time: a new route stays closed until somebody opens it in two places.
+/// Every method of every route but `HEAD` and `OPTIONS`, with the right that it needs. This repeats the route table on
+/// purpose: a route is opened in two places, or not at all.
+const RIGHTS: &[(&str, &str, Option<Right>)] = &[
+    ("GET", "/", None),
+    ("GET", "/health", None),
+    ("GET", "/ready", None),
+    ("GET", "/internal/peer", None),
+    ("GET", "/get", Some(Right::Read)),
+    ("GET", "/mget", Some(Right::Read)),
+    ("GET", "/scan", Some(Right::Read)),
+    ("GET", "/kv/", Some(Right::Read)),
+    ("GET", "/backup", Some(Right::Read)),
+    ("GET", "/metrics", Some(Right::Read)),
+    ("GET", "/openapi.json", Some(Right::Read)),
+    ("POST PUT", "/put", Some(Right::Write)),
+    ("POST", "/batch", Some(Right::Write)),
+    ("POST DELETE", "/delete", Some(Right::Write)),
+    ("PUT DELETE", "/kv/", Some(Right::Write)),
+    ("POST DELETE", "/backup", Some(Right::Write)),
+];
+
 #[test]
-fn a_token_is_asked_for_on_every_route_but_four() {
-    const READER: &str = "Bearer a-token-that-reads";
-    const WRITER: &str = "Bearer a-token-that-writes";
+fn every_method_of_every_route_is_listed_with_its_right() {
+    let (mut listed, mut routed) = (Vec::new(), Vec::new());
+    for (methods, path, _) in RIGHTS {
+        listed.extend(methods.split(' ').map(|method| (*path, method)));
+    }
+    for route in ROUTES {
+        let path = str::from_utf8(route.path).expect("ASCII");
+        routed.extend(route.allow.split(", ").map(|method| (path, method)));
+    }
+    routed.retain(|(_, method)| !matches!(*method, "HEAD" | "OPTIONS"));
+    listed.sort_unstable();
+    routed.sort_unstable();
+    assert_eq!(listed, routed);
+}
+
+/// A method that is not listed needs the least right of its path, and an unknown path the right to read.
+fn listed_right(method: &str, path: &str) -> Option<Right> {
+    let rows = || RIGHTS.iter().filter(|row| row.1 == path);
+    let row = rows().find(|row| row.0.contains(method));
+    let row = row.or_else(|| rows().min_by_key(|row| row.2));
+    row.map_or(Some(Right::Read), |row| row.2)
+        .filter(|_| method != "OPTIONS")
+}
+
+/// Tries each route and an unknown path, with each method, as each kind of client.
+#[test]
+fn every_route_asks_for_its_right() {
+    let clients = [
+        ("Bearer a-token-that-reads", Right::Read),
+        ("Bearer a-token-that-writes", Right::Write),
+        ("Bearer a-token-of-operators", Right::Admin),
+    ];
     let mut admission = Admission::default();
-    admission.tokens.add(&READER[7..], Right::Read);
-    admission.tokens.add(&WRITER[7..], Right::Write);
+    for (field, right) in clients {
+        admission.tokens.add(&field[7..], right);
+    }
     let status = |method: &str, path: &str, shown: Option<&str>| {
         let field = shown.map_or_else(String::new, |it| format!("Authorization: {it}\r\n"));
         let head = format!(
@@ -295,14 +344,10 @@ fn a_token_is_asked_for_on_every_route_but_four() {
         for method in [
             "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE", "OPTIONS",
         ] {
-            let is_open = matches!(path, "/" | "/health" | "/ready" | "/internal/peer")
-                || method == "OPTIONS";
-            let writes = matches!(path, "/put" | "/batch" | "/delete")
-                || path == "/kv/" && matches!(method, "PUT" | "DELETE")
-                || path == "/backup" && matches!(method, "POST" | "DELETE");
+            let needed = listed_right(method, path);
+            let is_open = needed.is_none();
             let lets_in = |shown| !matches!(status(method, path, shown), 401 | 403);
             let name = format!("{method} {path}");
-            assert!(lets_in(Some(WRITER)), "{name}");
             for wrong in [
                 None,
                 Some("Bearer a-token-that-write"),
@@ -315,8 +360,14 @@ fn a_token_is_asked_for_on_every_route_but_four() {
                     "{name} {wrong:?}"
                 );
             }
-            assert_eq!(lets_in(Some(READER)), is_open || !writes, "{name}");
-            assert!(lets_in(Some(READER)) || status(method, path, Some(READER)) == 403);
+            for (field, right) in clients {
+                assert_eq!(
+                    lets_in(Some(field)),
+                    Some(right) >= needed,
+                    "{name} {right:?}"
+                );
+                assert_ne!(status(method, path, Some(field)), 401, "{name} {right:?}");
+            }
         }
     }
 }
