@@ -154,6 +154,8 @@ pub const HINT_BYTES_PER_MEMBER_MAX: u64 = 2 << 30;
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 /// A member's clock that is further than this from ours is reported in the log.
 pub const CLOCK_SKEW_TOLD: Duration = Duration::from_millis(100);
+/// What a member says of itself for `GET /cluster`. Longer: the message is malformed.
+pub const VITALS_BYTES_MAX: usize = 16 << 10;
 /// Members of one cluster.
 pub const MEMBERS_MAX: usize = 256;
 /// Longest ring name: a host name of 253 bytes, a colon and a port. Longer: the node does not start.

@@ -61,9 +61,10 @@ impl Core<'_> {
         let Some((served, cluster)) = served.zip(cluster.as_ref()) else {
             return;
         };
-        let mut motions = Vec::new();
+        let (mut motions, mut inquiries) = (Vec::new(), Vec::new());
         let mut context = Context {
             motions: &mut motions,
+            inquiries: &mut inquiries,
             net: &mut self.net,
             shards: &mut self.router.shards,
             members: &cluster.members,
@@ -71,6 +72,9 @@ impl Core<'_> {
         };
         if let Err(ended) = serve(served, &mut context, &mut self.input) {
             self.end_served(token, &ended);
+        }
+        for job in inquiries {
+            self.router.tell_vitals(job);
         }
         for (job, motion) in motions {
             self.router.decide(Asker::Peer(job), motion);

@@ -37,6 +37,8 @@ pub(crate) enum Asker {
     Refill(u64),
     /// The backup that is being made or removed, for one of its steps.
     Backup,
+    /// The census, for the end of its patience.
+    Census,
     /// A peer.
     Peer(Job),
     /// A connection with a large request, which waits for room.

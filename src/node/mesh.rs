@@ -81,6 +81,8 @@ pub(crate) enum Ask {
     Own(OwnCopy),
     /// Counters of the receiving core and its shards.
     Snapshot,
+    /// Of core 0: describe the cluster.
+    Census,
     Backup(Box<Order>),
 }
 
@@ -177,6 +179,8 @@ pub(crate) enum Reply {
     Page(Result<Page, Failure>),
     Compared(Result<Compared, Failure>),
     Snapshot(Box<Snapshot>),
+    /// About this node for a member, or about the cluster for a client.
+    Json(String),
     Backup(Box<Report>),
     /// For a large request; `None`: there was none in time.
     Room(Option<Grant>),

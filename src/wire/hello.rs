@@ -14,7 +14,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      its core that dials         X-KV-Replaced: yes   the dialler had another data directory
-//! X-KV-Speaks: 2       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 3       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The digest decides whether two nodes agree on who owns what; the fields that it covers are sent so that a refusal
@@ -39,6 +39,8 @@ pub const PATH: &str = "/internal/peer";
 pub const PROTOCOL: &str = "kvpeer/1";
 /// What members speak that know fields and the messages of `order`.
 pub const SPEAKS_ORDER: u16 = 2;
+/// What this version speaks: the messages that came with 0.6.0 as well.
+pub const SPEAKS_CURRENT: u16 = 3;
 
 /// What an end says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,9 +87,9 @@ pub fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) ->
     fields.any(|(name, value)| name.eq_ignore_ascii_case(REPLACED) && value.trim_ascii() == b"yes")
 }
 
-/// Adds to either head that its sender knows rows with fields and the messages of `order`.
+/// Adds to either head which messages its sender knows.
 pub fn put_speaks(head: &mut Vec<u8>) {
-    put_last(head, SPEAKS, SPEAKS_ORDER);
+    put_last(head, SPEAKS, SPEAKS_CURRENT);
 }
 
 /// What the sender of a head speaks; 1: it is of a version before 0.5.0, which does not say.

@@ -10,6 +10,7 @@
 //! 05 Proof  mac 32                            86 Page     flags u8, [resume], rows
 //! 06 Compare                                  87 Same, 88 Heads: see `compare`
 //! 10 to 14                                    90 to 92: see `order`
+//! 18 to 1f                                    98 to 9f: see `observe`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state
@@ -36,6 +37,7 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 use crate::wire::compare::{self, Compare, Head};
+use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 use crate::wire::proof::Mac;
 
@@ -87,6 +89,8 @@ pub enum Message<'a> {
 
     /// A request or an answer about the order of writes.
     Order(Order<'a>),
+    /// One by which a member observes another.
+    Observe(Observe<'a>),
 
     /// A kind that this version does not know, whatever its body. If it is a request, answer `Refused { Unsupported }`;
     /// if it is an answer, the request failed.
@@ -239,6 +243,7 @@ impl<'a> Message<'a> {
             Message::Same => SAME,
             Message::Heads { .. } => HEADS,
             Message::Order(order) => order.kind(),
+            Message::Observe(observe) => observe.kind(),
             Message::Unknown(kind) => *kind,
         }
     }
@@ -264,6 +269,7 @@ impl<'a> Message<'a> {
             }
             Message::Scan(scan) => scan.put(out),
             Message::Order(order) => order.put(out),
+            Message::Observe(observe) => observe.put(out),
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
             Message::Compare(compare) => compare.put(out),
@@ -326,6 +332,10 @@ impl<'a> Message<'a> {
                     rows: read_rows(cursor)?,
                 }
             }
+            0x18..=0x1f | 0x98..=0x9f => match Observe::read(kind, cursor)? {
+                Some(observe) => Message::Observe(observe),
+                None => return Ok(Message::Unknown(kind)),
+            },
             _ => match Order::read(kind, cursor)? {
                 Some(order) => Message::Order(order),
                 None => return Ok(Message::Unknown(kind)),
@@ -495,7 +505,10 @@ pub(super) fn read_bound<'a>(
         .transpose()
 }
 
-fn read_bytes<'a>(cursor: &mut Cursor<'a>, bytes_max: usize) -> Result<&'a [u8], Malformed> {
+pub(super) fn read_bytes<'a>(
+    cursor: &mut Cursor<'a>,
+    bytes_max: usize,
+) -> Result<&'a [u8], Malformed> {
     let bytes = cursor.prefixed()?;
     if bytes.len() > bytes_max {
         return Err(Malformed);

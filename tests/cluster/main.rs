@@ -19,6 +19,7 @@ mod client;
 mod process;
 
 mod backup;
+mod census;
 mod damage;
 mod load;
 mod namespaces;

@@ -41,6 +41,7 @@ const STORY: &[(&str, &str, u16)] = &[
     ("DELETE /backup?name=n", "", 404),
     ("GET /metrics", "", 200),
     ("GET /metrics?format=prometheus", "", 200),
+    ("GET /cluster", "", 200),
     ("GET /health", "", 200),
     ("GET /ready", "", 200),
     ("GET /", "", 200),

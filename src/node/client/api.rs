@@ -72,6 +72,8 @@ pub(crate) enum Op<'a> {
         /// In Prometheus' text format; otherwise as JSON.
         prometheus: bool,
     },
+    /// The members, and how each is.
+    Cluster,
     Health,
     Ready,
     /// The state in a word. `endpoints`: and what else can be asked for.
@@ -247,6 +249,7 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
             prometheus: wants_prometheus(request)?,
         },
+        (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Several, Method::Get | Method::Head) => many::several(request)?,
@@ -423,6 +426,7 @@ impl Op<'_> {
             Op::Description => Op::Description,
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
+            Op::Cluster => Op::Cluster,
             Op::Health => Op::Health,
             Op::Ready => Op::Ready,
             Op::Front { endpoints } => Op::Front { endpoints },
@@ -454,6 +458,7 @@ impl Op<'_> {
             Op::Scan { .. } | Op::Several { .. } | Op::Backup(_) => Access::Scan,
             Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
             Op::Health
+            | Op::Cluster
             | Op::Ready
             | Op::Description
             | Op::Peer

@@ -187,6 +187,7 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
             );
             Ok(State::Scan(begun?))
         }
+        Op::Cluster => Ok(router.census(place).map(|()| State::Read(None))?),
         Op::Health => survey(router, place, Purpose::Health),
         Op::Front { endpoints } => survey(router, place, Purpose::Front { endpoints }),
         Op::Metrics { prometheus: true } => survey(router, place, Purpose::Exposition),

@@ -133,6 +133,14 @@ impl Encoder {
                 let refusal = Refusal::Partly((**partly).clone());
                 self.refused(out, form, &refusal);
             }
+            Outcome::Json(json) => form.frame.answer(
+                out,
+                &self.date,
+                Status::Ok,
+                Kind::Json,
+                &[],
+                json.as_bytes(),
+            ),
             Outcome::Backup(_) => unreachable!("its slot answers by itself"),
             Outcome::Status(Purpose::Health, status) => self.health(out, form, status),
             Outcome::Status(Purpose::Front { endpoints }, status) => {

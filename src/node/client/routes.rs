@@ -28,6 +28,7 @@ pub(super) enum Target {
     Bytes,
     Backup,
     Metrics,
+    Cluster,
     Health,
     Ready,
     Description,
@@ -51,6 +52,7 @@ pub(super) const ROUTES: &[Route] = &[
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/mget", Target::Several, READS, READER),
     route(b"/metrics", Target::Metrics, READS, READER),
+    route(b"/cluster", Target::Cluster, READS, READER),
     // Monitors and load balancers have no token.
     route(b"/health", Target::Health, READS, None),
     route(b"/ready", Target::Ready, READS, None),
@@ -98,6 +100,7 @@ pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"val
   GET, POST, DELETE /backup?name=n
   GET  /openapi.json
   GET  /metrics
+  GET  /cluster
   GET  /health
   GET  /ready";
 
@@ -135,7 +138,12 @@ impl Route {
             (Target::Backup, _) => &OF_BACKUP,
             (Target::Metrics, _) => &["format"],
             (
-                Target::Health | Target::Ready | Target::Description | Target::Peer | Target::Front,
+                Target::Cluster
+                | Target::Health
+                | Target::Ready
+                | Target::Description
+                | Target::Peer
+                | Target::Front,
                 _,
             ) => &[],
         }

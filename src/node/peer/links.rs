@@ -16,6 +16,7 @@ use crate::node::outgoing::Outgoing;
 use crate::rt::net::Token;
 use crate::wire::compare::Head;
 use crate::wire::message::{Message, Why};
+use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 
 /// A link, by the peer and its core.
@@ -92,6 +93,8 @@ pub(crate) enum What {
     Refill,
     /// Whether all rows of a shard of theirs can be read.
     Whole,
+    /// How it is.
+    Vitals,
     /// Its newest version, or a promise.
     Canvass,
     /// A conditional write, for it to carry out.
@@ -118,6 +121,7 @@ pub(crate) enum Heard {
         version: Version,
         partial: bool,
     },
+    Vitals(Box<[u8]>),
     Outbid(Version),
     Verdict {
         done: bool,
@@ -184,6 +188,7 @@ impl Heard {
                 resume: resume.map(Box::from),
             },
             Message::Same => Heard::Same,
+            Message::Observe(Observe::Told { vitals }) => Heard::Vitals(vitals.into()),
             Message::Heads { heads, resume } => Heard::Heads {
                 heads,
                 resume: resume.map(Box::from),

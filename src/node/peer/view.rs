@@ -15,6 +15,7 @@ use crate::cluster::PeerState;
 use crate::node::mesh::{Kind, Msg, tell_others};
 use crate::node::sight::{Sight, View};
 use crate::rt::mesh::Port;
+use crate::wire::hello::SPEAKS_CURRENT;
 
 impl Membership {
     /// Sends this core's view to the other cores if it has changed. `owing`: by [`NodeId`], whether shards of this core
@@ -80,6 +81,16 @@ impl Membership {
 }
 
 impl Peers {
+    /// Whether a member knew all messages of this version when it was last heard.
+    pub(crate) fn is_current(&self, node: NodeId) -> bool {
+        self.peers[node.index()].speaks >= Some(SPEAKS_CURRENT)
+    }
+
+    /// What last went wrong with a link to a member; empty once one is open.
+    pub(crate) fn trouble(&self, node: NodeId) -> &str {
+        &self.peers[node.index()].trouble
+    }
+
     /// How this core sees the cluster now.
     fn view(&self) -> View {
         let nodes = (0..self.peers.len() as u16).map(NodeId);

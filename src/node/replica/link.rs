@@ -21,6 +21,7 @@ use crate::node::shards::Shards;
 use crate::rt::net::{Net, Token};
 use crate::wire::frame;
 use crate::wire::message::{Message, Why};
+use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 use crate::wire::proof::{Role, Secret};
 
@@ -31,6 +32,8 @@ pub(crate) struct Context<'a> {
     pub members: &'a Membership,
     /// Conditional writes that members have passed on; the loop gives them to the router.
     pub motions: &'a mut Vec<(Job, Motion)>,
+    /// The same for their questions about how this node is.
+    pub inquiries: &'a mut Vec<Job>,
     /// The node is stopping, and this core begins nothing more for other members: they keep hints instead.
     pub refuses: bool,
 }
@@ -257,6 +260,10 @@ impl Served {
             Message::Read { key, digest_only } => context.read(to, key, digest_only, Heed::Nothing),
             Message::Scan(scan) => context.scan(to.job, scan),
             Message::Compare(compare) => context.compare(to.job, compare),
+            Message::Observe(Observe::Tell) => {
+                context.inquiries.push(to.job);
+                Ok(())
+            }
             Message::Order(order) => context.order(to, order, told),
             _ => Err(Why::Unsupported),
         }

@@ -18,6 +18,7 @@ use crate::node::shards::newest_of_each;
 use crate::store::{Got, ScanRange};
 use crate::wire::compare::Compare;
 use crate::wire::message::{Message, Scan, Why};
+use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 
 impl Context<'_> {
@@ -215,6 +216,9 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
                 resume: page.resume.as_deref(),
             });
         }
+        Reply::Json(json) => give(&Message::Observe(Observe::Told {
+            vitals: json.as_bytes(),
+        })),
         Reply::Compared(Ok(Compared::Same)) => give(&Message::Same),
         Reply::Compared(Ok(Compared::Differs { heads, resume })) => give(&Message::Heads {
             heads: heads.clone(),

@@ -14,6 +14,7 @@
 //!                       readers     who reads which part, and who reads on when a reader is lost
 //!  how is the node      survey      asks every core
 //!  backups              backup      so does this
+//!  how is the cluster   census      asks every member
 //!  what takes too long  due
 //!  what comes of it     outcome
 //! ```
@@ -28,6 +29,7 @@
 mod backup;
 pub(super) mod batch;
 mod canvass;
+mod census;
 mod decide;
 mod due;
 mod motion;
@@ -46,13 +48,14 @@ use std::task::{Context, Poll};
 
 use self::batch::Batch;
 use self::canvass::Canvass;
+use self::census::Census;
 use self::decide::{Decision, Decisions};
 use self::motion::{Appeal, Forwarded};
 use self::outcome::Outcome;
 use self::own_read::OwnRead;
 use self::read::Reading;
 use self::scan::ScanRun;
-use self::survey::Survey;
+use self::survey::{Recipient, Survey};
 use self::write::Writing;
 use super::counters::Written;
 use super::healing::Healing;
@@ -89,6 +92,7 @@ pub(crate) struct Router {
     scans: usize,
     /// When questions about the node's health are answered at the latest, by ticket.
     surveys: VecDeque<(Instant, u64)>,
+    census: Census,
     started: Instant,
     /// The data directory.
     dir: PathBuf,
@@ -159,6 +163,7 @@ impl Router {
             reads_waiting: 0,
             scans: 0,
             surveys: VecDeque::new(),
+            census: Census::default(),
             dir,
             backup: None,
             answered: Vec::new(),
@@ -295,6 +300,7 @@ impl Router {
             Ask::Decide(motion) => self.decide(asker, *motion),
             Ask::Own(ask) => self.shards.serve(asker, ask),
             Ask::Backup(order) => self.backup_for(asker, *order),
+            Ask::Census => self.survey_for(Recipient::Census(asker)),
             Ask::Snapshot => {
                 let snapshot = Box::new(self.snapshot());
                 self.reply(asker, Reply::Snapshot(snapshot));
@@ -408,6 +414,7 @@ impl Router {
                     healing.on_refilled(&self.shards, members, asked, done);
                 }
             }
+            Asker::Census => self.end_census(),
             Asker::Backup => self.on_backup_step(reply),
             Asker::Peer(job) => self.peer_answers.push((job, false, reply)),
             Asker::PeerDigest(job) => self.peer_answers.push((job, true, reply)),
@@ -424,6 +431,7 @@ impl Router {
             Reply::Written(outcome) => {
                 outcome.map(|version| Outcome::Written(written, Some(version)))
             }
+            Reply::Json(json) => Ok(Outcome::Json(json)),
             Reply::Backup(report) => Ok(Outcome::Backup(report)),
             // Scans and surveys have slots of their own.
             _ => return,
@@ -480,6 +488,7 @@ impl Router {
         }
         match what {
             What::Ping => {}
+            What::Vitals => self.on_vitals(node, heard),
             What::Canvass => self.on_vote(ticket, canvass::reply_of(heard)),
             What::Decide => self.on_forwarded(ticket, heard),
             What::Write => self.on_write(ticket, write::event_of(node, &heard)),

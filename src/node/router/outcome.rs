@@ -19,6 +19,7 @@ pub(crate) enum Outcome {
     Partly(Box<Partly>),
     Status(Purpose, Box<NodeStatus>),
     Backup(Box<Report>),
+    Json(String),
 }
 
 /// A batch that was written in part.
@@ -52,6 +53,7 @@ impl Outcome {
             | Outcome::Failed(_)
             | Outcome::Partly(_)
             | Outcome::Backup(_)
+            | Outcome::Json(_)
             | Outcome::Status(..) => 0,
         }
     }

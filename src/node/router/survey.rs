@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use super::census::vitals;
 use super::due::due;
 use super::outcome::Outcome;
 use super::{Router, Waiting};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::node::counters::{Metric, Snapshot};
-use crate::node::mailbox::{Asker, Place};
-use crate::node::mesh::{Ask, Failure};
+use crate::node::mailbox::{Asker, Job, Place};
+use crate::node::mesh::{Ask, Failure, Reply};
 use crate::node::sight::View;
 use crate::rt::usage::Usage;
 
@@ -36,6 +37,25 @@ impl Purpose {
     }
 }
 
+/// Who gets the result.
+#[derive(Clone, Copy)]
+pub(super) enum Recipient {
+    Client(Place, Purpose),
+    /// The census of this node, for this client.
+    Census(Asker),
+    /// That of another member.
+    Member(Job),
+}
+
+impl Recipient {
+    fn purpose(self) -> Option<Purpose> {
+        match self {
+            Recipient::Client(_, purpose) => Some(purpose),
+            Recipient::Census(_) | Recipient::Member(_) => None,
+        }
+    }
+}
+
 /// How the node is.
 #[derive(Debug)]
 pub(crate) struct NodeStatus {
@@ -46,7 +66,7 @@ pub(crate) struct NodeStatus {
     pub stopping: bool,
     /// `None`: the node is alone.
     pub members: Option<MembersStatus>,
-    /// Only for [`Purpose::Exposition`].
+    /// Only for [`Purpose::Exposition`] and for a census.
     pub usage: Option<Usage>,
 }
 
@@ -62,8 +82,7 @@ pub(crate) struct MembersStatus {
 
 /// Not all cores have answered yet.
 pub(super) struct Survey {
-    place: Place,
-    purpose: Purpose,
+    to: Recipient,
     left: usize,
     sum: Box<Snapshot>,
 }
@@ -97,42 +116,46 @@ impl NodeStatus {
 impl Router {
     /// Gathers the counters of all cores. The outcome goes to `place`.
     pub(crate) fn survey(&mut self, place: Place, purpose: Purpose) -> Result<(), Failure> {
+        if !purpose.is_health() {
+            self.other_cores()
+                .try_for_each(|core| self.shards.may_ask(core))?;
+        }
+        self.survey_for(Recipient::Client(place, purpose));
+        Ok(())
+    }
+
+    fn other_cores(&self) -> impl Iterator<Item = usize> + use<> {
         let own = self.shards.rt.core();
-        let others = move |core: &usize| *core != own;
-        let cores = self.shards.owners.cores();
-        let busy = (0..cores)
-            .filter(others)
-            .find_map(|core| self.shards.may_ask(core).err());
-        if let Some(busy) = busy.filter(|_| !purpose.is_health()) {
-            return Err(busy);
-        }
+        (0..self.shards.owners.cores()).filter(move |core| *core != own)
+    }
+
+    pub(super) fn survey_for(&mut self, to: Recipient) {
         let sum = Box::new(self.snapshot());
-        let left = cores - 1;
+        let left = self.other_cores().count();
         // A busy node must not look like a broken one: its health is then what this core knows.
-        if left == 0 || busy.is_some() {
-            self.report(place, purpose, *sum);
-            return Ok(());
+        if left == 0
+            || self
+                .other_cores()
+                .any(|core| self.shards.may_ask(core).is_err())
+        {
+            return self.report(to, *sum);
         }
-        let ticket = self.waiting.insert(Waiting::Survey(Survey {
-            place,
-            purpose,
-            left,
-            sum,
-        }));
-        if purpose.is_health() {
+        let ticket = self
+            .waiting
+            .insert(Waiting::Survey(Survey { to, left, sum }));
+        if to.purpose().is_none_or(Purpose::is_health) {
             self.surveys.push_back((self.now() + PATIENCE, ticket));
         }
-        for core in (0..cores).filter(others) {
+        for core in self.other_cores() {
             self.shards.ask(core, Asker::Request(ticket), Ask::Snapshot);
         }
-        Ok(())
     }
 
     /// Answers the questions about health that have waited long enough, with what is known by now.
     pub(super) fn end_surveys(&mut self, now: Instant) {
         while let Some(ticket) = due(&mut self.surveys, now) {
             if let Some(Waiting::Survey(survey)) = self.waiting.remove(ticket) {
-                self.report(survey.place, survey.purpose, *survey.sum);
+                self.report(survey.to, *survey.sum);
             }
         }
     }
@@ -146,11 +169,11 @@ impl Router {
         if survey.left == 0
             && let Some(Waiting::Survey(survey)) = self.waiting.remove(ticket)
         {
-            self.report(survey.place, survey.purpose, *survey.sum);
+            self.report(survey.to, *survey.sum);
         }
     }
 
-    fn report(&mut self, place: Place, purpose: Purpose, sum: Snapshot) {
+    fn report(&mut self, to: Recipient, sum: Snapshot) {
         let rt = &self.shards.rt;
         let members = self.cluster.as_ref().map(|cluster| {
             let (members, me) = (&cluster.members, cluster.members.config.me);
@@ -169,10 +192,18 @@ impl Router {
             uptime: rt.now().since(self.started),
             stopping: rt.stop().is_raised(),
             members,
-            usage: (purpose == Purpose::Exposition).then(|| rt.usage(&self.dir)),
+            usage: matches!(to.purpose(), None | Some(Purpose::Exposition))
+                .then(|| rt.usage(&self.dir)),
         };
-        let outcome = Outcome::Status(purpose, Box::new(status));
-        self.answered.push((place, outcome));
+        match to {
+            Recipient::Client(place, purpose) => self
+                .answered
+                .push((place, Outcome::Status(purpose, Box::new(status)))),
+            Recipient::Census(client) => self.ask_members(client, &status),
+            Recipient::Member(job) => {
+                self.reply(Asker::Peer(job), Reply::Json(vitals(&status).to_string()))
+            }
+        }
     }
 
     /// Why a load balancer should send no requests to this node now; empty when it is ready. A full disk is no reason:

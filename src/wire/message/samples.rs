@@ -217,7 +217,19 @@ fn orders() -> Vec<Message<'static>> {
         .collect()
 }
 
+fn observations() -> Vec<Message<'static>> {
+    let all = [Observe::Tell, Observe::Told { vitals: b"{}" }];
+    all.map(Message::Observe).to_vec()
+}
+
 pub(crate) fn all() -> Vec<Message<'static>> {
     let unknown = [0x7f, 0xff].map(Message::Unknown);
-    [requests(), answers(), unknown.to_vec(), orders()].concat()
+    [
+        requests(),
+        answers(),
+        unknown.to_vec(),
+        orders(),
+        observations(),
+    ]
+    .concat()
 }

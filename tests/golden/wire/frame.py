@@ -104,6 +104,10 @@ for code, name in enumerate("ANY ABSENT PRESENT IS MISSED NEVER".split()):
     condition = bytes([code]) + (version(5) if name in ("IS", "MISSED") else b"")
     messages.append((f"Decide: {name}", 0x14, condition + struct.pack("<H", 2) + live(0, b"xy", True) + text(b"a")))
 messages.append(("Refused: Contended", 0x83, b"\x08"))
+messages += [
+    ("Tell", 0x18, b""),
+    ("Told", 0x98, text(b"{}")),
+]
 
 for at, (title, kind, body) in enumerate(messages):
     head = struct.pack("<HBBIQ", 0x4B56, 1, kind, len(body), 0x0102030405060700 + at)

@@ -271,6 +271,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/kv/", Some(Right::Read)),
     ("GET", "/backup", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),
+    ("GET", "/cluster", Some(Right::Read)),
     ("GET", "/openapi.json", Some(Right::Read)),
     ("POST PUT", "/put", Some(Right::Write)),
     ("POST", "/batch", Some(Right::Write)),
