@@ -42,6 +42,10 @@ pub const CHUNK_OVERHEAD_BYTES_MAX: usize = 4096;
 /// Length of a client token: too long to guess, short enough for a header field. Otherwise the node does not start.
 pub const CLIENT_TOKEN_BYTES_MIN: usize = 16;
 pub const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
+/// Pause between two looks at the files of tokens and certificates. A change counts at the second look.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// From so long before its end, a certificate is warned of.
+pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Tokens of one kind: each request is compared with all of them. More: the node does not start.
 pub const CLIENT_TOKENS_MAX: usize = 64;
 

@@ -49,6 +49,10 @@ pub enum Bug {
     LossUnnamed,
     /// A large body is read without taking room for it: a crowd of them exceeds the memory limit.
     BodyUncounted,
+    /// Bytes count as sent once they are encrypted: the end of an answer stays behind.
+    EncryptedCountsAsSent,
+    /// Decrypted bytes for which the reader had no room are not reported, and the socket is silent.
+    DecryptedUnreported,
     /// A gap counts as filled once one other replica has sent something for it.
     GapClosedEarly,
     /// Reads take no notice of gaps: what was lost to damage is "not found".

@@ -8,6 +8,7 @@ use super::log::escape;
 use super::settings::Settings;
 use super::units::{show_duration, show_size};
 use crate::node::Started;
+use crate::rt::tls::Mode;
 
 const RULE: &str = "===============================================";
 
@@ -59,6 +60,11 @@ pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
     }
     if settings.token.is_set() {
         text.push_str(&format!("{:<18}with a token\n", "Clients:"));
+    }
+    match settings.tls.mode {
+        Mode::Off => {}
+        Mode::Offer => text.push_str(&format!("{:<18}offered\n", "TLS:")),
+        Mode::Require => text.push_str(&format!("{:<18}required\n", "TLS:")),
     }
     let is_open = settings.listen.iter().any(|address| !address.is_loopback());
     if is_open && !is_guarded(settings, members as usize) {

@@ -29,6 +29,10 @@ pub(super) fn unknown(source: &Source, name: &str) -> String {
 /// of other programs' names, so this holds for all that begin with `KVSTORE_` or `CLUSTER_`, for those that begin with
 /// `NET_` and resemble a setting, and for any name that is one or two slips away from a setting's.
 pub(super) fn is_misspelt(name: &str) -> bool {
+    // OpenSSL's, and set on many machines.
+    if name == "SSL_CERT_FILE" {
+        return false;
+    }
     let slip = |row: &Setting| strsim::damerau_levenshtein(row.env, name) <= 2;
     let is_net = name.starts_with("NET_");
     name.starts_with("KVSTORE_")
@@ -85,7 +89,14 @@ mod tests {
 
     #[test]
     fn names_of_others_are_left_alone_and_nothing_is_guessed() {
-        for name in ["NET_GATEWAY", "HOME", "CLIENT_ID", "PORT", "SIZE"] {
+        for name in [
+            "NET_GATEWAY",
+            "HOME",
+            "SSL_CERT_FILE",
+            "CLIENT_ID",
+            "PORT",
+            "SIZE",
+        ] {
             assert!(!is_misspelt(name), "{name}");
         }
         for name in ["CLUSTER_NAME", "CLUSTER_SIZE", "KVSTORE_SERVICE_HOST"] {

@@ -16,15 +16,17 @@ use std::time::Duration;
 
 use super::cluster::{self, Judged};
 use super::log::Log;
+use super::reload::Reloader;
 use super::settings::Settings;
-use super::{StartError, VERSION, banner, identity, memory, tokens};
+use super::{StartError, VERSION, banner, identity, memory};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::node::client::hosts::{Door, Origin};
 use crate::node::peer::cluster::Cluster;
-use crate::node::{self, Config, NodeError};
+use crate::node::{self, Config, Credentials, NodeError};
 use crate::rt::notify::{News, notify};
 use crate::rt::plain::wall_ms;
+use crate::rt::reload::Latest;
 use crate::rt::stop::Stop;
 use crate::rt::uring::{self, RunError};
 use crate::rt::{Rt, early, log, mesh, resolve};
@@ -52,11 +54,7 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 /// Serves until asked to stop.
 pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let judged = cluster::judge(settings)?;
-    let door = Door {
-        host_names: host_names(settings),
-        origins: settings.origins.iter().map(|it| Origin::new(it)).collect(),
-        tokens: tokens::of_node(settings)?,
-    };
+    let reloader = Reloader::new(settings, judged.cluster.as_ref().map(Cluster::own_name))?;
     uring::preflight()?;
     let member = judged.cluster.as_ref().map_or(0, |it| it.me.index());
     let (order, cores) = cpus_in_order(settings, uring::available_cpus()?, member)?;
@@ -98,7 +96,7 @@ pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, Start
     if let Some(taken) = waited_for {
         log.info(&format!("{taken}: waited until it was free"));
     }
-    let served = run(settings, judged, door, &cpus, port.addrs(), &log);
+    let served = run(settings, judged, reloader, &cpus, port.addrs(), &log);
     match &served {
         Ok(()) => log.info("stopped as asked"),
         Err(failure) => log.failure(failure),
@@ -221,7 +219,7 @@ fn choose_cpus(
 fn run(
     settings: &Settings,
     judged: Judged,
-    door: Door,
+    reloader: Reloader,
     cpus: &[usize],
     listen: &[SocketAddr],
     log: &Log,
@@ -254,7 +252,7 @@ fn run(
         identity,
         memory.budget,
         listen,
-        door,
+        reloader.start(log)?,
         judged.cluster,
     );
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
@@ -359,7 +357,7 @@ fn config(
     identity: identity::Identity,
     budget: Budget,
     listen: &[SocketAddr],
-    door: Door,
+    credentials: Latest<Credentials>,
     cluster: Option<Cluster>,
 ) -> Config {
     Config {
@@ -381,7 +379,12 @@ fn config(
         table_bytes: budget.table_bytes(),
         compression: settings.compression,
         listen: listen.to_vec(),
-        door,
+        door: Door {
+            host_names: host_names(settings),
+            origins: settings.origins.iter().map(|it| Origin::new(it)).collect(),
+            tokens: credentials.get().tokens,
+        },
+        credentials: Some(credentials),
         cluster,
     }
 }

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::places::{addresses, host_names, origins, peers, zones};
+use super::tls::{self, TlsSettings};
 use super::values::{compression, duration, path, size, token, truth, whole};
 use crate::base::limits::SHARDS_MAX;
 use crate::store::format::compress::Compression;
@@ -34,6 +35,7 @@ pub struct Settings {
     pub read_token: TokenSource,
     /// The same for those who change the cluster.
     pub admin_token: TokenSource,
+    pub tls: TlsSettings,
     /// As typed: the banner repeats it.
     pub dir: String,
     pub listen: Vec<IpAddr>,
@@ -220,6 +222,34 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         help: "file of such tokens instead",
         set: |s, v| put(&mut s.admin_token.file, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_MODE",
+        flag: None,
+        default: "off",
+        help: "off, offer (TLS and plain HTTP on one port) or require, for clients and members",
+        set: |s, v| put(&mut s.tls.mode, tls::mode(v)),
+    },
+    Setting {
+        env: "TLS_CERT_FILE",
+        flag: None,
+        default: "",
+        help: "this node's certificate in PEM, followed by intermediate ones",
+        set: |s, v| put(&mut s.tls.certificate, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_KEY_FILE",
+        flag: None,
+        default: "",
+        help: "its private key in PEM; only its owner and group may read it",
+        set: |s, v| put(&mut s.tls.key, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_CA_FILE",
+        flag: None,
+        default: "",
+        help: "the authorities, in PEM, by which members and commands check a node's certificate",
+        set: |s, v| put(&mut s.tls.authorities, path(v).map(Some)),
     },
     Setting {
         env: "KVSTORE_DIR",

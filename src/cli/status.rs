@@ -18,8 +18,10 @@ use super::bench::url;
 use super::log::escape;
 use super::settings::Settings;
 use super::units::{show_duration, show_size};
-use super::{StartError, gather, help, say, tokens};
-use crate::remote::{Server, once};
+use super::{StartError, gather, help, log, say, tls, tokens};
+use crate::remote::{HTTPS, Server, once};
+use crate::rt::plain::wall_ms;
+use crate::rt::tls::Mode;
 
 const USAGE: &str = "kvstore status [-q] [-json] [-ready] [URL..]\n\
     \x20 -q      print nothing: the exit code tells\n\
@@ -67,6 +69,7 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         [] => vec![node_of(&settings_around()?)],
         named => named.to_vec(),
     };
+    tls::trust(&authorities)?;
     let authorization = tokens::of_client()?;
     let seen: Vec<Seen> = authorities
         .iter()
@@ -126,7 +129,12 @@ pub(super) fn node_of(settings: &Settings) -> String {
         Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
         _ => Ipv4Addr::LOCALHOST.into(),
     };
-    SocketAddr::new(address, settings.port).to_string()
+    let scheme = if settings.tls.mode == Mode::Require {
+        HTTPS
+    } else {
+        ""
+    };
+    format!("{scheme}{}", SocketAddr::new(address, settings.port))
 }
 
 fn ask(node: &str, authorization: Option<&str>) -> Seen {
@@ -152,6 +160,9 @@ fn ask(node: &str, authorization: Option<&str>) -> Seen {
         match once::get(&server, path, authorization, PATIENCE) {
             Ok((200 | 503, answer)) => *body = serde_json::from_slice(&answer).unwrap_or_default(),
             Ok((401 | 403, _)) => seen.error = Some(format!("{path} needs a token: CLIENT_TOKEN")),
+            Ok((400, why)) if why.starts_with(b"this port speaks TLS") => {
+                seen.error = Some("it speaks TLS: use https://".to_owned())
+            }
             Ok((code, _)) => seen.error = Some(format!("it answers {path} with {code}")),
             Err(error) => seen.error = Some(format!("{path}: {error}")),
         }
@@ -186,6 +197,11 @@ impl Seen {
 
     fn count(&self, name: &str) -> Option<u64> {
         self.metrics[name].as_u64()
+    }
+
+    /// In seconds since 1970; `None`: it has no TLS, or does not say.
+    fn certificate_end(&self) -> Option<u64> {
+        self.count("certificate_end").filter(|end| *end > 0)
     }
 
     /// The number of slices that this node has yet to send to other members. Until then these lack data.
@@ -246,6 +262,15 @@ impl Seen {
                 "{slices} slices are still to be sent to other members"
             ));
         }
+        if self.count("reload_failed") == Some(1) {
+            troubles.push(
+                "a file of tokens or certificates cannot be used: its log says why".to_owned(),
+            );
+        }
+        troubles.extend(
+            self.certificate_end()
+                .and_then(|end| tls::ending(end, wall_ms() / 1000)),
+        );
         troubles.extend(self.error.clone());
         troubles
     }
@@ -269,6 +294,10 @@ fn screen(seen: &[Seen]) -> String {
         lines.push(cells.join("  ").trim_end().to_owned());
     }
     for node in seen {
+        let end = node
+            .certificate_end()
+            .map(|end| log::time(end.saturating_mul(1000)));
+        lines.extend(end.map(|end| format!("{}: certificate valid until {end}", node.node)));
         let troubles = node.troubles().into_iter();
         lines.extend(troubles.map(|trouble| format!("{}: {trouble}", node.node)));
     }

@@ -20,13 +20,13 @@ use clap::Arg;
 use super::args::{command_of, is_on, matches, switch, valued};
 use super::bench::url::authority;
 use super::units::{parse_seconds, show_duration};
-use super::{StartError, help, say, tokens};
+use super::{StartError, help, say, tls, tokens};
 use crate::judge::history::Unexplained;
 use crate::judge::live::{self, Node, Plan, Settled, Watched, is_telling, summary};
-use crate::remote::once;
+use crate::remote::{once, resolve};
 use crate::rt::plain::Clock;
 use crate::rt::stop::Stop;
-use crate::rt::{early, uring};
+use crate::rt::uring;
 
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const FAREWELL: &str = "error: a second signal ends it at once\nhint: its keys were not deleted\n";
@@ -59,6 +59,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     }
     let wanted = parse(argv)?;
     let authorization = tokens::of_client()?;
+    tls::trust(&wanted.authorities)?;
     let clock = Clock::start();
     let nodes = reachable(&wanted)?;
     let (members, copies) = size(&nodes, authorization.as_deref(), clock)?;
@@ -184,17 +185,23 @@ fn reachable(wanted: &Wanted) -> Result<Vec<Node>, StartError> {
     let mut answering = 0;
     for host in &wanted.authorities {
         // Without an address it could not be asked later either, and its copies would go unread without a word.
-        let found = early::resolve(host).map_err(|error| StartError {
+        let found = resolve(host).map_err(|error| StartError {
             exit: UNASKED,
             ..StartError::new(
                 format!("{host}: {error}"),
                 "is the name right? A node that is gone for good is to be left out",
             )
         })?;
-        let answers = match once::reachable(&found) {
+        let answers = match once::reachable_as(host, &found) {
             Ok(address) => Some(address),
             Err(error) => {
                 why = format!("no answer from {host}: {error}");
+                if let Some(hint) = tls::hint(&error) {
+                    return Err(StartError {
+                        exit: UNASKED,
+                        ..StartError::new(why, hint)
+                    });
+                }
                 None
             }
         };
@@ -424,7 +431,7 @@ mod tests {
             assert!(found.error.contains(error), "{line}: {found:?}");
             assert_eq!((found.exit, &*found.hint), (2, USAGE), "{line}");
         }
-        assert_eq!(parsed("https://localhost:1").unwrap_err().exit, 2);
+        assert_eq!(parsed("ftp://localhost:1").unwrap_err().exit, 2);
     }
 
     #[test]

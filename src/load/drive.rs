@@ -7,6 +7,7 @@ use super::plan::Plan;
 use super::tally::{Failure, Tally};
 use super::worker::{Todo, Worker};
 use crate::base::time::Instant;
+use crate::remote;
 use crate::rt::plain::net::{self, Ready, Sockets};
 use crate::rt::plain::{Clock, threads};
 use crate::rt::stop::Stop;
@@ -150,8 +151,8 @@ impl<'a> Driver<'a> {
         while let Some(todo) = self.worker.todo.pop_front() {
             match todo {
                 Todo::Open(at, target) => {
-                    let address = self.plan.targets[target].address;
-                    match self.sockets.open(at, address) {
+                    let target = &self.plan.targets[target];
+                    match remote::open(&mut self.sockets, at, &target.host, target.address) {
                         Ok(()) => {}
                         // That this machine cannot open so many connections says nothing about the server.
                         Err(error) if net::is_exhaustion(&error) => return Err(error),

@@ -47,7 +47,7 @@ pub struct Plan {
 /// A server to send requests to.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// As in the header field `Host`.
+    /// As [`Server::host`].
     pub host: String,
     pub address: SocketAddr,
     /// Path and query of a request that is spelt out.

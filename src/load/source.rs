@@ -10,6 +10,7 @@ use super::template::Filling;
 use crate::http::client::Answer;
 use crate::http::response::put_decimal;
 use crate::judge::listing::listed;
+use crate::remote::split_scheme;
 
 /// What was asked: all that is needed to judge the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,11 @@ impl<'a> Source<'a> {
                 "Connection: close\r\n"
             };
             let fields = &plan.fields;
-            format!(" HTTP/1.1\r\nHost: {}\r\n{connection}{fields}", target.host).into_bytes()
+            format!(
+                " HTTP/1.1\r\nHost: {}\r\n{connection}{fields}",
+                split_scheme(&target.host).1
+            )
+            .into_bytes()
         });
         let space = plan.work.space();
         let (number, step) = match thread.first {

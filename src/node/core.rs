@@ -16,7 +16,6 @@ use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 
-use super::Announce;
 use super::client::admission::Admission;
 use super::client::conn::Conn;
 use super::client::context::{Context, Fate};
@@ -29,6 +28,7 @@ use super::replica::link::Served;
 use super::router::Router;
 use super::router::outcome::Outcome;
 use super::sight::Reach;
+use super::{Announce, Credentials};
 use crate::base::hash::Map;
 use crate::base::limits::{
     ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, HELD_BYTES_FREE,
@@ -38,6 +38,7 @@ use crate::base::time::Instant;
 use crate::http::date::Date;
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net, Token};
+use crate::rt::reload::Latest;
 use crate::store::completions::Done;
 
 /// Connections accepted per turn, so that a flood of new ones does not starve those already open.
@@ -57,7 +58,8 @@ pub(crate) struct Core<'r> {
     pub(super) conns: Map<Token, Box<Conn>>,
     /// Links that other members have dialled.
     pub(super) served: Map<Token, Served>,
-    admission: Admission,
+    pub(super) admission: Admission,
+    pub(super) credentials: Option<Latest<Credentials>>,
     encoder: Encoder,
     pub(super) counters: Rc<Counters>,
     /// Read buffer, shared by all connections.
@@ -122,6 +124,7 @@ impl<'r> Core<'r> {
             conns: Map::default(),
             served: Map::default(),
             admission,
+            credentials: None,
             encoder: Encoder {
                 date: Date::new(rt.wall_ms()),
                 now_ms: rt.wall_ms(),
@@ -228,6 +231,7 @@ impl<'r> Core<'r> {
     fn turn(&mut self) -> io::Result<bool> {
         self.now = self.rt.now();
         self.router.tick(self.now);
+        self.renew_credentials();
         self.encoder.date.refresh(self.router.shards.wall_ms);
         self.encoder.now_ms = self.router.shards.now_ms();
         let mut worked = self.take_mail();

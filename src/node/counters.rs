@@ -60,6 +60,10 @@ pub(crate) enum Metric {
     MemoryCache,
     /// Large requests of clients that had to wait for memory.
     MemoryWaits,
+    /// When the certificate ends, in seconds since 1970; 0 without TLS.
+    CertificateEnd,
+    /// 1 while a file of tokens or certificates cannot be used.
+    ReloadFailed,
     /// Requests handed to another core.
     Forwarded,
     /// Rows that a replica has missed: kept for it by this node; sent to it since; not kept, so that their slices must

@@ -40,11 +40,12 @@
 //! success is reported only once the log is on stable storage; every queue is bounded, and a request that finds it full
 //! gets 503.
 //!
-//! Absent: TLS. Replication is decided in `crate::cluster`, and described in docs/architecture.md.
+//! TLS lies below, in `rt::Net`. Replication is decided in `crate::cluster`, and described in docs/architecture.md.
 
 pub(crate) mod backups;
 pub mod client;
 mod core;
+mod core_credentials;
 mod core_members;
 mod core_stop;
 mod counters;
@@ -87,10 +88,12 @@ use self::start::{all_open, open_shards, recall, tell_drained};
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
+use crate::rt::reload::Latest;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 
+pub use self::core_credentials::Credentials;
 pub use self::journal::Journal;
 pub use self::mesh::Started;
 
@@ -110,6 +113,8 @@ pub struct Config {
     /// Where every core listens.
     pub listen: Vec<SocketAddr>,
     pub door: Admission,
+    /// TLS, and the tokens that replace those of `door`.
+    pub credentials: Option<Latest<Credentials>>,
     /// The cluster this node is a member of; `None` when it is alone.
     pub cluster: Option<ClusterConfig>,
 }
@@ -221,8 +226,10 @@ async fn serve(
         tell_others(rt, &mut router.shards.port, || Kind::Listen);
     }
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
+    let net = net.secured(config.credentials.as_ref().and_then(|it| it.get().tls));
     let announce = (announce, gathered.started);
     let mut core = Core::new(rt, net, router, config.door, gathered.early, announce);
+    core.credentials = config.credentials;
     core.serve().await.map_err(NodeError::Net)?;
     match core.fault.take() {
         Some(why) => Err(NodeError::Log(why)),

@@ -70,6 +70,7 @@ pub(super) fn config(shards: u16) -> Config {
         table_bytes: 1 << 30,
         compression: Compression::Off,
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
+        credentials: None,
         door: Door::default(),
         cluster: None,
     }

@@ -1,7 +1,6 @@
 //! A client's connection to one server at a time, kept open as long as possible: one request out, its answer back.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{ANSWER_BYTES_MAX, Request, Server};
@@ -21,7 +20,7 @@ pub struct Line {
     clock: Clock,
     sockets: Sockets,
     /// Where the connection leads; `None`: there is none.
-    to: Option<SocketAddr>,
+    to: Option<Server>,
     answers: Answers,
     input: Vec<u8>,
     buffer: Vec<u8>,
@@ -81,7 +80,7 @@ impl Line {
         let mut written = 0;
         let (method, bytes) = (request.method, request.bytes(&to.host));
         let outcome = self
-            .connect(to.address)
+            .connect(to)
             .and_then(|()| self.exchange(method, &bytes, &mut written, patience));
         match outcome {
             Ok((answered, keep_alive)) => {
@@ -99,16 +98,16 @@ impl Line {
     }
 
     /// Keeps the open connection, or replaces it if the server has closed it: no request was under way on it.
-    fn connect(&mut self, to: SocketAddr) -> io::Result<()> {
-        if self.to == Some(to) {
+    fn connect(&mut self, to: &Server) -> io::Result<()> {
+        if self.to.as_ref() == Some(to) {
             match self.sockets.read(SOCKET, &mut self.buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 _ => self.hang_up(),
             }
         }
         self.hang_up();
-        self.sockets.open(SOCKET, to)?;
-        self.to = Some(to);
+        super::open(&mut self.sockets, SOCKET, &to.host, to.address)?;
+        self.to = Some(to.clone());
         Ok(())
     }
 

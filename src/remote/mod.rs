@@ -11,14 +11,43 @@ use std::net::SocketAddr;
 use crate::http::client::request;
 use crate::http::request::Method;
 use crate::rt::early;
+use crate::rt::plain::net::Sockets;
 
 /// Longest body of an answer that is taken, in bytes: more than any page of a scan, less than what would fill memory.
 pub const ANSWER_BYTES_MAX: usize = 1 << 30;
 
+/// In front of the name of a server that is reached through TLS.
+pub const HTTPS: &str = "https://";
+
+/// Whether a server of this name is reached through TLS, and its `host:port`.
+#[must_use]
+pub fn split_scheme(name: &str) -> (bool, &str) {
+    name.strip_prefix(HTTPS)
+        .map_or((false, name), |authority| (true, authority))
+}
+
+/// The addresses of the server with this name.
+pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    early::resolve(split_scheme(name).1)
+}
+
+/// Begins to connect socket `number` to the server with this name.
+pub fn open(
+    sockets: &mut Sockets,
+    number: usize,
+    name: &str,
+    address: SocketAddr,
+) -> io::Result<()> {
+    match split_scheme(name) {
+        (true, authority) => sockets.open_secured(number, address, authority),
+        (false, _) => sockets.open(number, address),
+    }
+}
+
 /// A server, and how to reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// As in the header field `Host`.
+    /// As in the header field `Host`; behind [`HTTPS`] if it is reached through TLS.
     pub host: String,
     pub address: SocketAddr,
 }
@@ -28,7 +57,7 @@ impl Server {
     pub fn find(authority: &str) -> io::Result<Server> {
         Ok(Server {
             host: authority.to_owned(),
-            address: once::reachable(&early::resolve(authority)?)?,
+            address: once::reachable_as(authority, &resolve(authority)?)?,
         })
     }
 }
@@ -74,7 +103,14 @@ impl Request {
     pub fn bytes(&self, host: &str) -> Vec<u8> {
         let fields: Vec<(&str, &str)> = self.fields.iter().map(|of| (of.0, &*of.1)).collect();
         let (mut out, body) = (Vec::new(), self.body.as_deref());
-        request(&mut out, self.method, &self.target, host, &fields, body);
+        request(
+            &mut out,
+            self.method,
+            &self.target,
+            split_scheme(host).1,
+            &fields,
+            body,
+        );
         out
     }
 }

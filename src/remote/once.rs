@@ -9,16 +9,24 @@ use super::{Request, Server};
 use crate::http::request::Method;
 use crate::rt::plain::Clock;
 use crate::rt::plain::net::Sockets;
+use crate::rt::tls::is_tls_failure;
 
 /// How long each address of a server may take to accept a connection.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Checks that somebody accepts connections there.
 pub fn connect(address: SocketAddr, patience: Duration) -> io::Result<()> {
-    let mut sockets = Sockets::new()?;
-    sockets.open(0, address)?;
-    let mut ready = Vec::new();
+    connect_as("", address, patience)
+}
+
+fn connect_as(name: &str, address: SocketAddr, patience: Duration) -> io::Result<()> {
+    let (mut sockets, clock) = (Sockets::new()?, Clock::start());
+    super::open(&mut sockets, 0, name, address)?;
+    let (mut ready, deadline) = (Vec::new(), clock.now() + patience);
     sockets.wait(patience, &mut ready)?;
+    while ready.is_empty() && clock.now() < deadline {
+        sockets.wait(deadline - clock.now(), &mut ready)?;
+    }
     match sockets.error(0) {
         Some(error) => Err(error),
         None if ready.is_empty() => Err(io::ErrorKind::TimedOut.into()),
@@ -28,10 +36,16 @@ pub fn connect(address: SocketAddr, patience: Duration) -> io::Result<()> {
 
 /// The first of a server's addresses that accepts connections.
 pub fn reachable(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
+    reachable_as("", addresses)
+}
+
+/// As [`reachable`], with a TLS handshake if the server's name asks for one.
+pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     let mut why = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
-        match connect(*address, CONNECT_PATIENCE) {
+        match connect_as(name, *address, CONNECT_PATIENCE) {
             Ok(()) => return Ok(*address),
+            Err(error) if is_tls_failure(&error) => return Err(error),
             Err(error) => why = error,
         }
     }

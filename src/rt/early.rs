@@ -30,9 +30,18 @@ pub fn read_within(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
 
 /// [`read_small`] for a secret: `PermissionDenied` if anybody but the owner may read or change the file.
 pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    read_without(path, 0o066)
+}
+
+/// As [`read_private`], but the file's group may read it: Debian and Kubernetes hand out keys of certificates that way.
+pub fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    read_without(path, 0o026)
+}
+
+fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
     read_if(path, SMALL_FILE_BYTES_MAX, |file| {
         let mode = file.mode() & 0o777;
-        if mode & 0o066 == 0 {
+        if mode & permissions == 0 {
             return Ok(());
         }
         let why = format!("with mode {mode:03o} others may read or change it");

@@ -14,7 +14,7 @@
 //!
 //! Invariants: nothing above names glommio, `std::fs`, `std::net`, `std::thread` or a clock. A future of this layer may
 //! be dropped at any await; buffers belong to the operation in flight. Cores share no data structures but those of
-//! [`mesh`], [`stop`], [`room`], [`resolve`] and [`log`].
+//! [`mesh`], [`stop`], [`room`], [`resolve`], [`reload`], [`tls`] and [`log`].
 
 pub mod early;
 mod epoll;
@@ -26,11 +26,13 @@ pub mod net;
 pub mod notify;
 pub mod plain;
 pub mod reader;
+pub mod reload;
 pub mod resolve;
 pub mod room;
 pub mod sim;
 pub mod stop;
 mod tcp;
+pub mod tls;
 pub mod uring;
 pub mod usage;
 mod visits;

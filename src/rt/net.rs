@@ -9,6 +9,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::Context;
 
+use super::tls::session::Session;
+use super::tls::{Binding, Tls};
 use super::{Inner, Rt, sim, uring};
 use crate::base::time::Instant;
 
@@ -33,7 +35,7 @@ pub enum Event {
 pub struct Detached(DetachedInner);
 
 enum DetachedInner {
-    Uring(uring::Detached),
+    Uring(uring::Detached, Option<Box<uring::Encrypted>>),
     Sim(sim::Detached),
 }
 
@@ -46,6 +48,7 @@ pub struct Net(NetInner);
 )]
 enum NetInner {
     Uring(uring::Net),
+    Secured(Box<uring::Secured>),
     Sim(sim::Net),
 }
 
@@ -53,6 +56,18 @@ macro_rules! net {
     ($self:expr, $it:ident => $call:expr) => {
         match &mut $self.0 {
             NetInner::Uring($it) => $call,
+            NetInner::Secured($it) => $call,
+            NetInner::Sim($it) => $call,
+        }
+    };
+    // For calls in which TLS has no part.
+    ($self:expr, bare $it:ident => $call:expr) => {
+        match &mut $self.0 {
+            NetInner::Uring($it) => $call,
+            NetInner::Secured(secured) => {
+                let $it = &mut secured.net;
+                $call
+            }
             NetInner::Sim($it) => $call,
         }
     };
@@ -71,6 +86,46 @@ impl Rt {
 }
 
 impl Net {
+    /// Lets the connections from now on use TLS. Simulated ones never do.
+    #[must_use]
+    pub fn secured(self, tls: Option<Tls>) -> Net {
+        Net(match (self.0, tls) {
+            (NetInner::Uring(net), Some(tls)) => {
+                NetInner::Secured(Box::new(uring::Secured::new(net, tls)))
+            }
+            (net, _) => net,
+        })
+    }
+
+    /// Replaces what [`Net::secured`] was given. Open connections keep their sessions.
+    pub fn renew(&mut self, tls: Tls) {
+        if let NetInner::Secured(net) = &mut self.0 {
+            net.tls = tls;
+        }
+    }
+
+    /// What only the two ends of this connection know; `None`: it is not encrypted.
+    #[must_use]
+    pub fn binding(&self, token: Token) -> Option<Binding> {
+        self.session(token)?.binding()
+    }
+
+    /// Whether a TLS handshake is under way, and how many bytes TLS holds of records that are unfinished, unread or unsent.
+    #[inline]
+    #[must_use]
+    pub fn tls_progress(&self, token: Token) -> (bool, usize) {
+        self.session(token)
+            .map_or((false, 0), |it| (it.is_handshaking(), it.held_bytes()))
+    }
+
+    #[inline]
+    fn session(&self, token: Token) -> Option<&Session> {
+        match &self.0 {
+            NetInner::Secured(net) => net.session(token),
+            _ => None,
+        }
+    }
+
     /// Appends what is ready now; never waits. At most 256 new events a call; connections with unread bytes are
     /// reported again.
     pub fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
@@ -86,25 +141,35 @@ impl Net {
     /// Turns accepting on or off (off: when full, out of descriptors, or shutting down). Waiting clients stay
     /// in the kernel's queue.
     pub fn set_accepting(&mut self, on: bool) -> io::Result<()> {
-        net!(self, it => it.set_accepting(on))
+        net!(self, bare it => it.set_accepting(on))
     }
 
     /// Closes the listeners: later connects are refused.
     pub fn stop_listening(&mut self) {
-        net!(self, it => it.stop_listening())
+        net!(self, bare it => it.stop_listening())
     }
 
     /// Starts to connect; writable means that this has ended. An error shows at the first read or write.
     pub fn connect(&mut self, to: SocketAddr) -> io::Result<Token> {
-        net!(self, it => it.connect(to))
+        net!(self, bare it => it.connect(to))
     }
 
-    /// Bytes read into `buf`; 0 at end of stream; `WouldBlock` when nothing is there.
+    /// As [`Net::connect`], with TLS if this node has it; the other end must then prove to be the host of `authority`.
+    /// The handshake needs interest in reading.
+    pub fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
+        match &mut self.0 {
+            NetInner::Secured(net) => net.dial(to, authority),
+            _ => self.connect(to),
+        }
+    }
+
+    /// Bytes read into `buf`; 0 at end of stream; `WouldBlock` when nothing is there. `Unsupported`: TLS is required and
+    /// the other end speaks none; a client can still be told so. `InvalidData`: TLS has failed.
     pub fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         net!(self, it => it.read(token, buf))
     }
 
-    /// Bytes taken by the socket; `WouldBlock` when it is full.
+    /// Bytes taken by the socket; `WouldBlock` when it is full. The next write must begin with those not taken.
     pub fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
         net!(self, it => it.write(token, bytes))
     }
@@ -122,7 +187,11 @@ impl Net {
     /// Gives the connection away: its token is stale from now on, unread bytes stay in the socket.
     pub fn detach(&mut self, token: Token) -> io::Result<Detached> {
         Ok(Detached(match &mut self.0 {
-            NetInner::Uring(net) => DetachedInner::Uring(net.detach(token)?),
+            NetInner::Uring(net) => DetachedInner::Uring(net.detach(token)?, None),
+            NetInner::Secured(net) => {
+                let (socket, encrypted) = net.detach(token)?;
+                DetachedInner::Uring(socket, encrypted)
+            }
             NetInner::Sim(net) => DetachedInner::Sim(net.detach(token)?),
         }))
     }
@@ -130,7 +199,10 @@ impl Net {
     /// Takes a connection that another core of this process gave away, with interest in reading.
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
-            (NetInner::Uring(net), DetachedInner::Uring(socket)) => net.adopt(socket),
+            (NetInner::Uring(net), DetachedInner::Uring(socket, None)) => net.adopt(socket),
+            (NetInner::Secured(net), DetachedInner::Uring(socket, encrypted)) => {
+                net.adopt(socket, encrypted)
+            }
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),
             _ => unreachable!("all cores of a process are of one kind"),
         }
@@ -148,6 +220,9 @@ impl Net {
         until: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> io::Result<()> {
-        net!(self, it => it.park(until, ready).await)
+        if matches!(&self.0, NetInner::Secured(net) if net.has_readable()) {
+            return Ok(());
+        }
+        net!(self, bare it => it.park(until, ready).await)
     }
 }

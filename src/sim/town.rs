@@ -269,6 +269,7 @@ impl Town {
                 _ => Compression::Off,
             },
             listen: vec![address(node)],
+            credentials: None,
             door: Door::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster(node)),
         }

@@ -20,8 +20,8 @@
 //! - A request of a kind that this version does not know is answered with `Refused`, and the connection stays open:
 //!   nodes of two versions serve together during an upgrade. Everything else unexpected is `Broken`.
 //!
-//! Absent on purpose: sockets, timeouts, the table of requests in flight, HTTP parsing, and encryption. The proofs say
-//! who dialled whom; anyone who can alter bytes on the way can still alter frames (a checksum is no signature).
+//! Absent on purpose: sockets, timeouts, the table of requests in flight, HTTP parsing, and encryption (`rt::tls`).
+//! Without that, anyone who can alter bytes on the way can alter frames (a checksum is no signature).
 
 pub mod compare;
 pub mod frame;

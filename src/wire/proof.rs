@@ -12,9 +12,12 @@
 //! first, and the dialler only after that, so a stranger that listens at a member's address gets no proof from the
 //! dialler at all.
 //!
-//! What it does not do: protect the bytes after the handshake. Anyone who can alter packets on the way can pass the
-//! handshake through and then speak in place of an end; only encryption would prevent that. And a stranger who dials
-//! gets a proof against which to test guesses of the secret offline, hence [`SECRET_BYTES_MIN`].
+//! Under TLS the key is `HMAC-SHA256(secret, "kvpeer/1" | 3 | binding)`, with the 32 bytes that only the two ends of that
+//! connection know. So even somebody with a valid certificate cannot pass a handshake from one connection to another.
+//!
+//! Without TLS, anyone who can alter packets on the way can pass the handshake through and then speak in place of an
+//! end. And a stranger who dials gets a proof against which to test guesses of the secret offline, hence
+//! [`SECRET_BYTES_MIN`].
 
 use std::fmt;
 
@@ -89,15 +92,25 @@ impl Secret {
         self.mac(role, ends).verify_slice(mac).is_ok()
     }
 
+    /// The secret whose proofs hold on one TLS connection only.
+    #[must_use]
+    pub fn bound_to(&self, binding: &[u8; 32]) -> Secret {
+        Secret(self.begin(3).chain_update(binding).finalize().into_bytes()[..].into())
+    }
+
+    fn begin(&self, purpose: u8) -> Hmac<Sha256> {
+        Hmac::<Sha256>::new_from_slice(&self.0)
+            .expect("HMAC takes keys of any length")
+            .chain_update(LABEL)
+            .chain_update([purpose])
+    }
+
     fn mac(&self, role: Role, ends: &Ends) -> Hmac<Sha256> {
         let role = match role {
             Role::Dialler => 1,
             Role::Answerer => 2,
         };
-        Hmac::<Sha256>::new_from_slice(&self.0)
-            .expect("HMAC takes keys of any length")
-            .chain_update(LABEL)
-            .chain_update([role])
+        self.begin(role)
             .chain_update(ends.dialler_nonce.to_le_bytes())
             .chain_update(ends.answerer_nonce.to_le_bytes())
             .chain_update(ends.dialler_node.to_le_bytes())

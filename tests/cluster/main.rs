@@ -8,6 +8,8 @@
     reason = "tests of the outside stand outside"
 )]
 
+#[path = "../node/authority.rs"]
+mod authority;
 #[path = "../node/client.rs"]
 #[expect(
     dead_code,
@@ -26,6 +28,7 @@ mod namespaces;
 mod order;
 mod quorum;
 mod strangers;
+mod tls;
 mod together;
 mod trio;
 mod verify;

@@ -15,7 +15,7 @@ fn request(head: &str, body: &str) -> String {
 }
 
 #[test]
-fn conditions_hold_and_a_repetition_gets_the_first_answer() {
+pub(crate) fn conditions_hold_and_a_repetition_gets_the_first_answer() {
     let server = Server::start();
     let ask = |head: &str, body, status| {
         let reply = one(&server, head, &request(head, body), status);

@@ -8,7 +8,7 @@ use kvstore::http::request::Method;
 use crate::server::{End, GET, Heard, Reply, Server, Talk, get_request, put_request};
 
 #[test]
-fn answers_come_in_order_and_reads_see_the_writes_before_them() {
+pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
     let server = Server::start();
     let many = |name: &str, requests: &str, n: usize, status: u16| {
         server.exchange(
@@ -70,7 +70,7 @@ fn a_pipeline_of_scans_holds_up_nobody() {
 }
 
 #[test]
-fn nothing_behind_the_end_is_carried_out() {
+pub(crate) fn nothing_behind_the_end_is_carried_out() {
     let server = Server::start();
     let (first, last) = (put_request("p", "1"), put_request("p", "2"));
     let get = get_request("/get?key=p");
@@ -114,7 +114,7 @@ fn nothing_behind_the_end_is_carried_out() {
 }
 
 #[test]
-fn versions_heads_and_half_closes() {
+pub(crate) fn versions_heads_and_half_closes() {
     let server = Server::start();
     let old = "GET /health HTTP/1.0\r\n";
     let once = format!("{old}\r\n");
@@ -152,7 +152,7 @@ fn versions_heads_and_half_closes() {
 }
 
 #[test]
-fn large_answers_early_errors_and_clients_that_go() {
+pub(crate) fn large_answers_early_errors_and_clients_that_go() {
     let server = Server::start();
     let value = "v".repeat(8 << 20);
     let put = put_request("big", &value);

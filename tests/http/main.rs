@@ -7,6 +7,8 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+#[path = "../node/authority.rs"]
+mod authority;
 mod clients;
 mod conditions;
 mod connections;
@@ -14,4 +16,5 @@ mod damage;
 mod routes;
 mod server;
 mod stories;
+mod tls;
 mod wire;

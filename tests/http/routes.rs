@@ -65,7 +65,7 @@ fn targets_methods_and_strangers() {
 
 /// What is written through one interface can be read through the other; bytes that are not text stay as they are.
 #[test]
-fn values_may_be_any_bytes() {
+pub(crate) fn values_may_be_any_bytes() {
     let server = Server::start();
     let put = |target: &str, value: &[u8]| {
         let head = format!(
@@ -174,7 +174,7 @@ fn json_that_is_refused() {
 }
 
 #[test]
-fn bodies_too_large_and_keys_with_line_ends() {
+pub(crate) fn bodies_too_large_and_keys_with_line_ends() {
     let server = Server::start();
     let too_long = "POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: 67108865\r\n\r\n";
     let expecting = too_long.replace("\r\n\r\n", "\r\nExpect: 100-continue\r\n\r\n");

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use kvstore::http::client::{Answers, Got};
 use kvstore::http::request::Method;
+use rustls::ClientConnection;
+
+use crate::authority::{self, Authority};
+use crate::tls;
 
 /// Guard against hangs; no assertion depends on it while the program works.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -14,6 +18,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Server {
     child: Child,
     port: u16,
+    /// It requires TLS.
+    authority: Option<Authority>,
     _dir: tempfile::TempDir,
 }
 
@@ -42,10 +48,17 @@ impl Server {
         let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = free.local_addr().unwrap().port();
         drop(free);
+        let authority = tls::IS_ON.get().then(Authority::new);
+        let authority = authority.inspect(|it| it.issue(dir.path(), "localhost", 4000));
         let child = Command::new("sh")
             .args(["-c", shell, env!("CARGO_BIN_EXE_kvstore"), "-dir", "data"])
             .args(["-port", &port.to_string(), "-listen", "127.0.0.1"])
             .args(["-host-names", "h,other,a-b_c.example.org"])
+            .envs(
+                authority
+                    .iter()
+                    .flat_map(|_| authority::settings("require")),
+            )
             .current_dir(dir.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -53,6 +66,7 @@ impl Server {
         let mut server = Server {
             child,
             port,
+            authority,
             _dir: dir,
         };
         let mut lines = BufReader::new(server.child.stdout.take().unwrap()).lines();
@@ -62,12 +76,16 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> Talk {
-        let socket = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
+        let (session, socket) = match self.authority.as_ref().map(|it| it.connect(self.port)) {
+            Some(stream) => (Some(stream.conn), stream.sock),
+            None => (None, TcpStream::connect(("127.0.0.1", self.port)).unwrap()),
+        };
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket.set_write_timeout(Some(PATIENCE)).unwrap();
         socket.set_nodelay(true).unwrap();
         Talk {
             socket,
+            session,
             answers: Answers::new(32 << 20),
             input: Vec::new(),
         }
@@ -95,6 +113,7 @@ impl Server {
 /// One connection seen by a client.
 pub(crate) struct Talk {
     pub(crate) socket: TcpStream,
+    session: Option<ClientConnection>,
     answers: Answers,
     input: Vec<u8>,
 }
@@ -130,7 +149,11 @@ impl Reply {
 impl Talk {
     /// Sends as much as the server takes: it may answer and close before it has everything.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
-        if let Err(error) = self.socket.write_all(bytes) {
+        let sent = match &mut self.session {
+            Some(session) => tls::send(session, &mut self.socket, bytes),
+            None => self.socket.write_all(bytes),
+        };
+        if let Err(error) = sent {
             let gone = matches!(
                 error.kind(),
                 ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
@@ -140,6 +163,11 @@ impl Talk {
     }
 
     pub(crate) fn finish_sending(&mut self) {
+        if let Some(session) = &mut self.session {
+            // Without FIN: that must be enough.
+            session.send_close_notify();
+            return self.send(b"");
+        }
         // The server may be gone already.
         drop(self.socket.shutdown(Shutdown::Write));
     }
@@ -167,7 +195,11 @@ impl Talk {
                 Got::Bad { text } => panic!("{text}: {}", self.input.escape_ascii()),
             }
             let mut piece = [0; 4096];
-            match self.socket.read(&mut piece) {
+            let read = match &mut self.session {
+                Some(session) => tls::read(session, &mut self.socket, &mut piece),
+                None => self.socket.read(&mut piece),
+            };
+            match read {
                 Ok(0) => return Heard::Closed { reset: false },
                 Ok(read) => self.input.extend_from_slice(&piece[..read]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => {

@@ -71,7 +71,7 @@ fn replay(server: &Server, story: &Story) {
 }
 
 #[test]
-fn stories_hold_on_the_wire() {
+pub(crate) fn stories_hold_on_the_wire() {
     let server = Server::start();
     let stories: Vec<Story> = load()
         .into_iter()

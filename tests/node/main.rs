@@ -8,6 +8,7 @@
     reason = "tests of the outside stand outside"
 )]
 
+mod authority;
 mod bench;
 mod client;
 mod commands;
@@ -31,4 +32,5 @@ mod rescue;
 mod settings;
 mod start;
 mod stop;
+mod tls;
 mod tokens;

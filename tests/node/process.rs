@@ -156,7 +156,7 @@ impl Node {
     }
 
     /// Waits until the node has printed `text`. False if it ends, or [`PATIENCE`] is over, before that.
-    fn has_printed(&mut self, text: &str) -> bool {
+    pub(crate) fn has_printed(&mut self, text: &str) -> bool {
         let since = Instant::now();
         loop {
             let ended = self.child.try_wait().expect("it is our child").is_some();

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use crate::authority::replace;
 use crate::client::{Answer, Connection};
 use crate::process::{Node, command, output, scratch};
 use crate::start::refused;
@@ -89,6 +90,32 @@ fn each_request_of_a_connection_is_judged_by_itself() {
         assert_eq!(is_asked, *status == 401, "{request}: {challenge}");
     }
     assert!(node.stop().success());
+}
+
+#[test]
+fn a_removed_token_ends_on_open_connections_and_a_bad_file_changes_nothing() {
+    let dir = scratch();
+    let mut node = guarded(dir.path(), &[]);
+    // Enough for every core to have some.
+    let mut clients = [(); 12].map(|()| node.connect());
+    let mut expect = |token, status| {
+        for client in &mut clients {
+            client
+                .send(request("GET /scan", token, "").as_bytes())
+                .expect("it is open");
+            assert_eq!(next(client).status, status, "{token}");
+        }
+    };
+    let third = "the-third-token-of-all-clients";
+    replace(&dir.path().join("tokens"), "");
+    assert!(node.has_printed("the tokens stay as they were: CLIENT_TOKEN_FILE: tokens holds no"));
+    expect(OLD, 200);
+    expect(third, 401);
+    replace(&dir.path().join("tokens"), third);
+    assert!(node.has_printed("tokens were read again"));
+    expect(OLD, 401);
+    expect(third, 200);
+    expect(READER, 200);
 }
 
 #[test]

@@ -9,7 +9,14 @@ use crate::source::{Source, names_below};
 /// The folder whose files are sorted into rooms.
 const NODE: &str = "src/node/";
 /// Files beside the rooms that belong to `core`; all others are leaves.
-const CORE: [&str; 5] = ["mod", "start", "core", "core_members", "core_stop"];
+const CORE: [&str; 6] = [
+    "mod",
+    "start",
+    "core",
+    "core_credentials",
+    "core_members",
+    "core_stop",
+];
 /// The most files of one room that may import each other in a circle, `mod.rs` not counted.
 const CIRCLE_MAX: usize = 7;
 

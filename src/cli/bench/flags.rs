@@ -73,12 +73,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "HTTP proxy to send the requests through",
     ),
-    flag(
-        "h2",
-        "",
-        "",
-        "nothing to enable: HTTP/2 needs https, in hey too",
-    ),
+    flag("h2", "", "", "nothing to enable: all requests are HTTP/1.1"),
     flag(
         "t",
         "duration",

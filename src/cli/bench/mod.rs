@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use self::url::Url;
 use self::wanted::{Bench, Wanted};
-use super::{StartError, compare, say, tokens};
+use super::{StartError, compare, say, tls, tokens};
 use crate::base::hash::KeyHash;
 use crate::base::time::nanos;
 use crate::load::outcome::{Outcome, Run};
@@ -29,9 +29,9 @@ use crate::load::plan::{Act, Plan, Target, Work};
 use crate::load::report::blame;
 use crate::load::tally::{Op, Tally};
 use crate::load::template::Template;
-use crate::remote::once;
+use crate::remote::{HTTPS, once, resolve, split_scheme};
 use crate::rt::stop::Stop;
-use crate::rt::{early, plain, uring};
+use crate::rt::{plain, uring};
 
 /// Exit code when more requests failed than allowed, or none ended.
 const EXIT_FAILED: u8 = 3;
@@ -62,6 +62,7 @@ pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
 fn measure(mut wanted: Wanted, argv: &[String]) -> Result<ExitCode, StartError> {
     wanted.reports.check_files()?;
     let cpus = uring::available_cpus()?.len();
+    tls::trust(wanted.urls.iter().map(|url| &url.authority))?;
     let (targets, absent) = targets(&wanted)?;
     for warning in &absent {
         say(&mut io::stderr(), &format!("warning: {warning}\n"));
@@ -151,17 +152,30 @@ fn targets(wanted: &Wanted) -> Result<(Vec<Target>, Vec<String>), StartError> {
 
 fn target(url: &Url, wanted: &Wanted) -> Result<Target, StartError> {
     let asked = wanted.proxy.as_ref().unwrap_or(&url.authority);
-    let addresses = early::resolve(asked).map_err(|error| {
+    let (is_secure, authority) = split_scheme(&url.authority);
+    if wanted.proxy.is_some() && (is_secure || split_scheme(asked).0) {
+        return Err(StartError::usage(
+            "-x does not go with https://",
+            "name the server itself, without a proxy",
+        ));
+    }
+    let (scheme, own_port) = if is_secure {
+        (HTTPS, ":443")
+    } else {
+        ("", ":80")
+    };
+    let host = wanted.host.as_deref().or(authority.strip_suffix(own_port));
+    let host = format!("{scheme}{}", host.unwrap_or(authority));
+    let addresses = resolve(asked).map_err(|error| {
         StartError::new(format!("{asked}: {error}"), "is the name spelt right?")
     })?;
-    let address = once::reachable(&addresses).map_err(|error| {
+    let address = once::reachable_as(&host, &addresses).map_err(|error| {
         let why = format!("no answer from {asked}: {error}");
-        StartError::new(why, "is the server running, and is this its port?")
+        StartError::new(
+            why,
+            tls::hint(&error).unwrap_or("is the server running, and is this its port?"),
+        )
     })?;
-    let host = wanted.host.clone().unwrap_or_else(|| {
-        let bare = url.authority.strip_suffix(":80");
-        bare.unwrap_or(&url.authority).to_string()
-    });
     // A proxy is told the whole URL (RFC 9112 3.2.2).
     let path = match &wanted.proxy {
         Some(_) => url.path.clone().after(&format!("http://{host}")),

@@ -3,16 +3,17 @@
 use crate::cli::StartError;
 use crate::cli::settings::Settings;
 use crate::load::template::Template;
+use crate::remote::HTTPS;
 
 /// `http://host:port/path?query`.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) struct Url {
-    /// For the resolver, and for the Host field.
+    /// `host:port`, behind `https://` if that is the scheme.
     pub(in crate::cli) authority: String,
     pub(in crate::cli) path: Template,
 }
 
-/// A URL with or without `http://`.
+/// A URL; without a scheme it is `http://`.
 pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     let refused = |why: &str| {
         let example = "http://localhost:8081/get?key=a";
@@ -25,13 +26,11 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     let scheme = text
         .split_once("://")
         .filter(|(scheme, _)| !scheme.contains(['/', '?', ':']));
-    let rest = match scheme {
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-        Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => {
-            return Err(refused("plain HTTP only, without TLS"));
-        }
-        Some(_) => return Err(refused("not an http:// URL")),
-        None => text,
+    let (scheme, own_port, rest) = match scheme {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => ("", 80, rest),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (HTTPS, 443, rest),
+        Some(_) => return Err(refused("not an http:// URL, nor an https:// one")),
+        None => ("", 80, text),
     };
     let rest = rest.split('#').next().unwrap_or_default();
     let path_at = rest.find(['/', '?']).unwrap_or(rest.len());
@@ -70,8 +69,8 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
         return Err(refused("the port is no number up to 65535"));
     }
     let authority = match port {
-        Some(_) => authority.to_string(),
-        None => format!("{authority}:80"),
+        Some(_) => format!("{scheme}{authority}"),
+        None => format!("{scheme}{authority}:{own_port}"),
     };
     Ok(Url {
         authority,
@@ -116,6 +115,7 @@ mod tests {
             ("[::1]", "[::1]:8081"),
             ("node1:99", "node1:99"),
             ("http://node1/", "node1:80"),
+            ("HTTPS://node1/", "https://node1:443"),
             ("http://[::1]", "[::1]:80"),
         ] {
             assert_eq!(authority(text, "").expect("a node"), want, "{text}");

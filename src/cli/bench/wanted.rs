@@ -147,7 +147,7 @@ fn check_urls(given: &Given<'_>, urls: &[Url], workload: Option<&str>) -> Result
         None => Ok(()),
         Some(url) => Err(StartError::usage(
             format!("the workload {name} makes its own requests: the URL must not have a path"),
-            format!("http://{}, or leave -workload out", url.authority),
+            format!("{}, or leave -workload out", url.authority),
         )),
     }
 }
@@ -504,7 +504,7 @@ mod tests {
             (&["-dist", "zipf", "h:1"], "-dist \"zipf\": uniform"),
             (&["-consistency", "two", "h:1"], "one, quorum or all"),
             (&["-consistancy", "one", "h:1"], "unknown flag -consistancy"),
-            (&["https://h:1/"], "plain HTTP only"),
+            (&["ftp://h:1/"], "not an http:// URL"),
             (&["http://h:99999/"], "the port"),
             (&["http:///x"], "no host"),
             (&["-n"], "-n needs a value"),

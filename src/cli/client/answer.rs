@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use serde_json::Value;
 
 use super::{NOT_DONE, NOT_FOUND, UNKNOWN};
-use crate::cli::StartError;
+use crate::cli::{StartError, tls};
 use crate::remote::line::{Answered, Trouble};
 
 /// Whether a request may have changed something that its answer does not tell.
@@ -114,7 +114,8 @@ pub(super) fn silence(trouble: &Trouble, kind: Kind, nodes: &str) -> StartError 
         _ => failed(
             NOT_DONE,
             error,
-            "is a node running there? -url or KVSTORE_URL names another one",
+            tls::hint(&trouble.error)
+                .unwrap_or("is a node running there? -url or KVSTORE_URL names another one"),
         ),
     }
 }

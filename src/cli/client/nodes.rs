@@ -8,13 +8,13 @@ use super::answer::{Kind, after_doubt, judge, may_go_on, silence};
 use super::flags::{How, Terms, nodes};
 use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
-use crate::cli::{StartError, status, tokens};
+use crate::cli::{StartError, status, tls, tokens};
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::line::{Answered, Line, Trouble};
-use crate::remote::{Request, Server};
-use crate::rt::early;
+use crate::remote::{Request, Server, resolve};
 use crate::rt::plain::Clock;
+use crate::rt::tls::is_tls_failure;
 use crate::rt::uring::random_u64;
 
 /// The first and the longest pause before a request is repeated.
@@ -215,7 +215,7 @@ impl Nodes {
         let servers: Vec<Server> = match &self.found {
             Some(server) => vec![server.clone()],
             None => {
-                let addresses = early::resolve(node).map_err(unsent)?;
+                let addresses = resolve(node).map_err(unsent)?;
                 let server = |address| Server {
                     host: node.to_owned(),
                     address,
@@ -230,7 +230,9 @@ impl Nodes {
                     (self.found, self.has_heard) = (Some(server), true);
                     return Ok(answered);
                 }
-                Err(trouble) if trouble.sent => return Err(trouble),
+                Err(trouble) if trouble.sent || is_tls_failure(&trouble.error) => {
+                    return Err(trouble);
+                }
                 Err(trouble) => why = trouble,
             }
         }
@@ -262,5 +264,6 @@ fn with_nodes(mut how: How) -> Result<How, StartError> {
             None => vec![status::node_of(&settings)],
         };
     }
+    tls::trust(&how.nodes)?;
     Ok(how)
 }

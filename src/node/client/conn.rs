@@ -39,6 +39,7 @@ use crate::node::peer::greet::TurnedAway;
 use crate::node::router::outcome::Outcome;
 use crate::rt::net::Token;
 use std::cell::Cell;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 
 /// One per accepted socket, owned by its core.
@@ -61,6 +62,8 @@ pub(crate) struct Conn {
     mark: usize,
     /// What this connection holds according to the core's last count ([`Conn::held_bytes`]).
     pub(crate) counted: usize,
+    /// What TLS holds for it, beyond what every session takes.
+    tls_bytes: u32,
     /// Set when a member has dialled: the core that takes over its connection, and what that core must know.
     guest: Option<Box<(usize, Guest)>>,
 }
@@ -79,6 +82,7 @@ impl Conn {
             since: now,
             mark: 0,
             counted: 0,
+            tls_bytes: 0,
             guest: None,
         }
     }
@@ -164,7 +168,9 @@ impl Conn {
         }
         let fate = self.responder.flush(context, self.stalled, has_room);
         self.responder.pipeline.return_to(context.spares);
-        self.note_stage(context.now, has_room);
+        let (is_handshaking, tls_bytes) = context.net.tls_progress(self.responder.token);
+        self.tls_bytes = tls_bytes as u32;
+        self.note_stage(context.now, has_room, is_handshaking);
         fate
     }
 
@@ -205,6 +211,11 @@ impl Conn {
                 return Fate::Keep;
             }
             Ok(read) => read,
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                self.responder
+                    .refuse(context, Form::CLOSE, &Refusal::Unencrypted);
+                return Fate::Keep;
+            }
             Err(error) => return Fate::of(&error),
         };
         input[..kept].copy_from_slice(&self.leftover);
@@ -287,7 +298,7 @@ impl Conn {
     /// Memory this connection makes the core hold beyond what it has taken room for: an incomplete body, bytes not
     /// parsed yet, answers not sent.
     pub(crate) fn held_bytes(&self) -> usize {
-        let input = self.parser.memory_bytes() + self.leftover.len();
+        let input = self.parser.memory_bytes() + self.leftover.len() + self.tls_bytes as usize;
         input.saturating_sub(self.room.bytes()) + self.responder.held_bytes()
     }
 
@@ -321,8 +332,12 @@ impl Conn {
             self.responder.refuse(context, form, &refusal);
             return false;
         }
+        let binding = context.net.binding(self.responder.token);
         let greeted = match &context.router.cluster {
-            Some(cluster) => cluster.members.greet(fields).map_err(Refusal::from),
+            Some(cluster) => cluster
+                .members
+                .greet(fields, binding)
+                .map_err(Refusal::from),
             None => Err(Refusal::UnknownPath),
         };
         match greeted {
@@ -349,8 +364,9 @@ impl Conn {
     }
 
     /// `has_room`: the rest of the request may come.
-    fn note_stage(&mut self, now: Instant, has_room: bool) {
+    fn note_stage(&mut self, now: Instant, has_room: bool, is_handshaking: bool) {
         let stage = self.responder.stage().unwrap_or(match self.parser.phase() {
+            Phase::Idle if is_handshaking => Stage::Handshake,
             Phase::Idle => Stage::Idle,
             Phase::Head => Stage::Head,
             Phase::Body if has_room => Stage::Body,
@@ -359,7 +375,7 @@ impl Conn {
         let progress = match stage {
             Stage::Idle => true,
             Stage::Output => std::mem::take(&mut self.responder.sent_some),
-            Stage::Head | Stage::Body | Stage::Linger | Stage::Working => false,
+            Stage::Handshake | Stage::Head | Stage::Body | Stage::Linger | Stage::Working => false,
         };
         if stage != self.stage || progress {
             self.since = now;
@@ -378,7 +394,7 @@ impl Conn {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let patience = match self.stage {
             Stage::Idle => IDLE_TIMEOUT,
-            Stage::Head => HEAD_TIMEOUT,
+            Stage::Handshake | Stage::Head => HEAD_TIMEOUT,
             Stage::Body => BODY_TIMEOUT,
             Stage::Output => WRITE_TIMEOUT,
             Stage::Linger => LINGER_TIMEOUT,
@@ -400,7 +416,7 @@ impl Conn {
                 Fate::Keep
             }
             // Between requests an error answer could be taken for the answer to the next one.
-            Stage::Idle | Stage::Output | Stage::Linger => Fate::Close,
+            Stage::Idle | Stage::Handshake | Stage::Output | Stage::Linger => Fate::Close,
             Stage::Head | Stage::Body => {
                 let text = "the request did not arrive in time";
                 let reject = Reject::new(Status::RequestTimeout, text);

@@ -51,6 +51,8 @@ const NAMES: [&str; METRICS] = [
     "memory_request_bytes",
     "memory_cache_bytes",
     "memory_waits",
+    "certificate_end",
+    "reload_failed",
     "forwarded",
     "hints_kept",
     "hints_replayed",
@@ -122,6 +124,16 @@ const FAMILIES: &[Family] = &[
         "kvstore_connections_refused_total",
         "Connections turned away because a core had too many.",
         &[("", Metric::ConnectionsRefused)],
+    ),
+    (
+        "kvstore_certificate_end_timestamp_seconds",
+        "When the certificate in use ends; 0 without TLS.",
+        &[("", Metric::CertificateEnd)],
+    ),
+    (
+        "kvstore_reload_failed",
+        "1 while a file of tokens or certificates cannot be used.",
+        &[("", Metric::ReloadFailed)],
     ),
     (
         "kvstore_held_bytes",
@@ -464,6 +476,7 @@ mod tests {
             cores: 2,
             shards: 4,
             uptime: Duration::from_millis(61_500),
+            wall_ms: 0,
             stopping: false,
             members: Some(MembersStatus {
                 copies: 3,

@@ -19,6 +19,8 @@ const FOREIGN_HOST: &str = "this Host is not a name of this node; use localhost,
 const CROSS_SITE: &str =
     "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
 
+const USE_TLS: &str = "this port speaks TLS: use https://";
+
 const LIMIT: &str = "limit must be a whole number above 0";
 
 const AFTER: &str = "X-KV-After must be a version as X-KV-Version spells it";
@@ -82,6 +84,8 @@ pub(crate) enum Refusal {
     CrossSite,
     /// `Host` is not a name of this node.
     ForeignHost,
+    /// TLS is required.
+    Unencrypted,
     Token(BadToken),
     Store(Failure),
     /// Some shards took their part of a batch, others did not.
@@ -365,6 +369,7 @@ impl Refusal {
             // Whoever gets the code has sent a good head.
             Refusal::Unread(reject) => (reject.status, "bad_body", reject.text.into()),
             Refusal::Body(bad) => (bad.status, "bad_body", bad.text.as_str().into()),
+            Refusal::Unencrypted => (Status::BadRequest, "tls_required", USE_TLS.into()),
             Refusal::CrossSite => (Status::Forbidden, "cross_site", CROSS_SITE.into()),
             Refusal::ForeignHost => (
                 Status::MisdirectedRequest,

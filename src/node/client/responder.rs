@@ -31,6 +31,8 @@ const READ_BYTES_MIN: usize = 8 << 10;
 pub(crate) enum Stage {
     /// The next request.
     Idle,
+    /// The rest of a TLS handshake.
+    Handshake,
     /// The rest of a head.
     Head,
     /// The rest of a body.

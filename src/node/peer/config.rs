@@ -13,6 +13,7 @@ use crate::base::limits::{COMPARE_AGE_MIN, COMPARE_HEADS_MAX, COMPARE_ROWS};
 use crate::base::member::NodeId;
 use crate::cluster::ring::Topology;
 use crate::rt::resolve::Book;
+use crate::rt::tls::Binding;
 use crate::wire::proof::Secret;
 
 /// One per process; each core gets an equal copy.
@@ -65,6 +66,12 @@ impl Default for Comparing {
 }
 
 impl ClusterConfig {
+    /// The secret to prove on a connection with this binding, or on one without TLS.
+    pub(crate) fn secret_for(&self, binding: Option<Binding>) -> Option<Secret> {
+        let secret = self.secret.as_ref()?;
+        Some(binding.map_or_else(|| secret.clone(), |it| secret.bound_to(&it)))
+    }
+
     /// So many replicas are enough for every request that does not say how many it needs.
     pub(crate) fn replicas_needed(&self) -> u16 {
         self.write_quorum.max(self.read_quorum)

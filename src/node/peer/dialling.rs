@@ -6,6 +6,7 @@
 //!                                     └─ anything else ─▶ disagree: told once, dialled again later
 //! ```
 
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::http::request::Method;
 use crate::http::status::Status;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::{Net, Token};
+use crate::rt::tls::is_tls_failure;
 use crate::wire::frame;
 use crate::wire::hello::{Answer, is_replaced, put_dialler, put_speaks, speaks};
 use crate::wire::message::Message;
@@ -39,7 +41,8 @@ impl Peers {
             self.link(spot).phase = Phase::Idle(Some(now + REDIAL_UNKNOWN));
             return;
         };
-        let token = match net.connect(address) {
+        let name = &self.config.topology.members()[spot.node.index()].name;
+        let token = match net.dial(address, name) {
             Ok(token) => token,
             Err(error) => return self.failed(spot, now, &error.to_string()),
         };
@@ -53,7 +56,6 @@ impl Peers {
         } else {
             spot.core
         };
-        let name = &self.config.topology.members()[spot.node.index()].name;
         let hello = greet::hello(&self.config, &self.identity, name, core, nonce);
         let mut head = hello.request_head(&address.to_string());
         put_dialler(&mut head, self.rt.core() as u16);
@@ -113,7 +115,7 @@ impl Peers {
             .clone();
         let config = Rc::clone(&self.config);
         let mine = greet::hello(&config, &self.identity, &name, answer.hello.core, nonce);
-        let accepted = answer.accept(&mine, config.secret.as_ref());
+        let accepted = answer.accept(&mine, config.secret_for(net.binding(token)).as_ref());
         let accepted = accepted.map_err(|refusal| refusal.to_string());
         let node = answer.hello.node;
         match accepted.and_then(|proof| self.meet(&name, node).map(|()| proof)) {
@@ -189,6 +191,14 @@ impl Peers {
         Spot {
             core: to as u16,
             ..spot
+        }
+    }
+
+    /// Ends a link that cannot be read. A bad certificate, or no TLS where it is required, does not pass by itself.
+    pub(super) fn unreadable(&mut self, net: &mut Net, spot: Spot, error: &io::Error) {
+        match is_tls_failure(error) && !self.link(spot).is_open() {
+            true => self.disagree(net, spot, &error.to_string()),
+            false => self.lose(net, spot, &error.to_string()),
         }
     }
 

@@ -6,6 +6,7 @@ use crate::http::fields;
 use crate::http::status::Status;
 use crate::node::mesh::Guest;
 use crate::node::outgoing::Outgoing;
+use crate::rt::tls::Binding;
 use crate::wire::hello::{self, Field, Hello};
 use crate::wire::proof::Ends;
 
@@ -35,7 +36,11 @@ pub(crate) enum TurnedAway {
 impl Membership {
     /// Judges the Upgrade request of a member by its header fields. Returns the core that its connection is for, and
     /// what that core needs to know.
-    pub(crate) fn greet(&self, request_fields: &[u8]) -> Result<(usize, Guest), TurnedAway> {
+    pub(crate) fn greet(
+        &self,
+        request_fields: &[u8],
+        binding: Option<Binding>,
+    ) -> Result<(usize, Guest), TurnedAway> {
         let pairs = fields::pairs(request_fields);
         let dialler = hello::dialler(pairs.iter().copied());
         let is_old = hello::speaks(pairs.iter().copied()) < hello::SPEAKS_ORDER;
@@ -64,7 +69,7 @@ impl Membership {
             &theirs,
             identity.cores,
             identity.shards,
-            config.secret.as_ref(),
+            config.secret_for(binding).as_ref(),
         );
         hello::put_speaks(&mut head);
         if self.peers.replaced.contains(theirs.from) {

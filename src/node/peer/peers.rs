@@ -296,7 +296,7 @@ impl Peers {
                 Ok(0) => self.lose(net, spot, "it has closed the connection"),
                 Ok(count) => self.take_in(net, spot, &buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => self.lose(net, spot, &error.to_string()),
+                Err(error) => self.unreadable(net, spot, &error),
             }
         }
     }

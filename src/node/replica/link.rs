@@ -205,7 +205,10 @@ impl Served {
         message: Message<'_>,
     ) -> Result<(), Ended> {
         if let Message::Proof { mac } = &message {
-            let secret = context.members.config.secret.as_ref();
+            let secret = context
+                .members
+                .config
+                .secret_for(context.net.binding(self.token));
             let known =
                 secret.is_some_and(|secret| secret.verify(Role::Dialler, &self.guest.ends, mac));
             self.proven = known;

@@ -176,6 +176,7 @@ pub(super) fn vitals(status: &NodeStatus) -> Value {
     let [mut writes, others @ ..] = status.sum.writes;
     others.iter().for_each(|other| writes.merge(other));
     let (within_us, counts): (Vec<u64>, Vec<u64>) = writes.cumulative().unzip();
+    let end = Some(status.sum.get(Metric::CertificateEnd)).filter(|end| *end > 0);
     json!({
         "status": status.word(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -192,6 +193,8 @@ pub(super) fn vitals(status: &NodeStatus) -> Value {
         "gaps": sum(&[Metric::Gaps]),
         "shards_closed": sum(&[Metric::ShardsClosed]),
         "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
+        "certificate_seconds": end.map(|end| end as i64 - (status.wall_ms / 1000) as i64),
+        "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
         "disk_bytes": disk.total_bytes,
         "disk_free_bytes": disk.free_bytes,
     })

@@ -63,6 +63,7 @@ pub(crate) struct NodeStatus {
     pub cores: usize,
     pub shards: u16,
     pub uptime: Duration,
+    pub wall_ms: u64,
     pub stopping: bool,
     /// `None`: the node is alone.
     pub members: Option<MembersStatus>,
@@ -190,6 +191,7 @@ impl Router {
             cores: self.shards.owners.cores(),
             shards: self.shards.owners.shards(),
             uptime: rt.now().since(self.started),
+            wall_ms: rt.wall_ms(),
             stopping: rt.stop().is_raised(),
             members,
             usage: matches!(to.purpose(), None | Some(Purpose::Exposition))

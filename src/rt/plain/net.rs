@@ -4,6 +4,8 @@
 //! that is told "readable" must read until nothing is left, and one that could not write all is told when there is room
 //! again. A short read has emptied the socket too, unless the event says that the peer has ended: bytes and end may
 //! come as one event, and no other would report the end.
+//!
+//! With TLS the handshake is part of connecting: `wait` carries it on, and reports the socket when it has ended.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,6 +14,8 @@ use std::time::Duration;
 
 use crate::rt::epoll::{BROKEN, EDGE, ENDED, Epoll, READABLE, WRITABLE};
 use crate::rt::tcp::connect;
+use crate::rt::tls::Trust;
+use crate::rt::tls::session::{SCRATCH_BYTES, Session};
 
 /// What may be done with one socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +35,8 @@ pub struct Sockets {
     slots: Vec<Slot>,
     /// Kernels before 5.11 wait in milliseconds.
     coarse: bool,
+    /// Empty until a socket has TLS.
+    scratch: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -38,6 +44,7 @@ struct Slot {
     /// Tells the events of this socket from those of the one before it.
     generation: u32,
     socket: Option<TcpStream>,
+    session: Option<Box<Session>>,
 }
 
 impl Sockets {
@@ -46,6 +53,7 @@ impl Sockets {
             set: Epoll::new()?,
             slots: Vec::new(),
             coarse: false,
+            scratch: Vec::new(),
         })
     }
 
@@ -66,32 +74,53 @@ impl Sockets {
         Ok(())
     }
 
+    /// As [`Sockets::open`], with TLS: the server must prove to the installed [`Trust`] that it is the host of `authority`.
+    pub fn open_secured(
+        &mut self,
+        number: usize,
+        to: SocketAddr,
+        authority: &str,
+    ) -> io::Result<()> {
+        let session = Trust::dial(authority)?;
+        self.open(number, to)?;
+        self.slots[number].session = Some(Box::new(session));
+        self.scratch.resize(SCRATCH_BYTES, 0);
+        Ok(())
+    }
+
     /// Closes the socket, which leaves the set; events on their way are ignored.
     pub fn close(&mut self, number: usize) {
         if let Some(slot) = self.slots.get_mut(number) {
-            slot.socket = None;
+            if let (Some(mut socket), Some(mut session)) = (slot.socket.take(), slot.session.take())
+            {
+                session.finish(&mut socket);
+            }
             slot.generation = slot.generation.wrapping_add(1);
         }
     }
 
-    /// Why a connection could not be opened or broke, if the kernel knows.
+    /// Why a connection could not be opened or broke, if that is known.
     pub fn error(&self, number: usize) -> Option<io::Error> {
-        self.socket(number).ok()?.take_error().ok().flatten()
+        let slot = self.slots.get(number)?;
+        let of_tls = slot.session.as_ref().and_then(|it| it.check().err());
+        of_tls.or_else(|| slot.socket.as_ref()?.take_error().ok()?)
     }
 
     /// Bytes read; 0 at the end of the stream.
     pub fn read(&mut self, number: usize, buf: &mut [u8]) -> io::Result<usize> {
-        self.socket(number)?.read(buf)
+        match opened(&mut self.slots, number)? {
+            (socket, None) => socket.read(buf),
+            (_, Some(session)) if session.is_handshaking() => Err(io::ErrorKind::WouldBlock.into()),
+            (socket, Some(session)) => session.read_all(socket, &mut self.scratch, buf),
+        }
     }
 
+    /// The next write must begin with the bytes that were not taken.
     pub fn write(&mut self, number: usize, bytes: &[u8]) -> io::Result<usize> {
-        self.socket(number)?.write(bytes)
-    }
-
-    fn socket(&self, number: usize) -> io::Result<&TcpStream> {
-        let slot = self.slots.get(number);
-        let socket = slot.and_then(|slot| slot.socket.as_ref());
-        Ok(socket.ok_or(io::ErrorKind::NotConnected)?)
+        match opened(&mut self.slots, number)? {
+            (socket, None) => socket.write(bytes),
+            (socket, Some(session)) => session.write(socket, bytes),
+        }
     }
 
     /// Waits for up to `at_most` and appends the sockets that are ready.
@@ -106,11 +135,20 @@ impl Sockets {
         }
         for happened in &self.set.happened {
             // Copied out: the struct is packed.
-            let (token, flags) = (happened.u64, happened.events);
+            let (token, mut flags) = (happened.u64, happened.events);
             let number = (token & u64::from(u32::MAX)) as usize;
             let current = self.slots.get(number);
             if current.is_none_or(|slot| u64::from(slot.generation) != token >> 32) {
                 continue;
+            }
+            if let Ok((socket, Some(session))) = opened(&mut self.slots, number)
+                && session.is_handshaking()
+            {
+                session.shake_hands(socket, &mut self.scratch);
+                if session.is_handshaking() {
+                    continue;
+                }
+                flags |= WRITABLE;
             }
             ready.push(Ready {
                 socket: number,
@@ -130,6 +168,12 @@ impl Sockets {
             self.set.wait(at_most)
         }
     }
+}
+
+fn opened(slots: &mut [Slot], number: usize) -> io::Result<(&mut TcpStream, Option<&mut Session>)> {
+    let slot = slots.get_mut(number).ok_or(io::ErrorKind::NotConnected)?;
+    let socket = slot.socket.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+    Ok((socket, slot.session.as_deref_mut()))
 }
 
 /// Whether opening a connection failed because this machine is short of descriptors or memory.

@@ -24,6 +24,7 @@ mod locks;
 mod memory;
 mod net;
 mod preflight;
+mod secured;
 mod signals;
 mod turn;
 mod usage;
@@ -51,6 +52,7 @@ pub use locks::{
 pub use memory::{Memory, memory};
 pub(in crate::rt) use net::{Detached, Net};
 pub use preflight::{available_cpus, check_descriptors, file_system, preflight, random_u64};
+pub(in crate::rt) use secured::{Encrypted, Secured};
 pub use signals::raise_on_signals;
 pub use usage::space;
 pub(in crate::rt) use usage::{file_bytes_max, usage};

@@ -222,13 +222,26 @@ impl Net {
     }
 
     pub(in crate::rt) fn connect(&mut self, to: SocketAddr) -> io::Result<Token> {
-        let socket = tcp::connect(to)?;
-        if has_met_itself(&socket, to) {
-            // Closed without TIME_WAIT: the port must be free when the peer comes back.
-            socket.set_linger(Some(Duration::ZERO))?;
-            return Err(io::Error::from_raw_os_error(libc::ECONNREFUSED));
+        self.insert(connect(to)?, WRITABLE)
+    }
+
+    /// Closes a connection and begins another under its token, without any interest.
+    pub(super) fn reconnect(&mut self, token: Token, to: SocketAddr) -> io::Result<()> {
+        *self.connection(token)? = Connection::new(connect(to)?, 0);
+        Ok(())
+    }
+
+    /// Has these connections reported as readable, in their turn, until their sockets are read.
+    pub(super) fn report(&mut self, tokens: impl Iterator<Item = Token>) {
+        self.line.dismiss(&self.connections);
+        for token in tokens {
+            if let Some(connection) = self.connections.get_mut(token.0) {
+                connection.flags |= READABLE;
+                if !std::mem::replace(&mut connection.pending, true) {
+                    self.line.join(token);
+                }
+            }
         }
-        self.insert(TcpStream::from(OwnedFd::from(socket)), WRITABLE)
     }
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
@@ -449,6 +462,16 @@ impl Drop for Net {
             ring.unwatch();
         }
     }
+}
+
+fn connect(to: SocketAddr) -> io::Result<TcpStream> {
+    let socket = tcp::connect(to)?;
+    if has_met_itself(&socket, to) {
+        // Closed without TIME_WAIT: the port must be free when the peer comes back.
+        socket.set_linger(Some(Duration::ZERO))?;
+        return Err(io::Error::from_raw_os_error(libc::ECONNREFUSED));
+    }
+    Ok(TcpStream::from(OwnedFd::from(socket)))
 }
 
 fn again_if_interrupted(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {

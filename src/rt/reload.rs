@@ -1,0 +1,75 @@
+//! Files that are read again while the node serves: one thread looks at them, and cores take what it has made of them.
+//!
+//! A file system may block, so no core reads them. A core pays one atomic load for each look at [`Latest`], and takes
+//! its lock only after a change, for the length of a copy.
+
+#![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "one of the places where cores share memory, and its thread"
+)]
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// A value that is replaced now and then. Clones share it, and each knows what it has seen.
+#[derive(Clone, Debug)]
+pub struct Latest<T> {
+    shared: Arc<(AtomicU64, Mutex<T>)>,
+    seen: u64,
+}
+
+impl<T: Clone> Latest<T> {
+    pub fn new(value: T) -> Latest<T> {
+        Latest {
+            shared: Arc::new((AtomicU64::new(1), Mutex::new(value))),
+            seen: 0,
+        }
+    }
+
+    pub fn get(&self) -> T {
+        self.shared
+            .1
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub fn set(&self, value: T) {
+        *self.shared.1.lock().unwrap_or_else(PoisonError::into_inner) = value;
+        self.shared.0.fetch_add(1, Ordering::Release);
+    }
+
+    /// The value, unless this handle has returned it before.
+    pub fn changed(&mut self) -> Option<T> {
+        let version = self.shared.0.load(Ordering::Acquire);
+        (std::mem::replace(&mut self.seen, version) != version).then(|| self.get())
+    }
+}
+
+/// Differs after a file was written, replaced, or given another mode or owner. Links are followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp(Option<(u64, u64, i64, i64)>);
+
+impl Stamp {
+    #[must_use]
+    pub fn of(path: &str) -> Stamp {
+        let file = std::fs::metadata(path).ok();
+        Stamp(file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())))
+    }
+}
+
+/// Calls `look` again and again, on a thread that ends with the process.
+pub fn start(pause: Duration, mut look: impl FnMut() + Send + 'static) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("reload".to_string());
+    let started = thread.spawn(move || {
+        loop {
+            look();
+            std::thread::sleep(pause);
+        }
+    });
+    started.map(drop)
+}

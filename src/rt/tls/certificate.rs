@@ -1,0 +1,121 @@
+//! Pure. Certificates and keys from PEM text. Errors are worded to follow the name of the file, and never quote it.
+
+use std::ops::RangeInclusive;
+
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ParsedCertificate;
+
+/// Tags of DER.
+const VERSION: u8 = 0xa0;
+const UTC_TIME: u8 = 0x17;
+
+/// At least one. In a chain the node's own comes first.
+#[derive(Clone, Debug)]
+pub struct Certificates(pub(super) Vec<CertificateDer<'static>>);
+
+/// A private key.
+pub struct Key(pub(super) PrivateKeyDer<'static>);
+
+impl Certificates {
+    pub fn parse(pem: &str) -> Result<Certificates, &'static str> {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+        match all {
+            Ok(all) if all.is_empty() => {
+                Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)")
+            }
+            Ok(all) if all.iter().all(|it| validity(it).is_some()) => Ok(Certificates(all)),
+            _ => Err("is damaged or cut off"),
+        }
+    }
+
+    /// As [`Certificates::parse`], for what a server is to show.
+    pub fn parse_chain(pem: &str) -> Result<Certificates, &'static str> {
+        let chain = Certificates::parse(pem)?;
+        match ParsedCertificate::try_from(&chain.0[0]) {
+            Ok(_) => Ok(chain),
+            Err(_) => {
+                Err("cannot be used: it must be X.509 version 3, with its names in subjectAltName")
+            }
+        }
+    }
+
+    /// When the first one is valid, in seconds since 1970.
+    #[must_use]
+    pub fn validity(&self) -> RangeInclusive<u64> {
+        validity(&self.0[0]).expect("parse has read it")
+    }
+}
+
+impl Key {
+    pub fn parse(pem: &str) -> Result<Key, &'static str> {
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
+        key.map(Key).map_err(|_| match pem.contains("ENCRYPTED") {
+            true => "has a passphrase, which openssl pkey removes",
+            false => "holds no whole private key in PEM (-----BEGIN PRIVATE KEY-----)",
+        })
+    }
+}
+
+/// Reads `validity` (RFC 5280 4.1), which rustls checks and does not tell.
+pub(super) fn validity(mut der: &[u8]) -> Option<RangeInclusive<u64>> {
+    let (_, mut certificate) = take(&mut der)?;
+    let (_, mut fields) = take(&mut certificate)?;
+    // Serial number, algorithm and issuer come first, and perhaps a version.
+    for _ in 0..3 + usize::from(fields.first() == Some(&VERSION)) {
+        take(&mut fields)?;
+    }
+    let (_, mut times) = take(&mut fields)?;
+    Some(seconds(take(&mut times)?)?..=seconds(take(&mut times)?)?)
+}
+
+/// Takes the next element: its tag and its content.
+fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let tag = *der.split_off_first()?;
+    let length = match usize::from(*der.split_off_first()?) {
+        short @ ..0x80 => short,
+        long => {
+            let digits = der.split_off(..long - 0x80)?.iter();
+            digits.fold(0, |sum, digit| sum << 8 | usize::from(*digit))
+        }
+    };
+    Some((tag, der.split_off(..length)?))
+}
+
+fn seconds((tag, text): (u8, &[u8])) -> Option<u64> {
+    let century: &[u8] = match tag {
+        UTC_TIME if *text.first()? < b'5' => b"20",
+        UTC_TIME => b"19",
+        _ => b"",
+    };
+    let time = DateTime::strptime("%Y%m%d%H%M%SZ", [century, text].concat()).ok()?;
+    let since = time.duration_since(Offset::UTC.to_datetime(jiff::Timestamp::UNIX_EPOCH));
+    Some(u64::try_from(since.as_secs()).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn dates_are_read_in_both_forms_and_a_cut_certificate_has_none() {
+        for (from, to) in [(1975, 2049), (2000, 2050), (2050, 9999)] {
+            let mut wanted = CertificateParams::default();
+            let times = [from, to].map(|year| date_time_ymd(year, 12, 31));
+            [wanted.not_before, wanted.not_after] = times;
+            let made = wanted.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let [from, to] = times.map(|time| time.unix_timestamp() as u64);
+            assert_eq!(
+                Certificates::parse(&made.pem()).unwrap().validity(),
+                from..=to
+            );
+            for cut in 0..made.der().len() {
+                assert_eq!(validity(&made.der()[..cut]), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! One TLS connection over a socket that does not block. `read` and `write` mean what they mean for the socket.
+//!
+//! * A byte counts as written only when its record has left. While the socket has not taken all records, the last byte
+//!   in them is reported as not taken. So the caller waits for room, keeps its deadline, and does not close early. It
+//!   must offer that byte again.
+//! * One record may hold more than the caller has room for. [`Session::is_readable`] tells, as the socket will not.
+//! * An error stays, and comes after the bytes that were received before it.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
+
+use rustls::Connection;
+
+use super::Binding;
+use super::trust::explain;
+use crate::base::planted::{self, Bug};
+
+/// Size of the buffer through which the sessions of one thread read records.
+pub(in crate::rt) const SCRATCH_BYTES: usize = 64 << 10;
+/// The most bytes that are encrypted before the socket has taken those in front of them.
+const SEALED_BYTES_MAX: usize = 64 << 10;
+/// Every connection begins with this byte, in both directions, and no HTTP does.
+pub(in crate::rt) const FIRST_BYTE: u8 = 0x16;
+
+pub(in crate::rt) struct Session {
+    connection: Connection,
+    /// Decrypted, and not yet read.
+    unread: VecDeque<u8>,
+    /// Bytes received since the last that could be decrypted: about what rustls holds of unfinished records.
+    unfinished: usize,
+    /// The first byte of the next write has been encrypted already.
+    is_ahead: bool,
+    has_heard: bool,
+    has_ended: bool,
+    failure: Option<(ErrorKind, String)>,
+}
+
+impl Session {
+    pub(super) fn new(mut connection: Connection) -> Session {
+        connection.set_buffer_limit(None);
+        Session {
+            connection,
+            unread: VecDeque::new(),
+            unfinished: 0,
+            is_ahead: false,
+            has_heard: false,
+            has_ended: false,
+            failure: None,
+        }
+    }
+
+    pub(in crate::rt) fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking() && self.failure.is_none()
+    }
+
+    /// Whether `read` has bytes, the end or an error to tell without the socket.
+    pub(in crate::rt) fn is_readable(&self) -> bool {
+        let has_bytes = !self.unread.is_empty() && !planted::is(Bug::DecryptedUnreported);
+        has_bytes || self.has_ended || self.failure.is_some()
+    }
+
+    /// Whether records wait for room in the socket.
+    pub(in crate::rt) fn has_unsent(&self) -> bool {
+        self.connection.wants_write() && self.failure.is_none()
+    }
+
+    /// Memory that the other end makes it hold.
+    pub(in crate::rt) fn held_bytes(&self) -> usize {
+        self.unread.len() + self.unfinished + usize::from(self.is_ahead) * SEALED_BYTES_MAX
+    }
+
+    /// `None` during the handshake.
+    pub(in crate::rt) fn binding(&self) -> Option<Binding> {
+        let label = b"EXPORTER-Channel-Binding";
+        self.connection
+            .export_keying_material(Binding::default(), label, Some(&[]))
+            .ok()
+    }
+
+    /// `InvalidData`: TLS has failed. `Unsupported`: the other end answers in plain HTTP. Others are the socket's.
+    pub(in crate::rt) fn check(&self) -> io::Result<()> {
+        match &self.failure {
+            Some((kind, text)) => Err(io::Error::new(*kind, text.as_str())),
+            None => Ok(()),
+        }
+    }
+
+    fn fail(&mut self, kind: ErrorKind, text: &str) {
+        self.failure.get_or_insert((kind, text.to_owned()));
+    }
+
+    /// Reads the socket at most once, so `WouldBlock` does not mean that it is empty.
+    pub(in crate::rt) fn read(
+        &mut self,
+        socket: &mut (impl Read + Write),
+        scratch: &mut [u8],
+        buf: &mut [u8],
+    ) -> io::Result<usize> {
+        let mut filled = self.take_unread(buf);
+        if filled < buf.len() {
+            filled += self.receive(socket, scratch, &mut buf[filled..]).1;
+        }
+        self.outcome(filled)
+    }
+
+    /// As `read`, but `WouldBlock` and a short read mean that the socket is empty.
+    pub(in crate::rt) fn read_all(
+        &mut self,
+        socket: &mut (impl Read + Write),
+        scratch: &mut [u8],
+        buf: &mut [u8],
+    ) -> io::Result<usize> {
+        let mut filled = self.take_unread(buf);
+        while filled < buf.len() {
+            let (received, decrypted) = self.receive(socket, scratch, &mut buf[filled..]);
+            filled += decrypted;
+            if received == 0 || received < scratch.len() && filled > 0 {
+                break;
+            }
+        }
+        self.outcome(filled)
+    }
+
+    /// Takes the handshake as far as the socket allows.
+    pub(in crate::rt) fn shake_hands(
+        &mut self,
+        socket: &mut (impl Read + Write),
+        scratch: &mut [u8],
+    ) {
+        self.flush(socket);
+        while self.is_handshaking() && self.receive(socket, scratch, &mut []).0 > 0 {}
+    }
+
+    fn take_unread(&mut self, buf: &mut [u8]) -> usize {
+        if self.unread.is_empty() {
+            return 0;
+        }
+        let count = buf.len().min(self.unread.len());
+        self.unread
+            .read_exact(&mut buf[..count])
+            .expect("so many are there");
+        if self.unread.is_empty() {
+            self.unread = VecDeque::new();
+        }
+        count
+    }
+
+    /// An end without `close_notify` is an end too: requests, answers and frames tell their own length.
+    fn outcome(&self, filled: usize) -> io::Result<usize> {
+        if filled == 0 {
+            self.check()?;
+            if !self.has_ended {
+                return Err(ErrorKind::WouldBlock.into());
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Reads the socket once. Returns how many bytes came from it, and how many were put into `buf`.
+    fn receive(
+        &mut self,
+        socket: &mut (impl Read + Write),
+        scratch: &mut [u8],
+        buf: &mut [u8],
+    ) -> (usize, usize) {
+        if self.has_ended || self.failure.is_some() {
+            return (0, 0);
+        }
+        match socket.read(scratch) {
+            Ok(0) => self.end(),
+            Ok(count) => return (count, self.take_in(socket, &scratch[..count], buf)),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => self.fail(error.kind(), &error.to_string()),
+        }
+        (0, 0)
+    }
+
+    fn end(&mut self) {
+        self.has_ended = true;
+        if self.is_handshaking() {
+            self.fail(
+                ErrorKind::UnexpectedEof,
+                "the connection was closed during the TLS handshake",
+            );
+        }
+    }
+
+    /// Decrypts bytes from the socket into `buf`, keeps what does not fit, and sends what TLS has to reply.
+    pub(in crate::rt) fn take_in(
+        &mut self,
+        socket: &mut impl Write,
+        mut records: &[u8],
+        buf: &mut [u8],
+    ) -> usize {
+        if !std::mem::replace(&mut self.has_heard, true) && records.starts_with(b"H") {
+            // A full node says so before it has read what the client speaks.
+            match records.starts_with(b"HTTP/1.1 503") {
+                true => self.fail(ErrorKind::ConnectionRefused, "it has too many connections"),
+                false => self.fail(ErrorKind::Unsupported, "it speaks plain HTTP, not TLS"),
+            }
+        }
+        let mut filled = 0;
+        while !records.is_empty() && !self.has_ended && self.failure.is_none() {
+            if let Err(why) = self.decrypt(&mut records) {
+                // The alert tells the other end why.
+                self.flush(socket);
+                self.fail(ErrorKind::InvalidData, &format!("TLS: {why}"));
+            }
+            let mut reader = self.connection.reader();
+            while let Ok(piece @ [_, ..]) = reader.fill_buf() {
+                let (length, fits) = (piece.len(), piece.len().min(buf.len() - filled));
+                buf[filled..filled + fits].copy_from_slice(&piece[..fits]);
+                self.unread.extend(&piece[fits..]);
+                reader.consume(length);
+                filled += fits;
+                self.unfinished = 0;
+            }
+        }
+        self.flush(socket);
+        filled
+    }
+
+    fn decrypt(&mut self, records: &mut &[u8]) -> Result<(), String> {
+        self.unfinished += self
+            .connection
+            .read_tls(records)
+            .map_err(|error| error.to_string())?;
+        let state = self.connection.process_new_packets();
+        if state.map_err(|error| explain(&error))?.peer_has_closed() {
+            self.end();
+        }
+        Ok(())
+    }
+
+    /// Takes nothing during the handshake.
+    pub(in crate::rt) fn write(
+        &mut self,
+        socket: &mut impl Write,
+        bytes: &[u8],
+    ) -> io::Result<usize> {
+        self.flush(socket);
+        self.check()?;
+        if self.is_handshaking() || self.has_unsent() {
+            return Err(ErrorKind::WouldBlock.into());
+        } else if bytes.is_empty() {
+            return Ok(0);
+        }
+        let mut taken = usize::from(std::mem::take(&mut self.is_ahead));
+        for piece in bytes[taken..].chunks(SEALED_BYTES_MAX) {
+            self.connection.writer().write_all(piece)?;
+            taken += piece.len();
+            self.flush(socket);
+            if self.connection.wants_write() {
+                self.is_ahead = !planted::is(Bug::EncryptedCountsAsSent);
+                break;
+            }
+        }
+        match taken - usize::from(self.is_ahead) {
+            0 => Err(ErrorKind::WouldBlock.into()),
+            taken => Ok(taken),
+        }
+    }
+
+    /// Sends the records that wait, as far as the socket takes them.
+    pub(in crate::rt) fn flush(&mut self, socket: &mut impl Write) {
+        while self.has_unsent() {
+            match self.connection.write_tls(&mut Joined(socket)) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) => self.fail(error.kind(), &error.to_string()),
+            }
+        }
+    }
+
+    /// Sends `close_notify`, once.
+    pub(in crate::rt) fn finish(&mut self, socket: &mut impl Write) {
+        self.connection.send_close_notify();
+        self.flush(socket);
+    }
+}
+
+/// Sends several records with one `send`: a copy costs less than a system call and a packet for each.
+struct Joined<'a, S>(&'a mut S);
+
+impl<S: Write> Write for Joined<'_, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        match records {
+            [one] => self.write(one),
+            _ => self.write(&records.iter().map(|it| &**it).collect::<Vec<_>>().concat()),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! Whose certificates are believed, and why one is not.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme, SupportedProtocolVersion,
+};
+
+use super::PROVIDER;
+use super::certificate::{Certificates, validity};
+use super::session::Session;
+
+/// What the commands of this process believe.
+static OF_COMMANDS: OnceLock<Arc<ClientConfig>> = OnceLock::new();
+
+/// Believes what its authorities have signed, and their own certificates: a self-signed one is its own authority.
+#[derive(Clone, Debug)]
+pub struct Trust {
+    roots: RootCertStore,
+    listed: Vec<CertificateDer<'static>>,
+    /// The address of this machine's own node, for which its certificate need not be made out.
+    own: Option<ServerName<'static>>,
+}
+
+impl Trust {
+    pub fn new(authorities: impl IntoIterator<Item = Certificates>) -> Trust {
+        let listed: Vec<_> = authorities.into_iter().flat_map(|it| it.0).collect();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(listed.iter().cloned());
+        Trust {
+            roots,
+            listed,
+            own: None,
+        }
+    }
+
+    /// Lets the node at `authority` go by any name, and believes the first of `chain` whoever has signed it.
+    #[must_use]
+    pub fn with_own_node(mut self, authority: &str, chain: Option<Certificates>) -> Trust {
+        self.own = name(authority).ok();
+        self.listed.extend(chain.map(|mut it| it.0.swap_remove(0)));
+        self
+    }
+
+    /// Makes this what all sockets of `plain::net` believe. The first call counts; before it they believe nobody.
+    pub fn install(self) {
+        OF_COMMANDS.get_or_init(|| self.config(rustls::DEFAULT_VERSIONS));
+    }
+
+    /// The session of a command with the server at `authority`.
+    pub(in crate::rt) fn dial(authority: &str) -> io::Result<Session> {
+        let config = OF_COMMANDS.get();
+        dial(
+            config.ok_or_else(|| io::Error::other("TLS: no authority is trusted"))?,
+            authority,
+        )
+    }
+
+    /// Judges a chain as if `authority` had shown it.
+    pub fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
+        let name = name(authority).map_err(|error| error.to_string())?;
+        let judged =
+            self.verify_server_cert(&chain.0[0], &chain.0[1..], &name, &[], UnixTime::now());
+        judged.map(drop).map_err(|error| explain(&error))
+    }
+
+    pub(super) fn config(
+        self,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> Arc<ClientConfig> {
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(versions)
+            .expect("ring has ciphers for both versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+            .with_no_client_auth();
+        // Each connection checks a certificate, and threads share no cache.
+        config.resumption = Resumption::disabled();
+        Arc::new(config)
+    }
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(shown)?;
+        if self.listed.contains(shown) {
+            let valid = validity(shown).ok_or(CertificateError::BadEncoding)?;
+            if now.as_secs() < *valid.start() {
+                return Err(CertificateError::NotValidYet.into());
+            } else if now.as_secs() > *valid.end() {
+                return Err(CertificateError::Expired.into());
+            }
+        } else {
+            let algorithms = PROVIDER.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                between,
+                now,
+                algorithms,
+            )?;
+        }
+        if self.own.as_ref() != Some(name) {
+            verify_server_name(&parsed, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(
+            message,
+            shown,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(
+            message,
+            shown,
+            signed,
+            &PROVIDER.signature_verification_algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}
+
+pub(super) fn dial(config: &Arc<ClientConfig>, authority: &str) -> io::Result<Session> {
+    let connection = ClientConnection::new(Arc::clone(config), name(authority)?);
+    Ok(Session::new(connection.map_err(io::Error::other)?.into()))
+}
+
+/// The host of `host`, `host:port` or `[address]:port`.
+fn name(authority: &str) -> io::Result<ServerName<'static>> {
+    let host = match authority.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => authority.split(':').next(),
+    };
+    let name = ServerName::try_from(host.unwrap_or_default().to_owned());
+    name.map_err(|_| io::Error::other(format!("no certificate can be made out to {authority}")))
+}
+
+/// Words an error for the operator. The text does not change with the time, so a repeated one is logged once.
+pub(super) fn explain(error: &Error) -> String {
+    use CertificateError as Bad;
+    let Error::InvalidCertificate(bad) = error else {
+        return error.to_string();
+    };
+    let why = match bad {
+        Bad::Expired | Bad::ExpiredContext { .. } => "has expired",
+        Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
+            "is not valid yet, by this machine's clock"
+        }
+        Bad::UnknownIssuer | Bad::BadSignature => "is not signed by an authority in TLS_CA_FILE",
+        Bad::NotValidForNameContext { expected, .. } => &format!(
+            "does not have the name {} in its subjectAltName",
+            expected.to_str()
+        ),
+        Bad::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
+            "is self-signed or an authority's own, and is not in TLS_CA_FILE"
+        }
+        other => &format!("is refused: {other}"),
+    };
+    format!("the certificate {why}")
+}

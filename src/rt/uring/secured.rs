@@ -1,0 +1,276 @@
+//! A core's sockets with TLS on them. A node without TLS runs none of this.
+//!
+//! ```text
+//! accepted ─▶ Silent ─ first byte 0x16 ─▶ Encrypted ◀─ dialled
+//!               └─ any other ─▶ plain ◀─────┘ TLS is only offered, and the member has none: connected again
+//! ```
+//!
+//! The caller's interest is not always the socket's. During the handshake a writer waits for the other end, not for
+//! room; and TLS has records of its own to send. Bytes that are decrypted and unread are reported like those of a socket.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
+
+use super::net::{Detached, Net};
+use crate::base::hash::Map;
+use crate::rt::net::{Event, Token};
+use crate::rt::tls::Tls;
+use crate::rt::tls::session::{FIRST_BYTE, SCRATCH_BYTES, Session};
+
+pub(in crate::rt) struct Secured {
+    pub(in crate::rt) net: Net,
+    /// For new connections; open ones keep their session.
+    pub(in crate::rt) tls: Tls,
+    /// Plain connections have no entry.
+    states: Map<Token, State>,
+    /// To be reported as readable by the next `poll`, whatever their sockets say.
+    readable: Vec<Token>,
+    scratch: Box<[u8]>,
+}
+
+enum State {
+    Silent,
+    Encrypted(Box<Encrypted>),
+}
+
+pub(in crate::rt) struct Encrypted {
+    session: Session,
+    /// The caller's interest: (readable, writable).
+    wanted: (bool, bool),
+    /// FIN follows when `close_notify` has left.
+    owes_fin: bool,
+    /// Where to connect again, without TLS, if the other end has none.
+    fallback: Option<SocketAddr>,
+}
+
+/// One connection as a session sees it.
+struct Socket<'a>(&'a mut Net, Token);
+
+impl Secured {
+    pub(in crate::rt) fn new(net: Net, tls: Tls) -> Secured {
+        Secured {
+            net,
+            tls,
+            states: Map::default(),
+            readable: Vec::new(),
+            scratch: vec![0; SCRATCH_BYTES].into(),
+        }
+    }
+
+    pub(in crate::rt) fn session(&self, token: Token) -> Option<&Session> {
+        match self.states.get(&token)? {
+            State::Encrypted(it) => Some(&it.session),
+            State::Silent => None,
+        }
+    }
+
+    /// Whether `poll` has something to report that no socket will wake the core for.
+    pub(in crate::rt) fn has_readable(&self) -> bool {
+        !self.readable.is_empty()
+    }
+
+    pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        if self.has_readable() {
+            let is_due = |token: &Token| matches!(self.states.get(token), Some(State::Encrypted(it)) if it.is_due());
+            self.net.report(self.readable.drain(..).filter(is_due));
+        }
+        let from = events.len();
+        self.net.poll(events)?;
+        for event in &mut events[from..] {
+            if let Event::Ready {
+                token,
+                readable,
+                writable: true,
+            } = event
+            {
+                let flushed = self.with(*token, |it, socket, _| {
+                    it.session.flush(socket);
+                    Ok(it.is_due())
+                });
+                *readable |= flushed.is_some_and(|is_due| is_due.unwrap_or(true));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::rt) fn accept(&mut self) -> io::Result<Option<(Token, SocketAddr)>> {
+        let accepted = self.net.accept()?;
+        if let Some((token, _)) = accepted {
+            self.states.insert(token, State::Silent);
+        }
+        Ok(accepted)
+    }
+
+    pub(in crate::rt) fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
+        let mut it = Encrypted::new(self.tls.dial(authority)?);
+        it.wanted = (false, true);
+        it.fallback = (!self.tls.is_required).then_some(to);
+        let token = self.net.connect(to)?;
+        self.states.insert(token, State::Encrypted(it));
+        Ok(token)
+    }
+
+    pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
+        match self.with(token, |it, socket, scratch| {
+            it.session.read(socket, scratch, buf)
+        }) {
+            Some(Err(error)) if error.kind() == ErrorKind::Unsupported => {
+                self.fall_back(token, error)
+            }
+            Some(read) => read,
+            None if self.states.contains_key(&token) => self.read_first(token, buf),
+            None => self.net.read(token, buf),
+        }
+    }
+
+    fn read_first(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
+        let count = self.net.read(token, buf)?;
+        match buf[..count].first() {
+            None => Ok(0),
+            Some(&FIRST_BYTE) => {
+                let mut it = Encrypted::new(self.tls.accept()?);
+                it.session
+                    .take_in(&mut Socket(&mut self.net, token), &buf[..count], &mut []);
+                self.states.insert(token, State::Encrypted(it));
+                self.read(token, buf)
+            }
+            Some(_) => {
+                self.states.remove(&token);
+                match self.tls.is_required {
+                    true => Err(ErrorKind::Unsupported.into()),
+                    false => Ok(count),
+                }
+            }
+        }
+    }
+
+    /// The caller notices nothing: no byte of it has been taken yet.
+    fn fall_back(&mut self, token: Token, error: io::Error) -> io::Result<usize> {
+        let Some(State::Encrypted(it)) = self.states.get(&token) else {
+            return Err(error);
+        };
+        let (to, wanted) = (it.fallback.ok_or(error)?, it.wanted);
+        self.net.reconnect(token, to)?;
+        self.states.remove(&token);
+        self.net.set_interest(token, wanted.0, wanted.1)?;
+        Err(ErrorKind::WouldBlock.into())
+    }
+
+    pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
+        self.with(token, |it, socket, _| it.session.write(socket, bytes))
+            .unwrap_or_else(|| self.net.write(token, bytes))
+    }
+
+    pub(in crate::rt) fn set_interest(
+        &mut self,
+        token: Token,
+        readable: bool,
+        writable: bool,
+    ) -> io::Result<()> {
+        let set = self.with(token, |it, _, _| {
+            it.wanted = (readable, writable);
+            Ok(())
+        });
+        set.unwrap_or_else(|| self.net.set_interest(token, readable, writable))
+    }
+
+    pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
+        let finished = self.with(token, |it, socket, _| {
+            it.session.finish(socket);
+            it.owes_fin = true;
+            Ok(())
+        });
+        if finished.is_none() {
+            self.net.shutdown_write(token);
+        }
+    }
+
+    /// For a connection that has been read from.
+    pub(in crate::rt) fn detach(
+        &mut self,
+        token: Token,
+    ) -> io::Result<(Detached, Option<Box<Encrypted>>)> {
+        let socket = self.net.detach(token)?;
+        match self.states.remove(&token) {
+            Some(State::Encrypted(it)) => Ok((socket, Some(it))),
+            Some(State::Silent) => Err(ErrorKind::NotConnected.into()),
+            None => Ok((socket, None)),
+        }
+    }
+
+    pub(in crate::rt) fn adopt(
+        &mut self,
+        socket: Detached,
+        encrypted: Option<Box<Encrypted>>,
+    ) -> io::Result<Token> {
+        let token = self.net.adopt(socket)?;
+        self.states
+            .extend(encrypted.map(|it| (token, State::Encrypted(it))));
+        self.set_interest(token, true, false)
+            .inspect_err(|_| self.close(token))?;
+        Ok(token)
+    }
+
+    pub(in crate::rt) fn close(&mut self, token: Token) {
+        if let Some(State::Encrypted(mut it)) = self.states.remove(&token) {
+            it.session.finish(&mut Socket(&mut self.net, token));
+        }
+        self.net.close(token);
+    }
+
+    /// Acts on an encrypted connection, then tells its socket what to wait for. `None`: it is not encrypted.
+    fn with<T>(
+        &mut self,
+        token: Token,
+        act: impl FnOnce(&mut Encrypted, &mut Socket<'_>, &mut [u8]) -> io::Result<T>,
+    ) -> Option<io::Result<T>> {
+        let State::Encrypted(it) = self.states.get_mut(&token)? else {
+            return None;
+        };
+        let outcome = act(it, &mut Socket(&mut self.net, token), &mut self.scratch);
+        let (has_unsent, is_handshaking) = (it.session.has_unsent(), it.session.is_handshaking());
+        if !has_unsent && std::mem::take(&mut it.owes_fin) {
+            self.net.shutdown_write(token);
+        }
+        if it.is_due() {
+            self.readable.push(token);
+        }
+        let writable = has_unsent || it.wanted.1 && !is_handshaking;
+        Some(
+            self.net
+                .set_interest(token, it.wanted.0, writable)
+                .and(outcome),
+        )
+    }
+}
+
+impl Encrypted {
+    fn new(session: Session) -> Box<Encrypted> {
+        Box::new(Encrypted {
+            session,
+            wanted: (true, false),
+            owes_fin: false,
+            fallback: None,
+        })
+    }
+
+    fn is_due(&self) -> bool {
+        self.wanted.0 && self.session.is_readable()
+    }
+}
+
+impl Read for Socket<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.0.read(self.1, buf)
+    }
+}
+
+impl Write for Socket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(self.1, bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

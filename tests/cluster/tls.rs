@@ -1,0 +1,137 @@
+//! TLS between members: switching over, and who is kept out.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use crate::authority::{Authority, settings};
+use crate::process::{Node, command, output, scratch};
+use crate::trio::{is, list, member, ports, tells, until};
+
+/// Starts a member with a certificate of `authority`.
+fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str]) -> Node {
+    let name = port.to_string();
+    authority.issue(&dir.join(&name), "localhost", 4000);
+    let mut settings = settings(mode);
+    settings.push(("CLUSTER_SECRET", "the secret of these members"));
+    member(dir, &name, port, &settings, flags)
+}
+
+fn run(node: &Node, line: &str) -> Result<(), String> {
+    let run = output(
+        command(&node.cwd)
+            .env("TLS_CA_FILE", "ca.pem")
+            .args(line.split(' ')),
+    );
+    run.status.success().then_some(()).ok_or(format!("{run:?}"))
+}
+
+#[test]
+fn a_cluster_is_switched_over_node_by_node() {
+    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let start = |mode, port| {
+        start(
+            dir.path(),
+            &authority,
+            mode,
+            port,
+            &["-peers", &list(&ports)],
+        )
+    };
+    let mut nodes = Vec::from(ports.map(|port| start("off", port)));
+    for (mode, scheme) in [("offer", "http"), ("require", "https")] {
+        for port in ports {
+            assert!(nodes.remove(0).stop().success());
+            nodes.push(start(mode, port));
+            for node in &nodes {
+                let put = format!(
+                    "put -w 2 -url {scheme}://localhost:{} {port} {mode}",
+                    node.port
+                );
+                until("written to all", || run(node, &put));
+            }
+        }
+    }
+    let urls = ports
+        .map(|port| format!("https://localhost:{port}"))
+        .join(" ");
+    assert_eq!(
+        run(&nodes[0], &format!("verify -duration 1s {urls}")),
+        Ok(())
+    );
+}
+
+#[test]
+fn who_requires_tls_does_not_go_without() {
+    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let flags = ["-peers", &list(&ports)];
+    let strict = start(dir.path(), &authority, "require", ports[0], &flags);
+    let plain = start(dir.path(), &authority, "off", ports[1], &flags);
+    tells(&strict, "it speaks plain HTTP, not TLS");
+    tells(&plain, "this port speaks TLS");
+}
+
+#[test]
+fn a_member_of_another_authority_is_refused_until_its_files_are_replaced() {
+    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let flags = ["-peers", &list(&ports)];
+    let one = start(dir.path(), &authority, "offer", ports[0], &flags);
+    let other = start(dir.path(), &Authority::new(), "offer", ports[1], &flags);
+    tells(
+        &one,
+        "the certificate is not signed by an authority in TLS_CA_FILE",
+    );
+    assert!(run(&one, &format!("put -w 2 -url {} a b", one.port)).is_err());
+    authority.issue(&other.cwd, "localhost", 4000);
+    is(&one, 200, "ok");
+    is(&other, 200, "ok");
+}
+
+fn pass_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        from.read_exact(&mut byte)?;
+        head.extend(byte);
+    }
+    to.write_all(&head)
+}
+
+/// A proxy that ends TLS has a good certificate, and passes the handshake on unchanged.
+#[test]
+fn a_proof_does_not_pass_from_one_tls_connection_to_another() {
+    let (dir, authority, [near, between, far]) = (scratch(), Authority::new(), ports());
+    let peers = list(&[near, between]);
+    let flags = ["-peers", &peers, "-advertise", &list(&[between])];
+    let behind = start(dir.path(), &authority, "require", far, &flags);
+    let chain = CertificateDer::from_pem_file(behind.cwd.join("node.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(behind.cwd.join("node.key")).unwrap();
+    #[expect(deprecated, reason = "there is only one provider")]
+    let config = Arc::new(
+        ServerConfig::builder()
+            .with_no_client_auth()
+            .with_single_cert(vec![chain], key)
+            .unwrap(),
+    );
+    let dialler = start(dir.path(), &authority, "require", near, &flags[..2]);
+    let proxy = TcpListener::bind(("127.0.0.1", between)).unwrap();
+    proxy.set_nonblocking(true).unwrap();
+    until("refused", || {
+        let passed = proxy.accept().and_then(|(socket, _)| {
+            let mut front =
+                StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
+            let mut back = authority.connect(far);
+            pass_head(&mut front, &mut back)?;
+            pass_head(&mut back, &mut front)
+        });
+        let is_refused = dialler
+            .printed()
+            .contains("does not know our cluster secret");
+        is_refused.then_some(()).ok_or(format!("{passed:?}"))
+    });
+}

@@ -1,0 +1,74 @@
+//! The conversations of the other files through TLS, with records that are sent byte by byte.
+
+use std::cell::Cell;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use rustls::ClientConnection;
+
+use crate::{conditions, connections, routes, wire};
+
+/// Of each piece that is sent, so many bytes at each end go one at a time.
+const CUT_BYTES: usize = 300;
+
+thread_local! {
+    /// The servers that this test starts require TLS.
+    pub(crate) static IS_ON: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Sends bytes, and whatever TLS has to say before them.
+pub(crate) fn send(
+    session: &mut ClientConnection,
+    socket: &mut TcpStream,
+    bytes: &[u8],
+) -> io::Result<()> {
+    session.set_buffer_limit(None);
+    session.writer().write_all(bytes)?;
+    loop {
+        let mut records = Vec::new();
+        while session.write_tls(&mut records)? > 0 {}
+        let (first, rest) = records.split_at(CUT_BYTES.min(records.len()));
+        let (middle, last) = rest.split_at(rest.len().saturating_sub(CUT_BYTES));
+        for piece in first.chunks(1).chain([middle]).chain(last.chunks(1)) {
+            socket.write_all(piece)?;
+        }
+        if !session.is_handshaking() {
+            return Ok(());
+        }
+        assert!(session.read_tls(socket)? > 0, "closed in the handshake");
+        session.process_new_packets().unwrap();
+    }
+}
+
+/// An end without `close_notify` is an error.
+pub(crate) fn read(
+    session: &mut ClientConnection,
+    socket: &mut TcpStream,
+    buf: &mut [u8],
+) -> io::Result<usize> {
+    loop {
+        match session.reader().read(buf) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => session.read_tls(socket)?,
+            read => return read,
+        };
+        session.process_new_packets().unwrap();
+    }
+}
+
+#[test]
+fn stories_hold_through_tls() {
+    IS_ON.set(true);
+    wire::stories_hold_on_the_wire();
+}
+
+#[test]
+fn pipelines_large_answers_and_closes_hold_through_tls() {
+    IS_ON.set(true);
+    connections::answers_come_in_order_and_reads_see_the_writes_before_them();
+    connections::nothing_behind_the_end_is_carried_out();
+    connections::versions_heads_and_half_closes();
+    connections::large_answers_early_errors_and_clients_that_go();
+    routes::values_may_be_any_bytes();
+    routes::bodies_too_large_and_keys_with_line_ends();
+    conditions::conditions_hold_and_a_repetition_gets_the_first_answer();
+}

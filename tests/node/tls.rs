@@ -1,0 +1,295 @@
+//! One node with TLS: who can talk to it, files that are refused, and files that change while it serves.
+
+use std::fs::{self, Permissions};
+use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc::{TryRecvError, channel};
+
+use crate::authority::{Authority, replace, settings};
+use crate::process::{Node, command, output, scratch};
+use crate::real_clients::{is_there, runs};
+use crate::start::refused;
+
+fn start(dir: &Path, mode: &str) -> (Authority, Node) {
+    let authority = Authority::new();
+    authority.issue(dir, "localhost", 4000);
+    (authority, Node::start(dir, &settings(mode), &[]))
+}
+
+/// Runs a program, which must end with this code and print these words.
+#[track_caller]
+fn says(program: &mut Command, code: i32, words: &str) {
+    let run = output(program);
+    let said = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
+    assert!(
+        run.status.code() == Some(code) && said.contains(words),
+        "{program:?}: {}\n{said}",
+        run.status
+    );
+}
+
+/// Writes a key, and reads the answer, which must be `OK`.
+fn put(stream: &mut (impl Read + Write)) {
+    stream
+        .write_all(b"PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1")
+        .expect("it is open");
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"\r\n\r\nOK") {
+        let mut byte = [0];
+        stream
+            .read_exact(&mut byte)
+            .expect("an answer that ends with OK");
+        answer.extend(byte);
+    }
+}
+
+#[test]
+fn commands_speak_tls_and_say_why_they_cannot() {
+    let dir = scratch();
+    let (_, node) = start(dir.path(), "require");
+    let other = dir.path().join("other");
+    let (_, plain) = start(&other, "off");
+    assert!(plain.printed().contains("nothing is encrypted"));
+    let port = node.port.to_string();
+    let url = format!("https://localhost:{port}");
+    let large = "-workload mixed -keys 1 -value-size 4000000 -verify -n 4 -c 1";
+    for (ca, line, code, words) in [
+        ("ca.pem", format!("put -url {url} a hello"), 0, ""),
+        ("ca.pem", format!("get -url {url} a"), 0, "hello"),
+        ("ca.pem", format!("export {url}"), 0, "hello"),
+        (
+            "ca.pem",
+            format!("status {url}"),
+            0,
+            "valid until 4000-01-01",
+        ),
+        (
+            "ca.pem",
+            format!("bench -n 20 -c 2 -disable-keepalive {url}/kv/a"),
+            0,
+            "20 responses",
+        ),
+        ("ca.pem", format!("bench {large} {url}"), 0, "4 responses"),
+        (
+            "ca.pem",
+            format!("put -url {port} a plain"),
+            3,
+            "use https://",
+        ),
+        ("ca.pem", format!("status {port}"), 2, "use https://"),
+        (
+            "ca.pem",
+            format!("get -url https://127.0.0.1:{port} a"),
+            3,
+            "does not have the name 127.0.0.1",
+        ),
+        (
+            "ca.pem",
+            format!("get -url https://localhost:{} a", plain.port),
+            3,
+            "use http://",
+        ),
+        (
+            "other/ca.pem",
+            format!("put -url {url} a b"),
+            3,
+            "not signed by",
+        ),
+        ("other/ca.pem", format!("verify {url}"), 3, "not signed by"),
+        ("", format!("bench {url}"), 1, "not signed by"),
+        (
+            "none",
+            format!("status {url}"),
+            2,
+            "TLS_CA_FILE: none does not exist",
+        ),
+    ] {
+        says(
+            command(dir.path())
+                .env("TLS_CA_FILE", ca)
+                .args(line.split(' ')),
+            code,
+            words,
+        );
+    }
+}
+
+/// As the health check of a container does: by an address that the certificate does not name.
+#[test]
+fn without_a_url_commands_know_their_own_node_by_its_certificate() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    put(&mut authority.connect(node.port));
+    let (other, port) = (dir.path().join("other"), node.port.to_string());
+    Authority::new().issue(&other, "localhost", 4000);
+    for (cwd, ca, code, words) in [
+        (dir.path(), "ca.pem", 0, "1"),
+        (dir.path(), "", 0, "1"),
+        (&other, "ca.pem", 3, "not signed by"),
+    ] {
+        let mut own = command(cwd);
+        own.envs(settings("require"))
+            .envs([("NET_PORT", &*port), ("TLS_CA_FILE", ca)]);
+        says(own.args(["get", "a"]), code, words);
+    }
+    assert!(node.stop().success());
+}
+
+#[test]
+fn curl_and_openssl_are_served_beside_plain_clients() {
+    let dir = scratch();
+    let (_, node) = start(dir.path(), "offer");
+    assert_eq!(node.connect().put("a", "hello").unwrap().status, 200);
+    let shell = |script: &str, code, words| {
+        let mut shell = Command::new("sh");
+        shell
+            .current_dir(dir.path())
+            .env("AT", format!("localhost:{}", node.port));
+        says(shell.args(["-c", script]), code, words);
+    };
+    if is_there("curl", runs("curl", &["--version"])) {
+        let curl = "curl -sS --noproxy '*' --cacert ca.pem";
+        for flag in ["--tlsv1.3", "--tls-max 1.2", "--http1.0"] {
+            shell(&format!("{curl} {flag} https://$AT/kv/a"), 0, "hello");
+        }
+        let mut value = vec![0; 8 << 20];
+        fastrand::Rng::with_seed(1).fill(&mut value);
+        replace(&dir.path().join("value"), value);
+        shell(
+            &format!("{curl} -T value https://$AT/kv/b && {curl} https://$AT/kv/b | cmp - value"),
+            0,
+            "OK",
+        );
+    }
+    if is_there("openssl", runs("openssl", &["version"])) {
+        let client = r"printf 'GET /kv/a HTTP/1.0\r\n\r\n' | openssl s_client -connect $AT -CAfile ca.pem -verify_return_error -ign_eof";
+        for version in ["-tls1_2", "-tls1_3"] {
+            shell(&format!("{client} {version} -sess_out ticket"), 0, "hello");
+            shell(&format!("{client} {version} -sess_in ticket"), 0, "Reused");
+        }
+        shell(
+            &format!("{client} -tls1_1 -cipher DEFAULT@SECLEVEL=0"),
+            1,
+            "",
+        );
+    }
+}
+
+#[test]
+fn files_that_cannot_serve_are_named_at_the_start() {
+    let (dir, authority) = (scratch(), Authority::new());
+    let path = |name: &str| dir.path().join(name);
+    authority.issue(dir.path(), "localhost", 4000);
+    authority.issue(&path("old"), "localhost", 1999);
+    authority.issue(&path("db"), "db", 4000);
+    Authority::new().issue(&path("other"), "localhost", 4000);
+    let pem = fs::read_to_string(path("node.pem")).unwrap();
+    replace(&path("cut"), &pem[..200]);
+    fs::set_permissions(path("db/node.key"), Permissions::from_mode(0o644)).unwrap();
+    for (name, value, words) in [
+        ("TLS_MODE", "on", "\"on\" is not allowed"),
+        ("TLS_CERT_FILE", "", "is not set"),
+        ("TLS_CERT_FILE", "none", "does not exist"),
+        ("TLS_CERT_FILE", "cut", "cut off"),
+        ("TLS_CERT_FILE", "node.key", "holds no certificate"),
+        ("TLS_CERT_FILE", "old/node.pem", "to 1999-01-01"),
+        (
+            "TLS_CERT_FILE",
+            "db/node.pem",
+            "does not have the name localhost",
+        ),
+        ("TLS_KEY_FILE", "", "is not set"),
+        ("TLS_KEY_FILE", "node.pem", "holds no whole private key"),
+        ("TLS_KEY_FILE", "old/node.key", "key of another certificate"),
+        ("TLS_KEY_FILE", "db/node.key", "mode 644"),
+        ("TLS_CA_FILE", "", "is not set"),
+        ("TLS_CA_FILE", "other/ca.pem", "not signed by"),
+    ] {
+        let mut member = command(dir.path());
+        member
+            .envs(settings("offer"))
+            .env(name, value)
+            .args(["-peers", "localhost:1"]);
+        let (error, _) = refused(&output(&mut member), 1);
+        assert!(
+            error.contains(name) && error.contains(words),
+            "{value}: {error}"
+        );
+    }
+    assert!(!path("data").exists());
+    // Both in one file, as an editor on Windows saves it.
+    let both = format!(
+        "\u{feff}{pem}{}",
+        fs::read_to_string(path("node.key")).unwrap()
+    )
+    .replace('\n', "\r\n");
+    for name in ["node.pem", "node.key"] {
+        replace(
+            &path(name),
+            both.encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect::<Vec<_>>(),
+        );
+    }
+    let node = Node::start(dir.path(), &settings("require"), &[]);
+    put(&mut authority.connect(node.port));
+}
+
+#[test]
+fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
+    let dir = scratch();
+    let (authority, mut node) = start(dir.path(), "offer");
+    let (authority, port) = (&authority, node.port);
+    let shown = || {
+        let mut stream = authority.connect(port);
+        put(&mut stream);
+        stream.conn.peer_certificates().unwrap()[0].clone()
+    };
+    let metrics = |node: &Node| node.connect().get("/metrics").unwrap().text();
+    let (first, mut kept) = (shown(), authority.connect(port));
+    put(&mut kept);
+    std::thread::scope(|scope| {
+        let (_going_on, goes_on) = channel::<()>();
+        scope.spawn(move || {
+            while goes_on.try_recv() == Err(TryRecvError::Empty) {
+                kept.conn.refresh_traffic_keys().unwrap();
+                put(&mut kept);
+                shown();
+            }
+        });
+        authority.issue(dir.path(), "localhost", 1999);
+        assert!(node.has_printed("WARN the certificates stay as they were: TLS_CERT_FILE"));
+        assert!(metrics(&node).contains(r#""certificate_end":64060588800,"reload_failed":1"#));
+        assert_eq!(shown(), first);
+        authority.issue(dir.path(), "localhost", 3000);
+        assert!(node.has_printed("certificates were read again"));
+        assert!(metrics(&node).contains(r#""certificate_end":32503680000,"reload_failed":0"#));
+        // On whichever core.
+        assert!((0..12).all(|_| shown() != first));
+    });
+}
+
+/// A head that waits for its end leaves less room for the next read than that brings, and then the socket is silent.
+#[test]
+fn requests_that_are_decrypted_and_unread_are_answered() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    let mut stream = authority.connect(node.port);
+    put(&mut stream);
+    let one = format!(
+        "GET /kv/a HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n",
+        "x".repeat(6000)
+    );
+    let all = one.repeat(12) + "GET /kv/a HTTP/1.0\r\n\r\n";
+    let (first, rest) = all.as_bytes().split_at(2 * one.len() - 1);
+    stream.write_all(first).unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    node.signal("STOP");
+    stream.write_all(rest).unwrap();
+    node.signal("CONT");
+    let mut answers = String::new();
+    stream.read_to_string(&mut answers).unwrap();
+    assert_eq!(answers.matches(" 200 OK").count(), 13);
+}
