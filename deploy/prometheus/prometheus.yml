@@ -12,3 +12,6 @@ scrape_configs:
     # dns_sd_configs: [{ names: [kvstore-peers.default.svc.cluster.local], type: A, port: 8081 }]
     # With client tokens:
     # authorization: { credentials_file: /etc/prometheus/kvstore-token }
+    # With TLS:
+    # scheme: https
+    # tls_config: { ca_file: /etc/prometheus/kvstore-ca.pem }

@@ -37,7 +37,18 @@ tests:
         values: "0+20x20"
       - series: kvstore_wal_sync_duration_seconds_bucket{instance="a:1", le="+Inf"}
         values: "0+20x20"
+      - series: kvstore_certificate_end_timestamp_seconds{instance="a:1"}
+        values: "1209700x5"
+      - series: kvstore_certificate_end_timestamp_seconds{instance="b:1"}
+        values: "0x5"
     alert_rule_test:
+      - alertname: KvstoreCertificateEnds
+        eval_time: 1m
+      - alertname: KvstoreCertificateEnds
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 needs a new certificate" }
       - alertname: KvstorePeerDown
         eval_time: 2m
       - alertname: KvstorePeerDown

@@ -92,3 +92,16 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has started {{ $value }} times in half an hour; see its node.log"
+
+      - alert: KvstoreCertificateEnds
+        expr: (kvstore_certificate_end_timestamp_seconds > 0) - time() < 14 * 24 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} needs a new certificate"
+
+      - alert: KvstoreReloadFailed
+        expr: kvstore_reload_failed > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use a file of tokens or certificates; see its node.log"
