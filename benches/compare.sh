@@ -63,17 +63,18 @@ start_kvstore() {
     "$kvstore" bench -quiet -load -n 1 -workload get localhost:28081 >/dev/null
 }
 
-start_nginx() {
+start_nginx() { # [more words for listen] [more directives]
     have nginx || return 0
     cat >"$dir/nginx.conf" <<CONF
 daemon off; worker_processes 1; pid $dir/nginx.pid; error_log $dir/nginx.err;
 events { worker_connections 2048; }
 http { access_log off; keepalive_requests 1000000000; client_body_temp_path $dir/nginx.tmp;
-  server { listen 127.0.0.1:28080 backlog=4096; location / { return 200 "$value"; } } }
+  server { listen 127.0.0.1:28080 backlog=4096 ${1-}; ${2-} location / { return 200 "$value"; } } }
 CONF
     on_core_0 nginx -c "$dir/nginx.conf"
     until_open 28080
-    nginx=$(pgrep -P "$last")
+    nginx_master=$last
+    until nginx=$(pgrep -P "$last"); do kill -0 "$last"; sleep 0.05; done
 }
 
 start_redis() {
@@ -300,6 +301,28 @@ three() { # row
     esac
 }
 
+# Both with the same certificate, TLS 1.3 and AES-256-GCM. The client resumes no session.
+encrypted() {
+    { wanted tls64 || wanted tlsnew; } && have openssl || return 0
+    local pem=$dir/tls.pem key=$dir/tls.key row flags
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=compare \
+        -addext subjectAltName=IP:127.0.0.1 -keyout "$key" -out "$pem" 2>"$dir/log.openssl"
+    local -x TLS_CA_FILE=$pem
+    TLS_MODE=offer TLS_CERT_FILE=$pem TLS_KEY_FILE=$key start_kvstore
+    start_nginx ssl "ssl_protocols TLSv1.3; ssl_certificate $pem; ssl_certificate_key $key;"
+    for round in $(seq "$rounds"); do
+        rest "$kv"
+        for row in tls64 tlsnew; do
+            wanted $row || continue
+            if [ $row = tls64 ]; then flags="-c 64"; else flags="-c 16 -disable-keepalive"; fi
+            http $row kvstore "$kv" $flags "https://127.0.0.1:28081/get?key=hot"
+            [ -z "${nginx-}" ] || http $row nginx "$nginx" $flags https://127.0.0.1:28080/
+        done
+    done
+    stop "$kv" ${nginx:+"$nginx_master"}
+    unset nginx
+}
+
 # --- The run. ---
 
 start_kvstore
@@ -328,9 +351,10 @@ for round in $(seq "$rounds"); do
     own batch -awake -c 16 -workload batch
 done
 [ -z "${redis-}" ] || stop "$redis"
-[ -z "${nginx-}" ] || stop "$nginx"
+[ -z "${nginx-}" ] || stop "$nginx_master"
 unset redis nginx
 stop "$kv"
+encrypted
 start_etcd
 start_kvstore
 if [ -n "${etcd-}" ]; then
@@ -399,6 +423,7 @@ awk -F'\t' '
     }
     BEGIN {
         split("get1 GET,_one_key,_1_connection|get64 GET,_64_connections|get512 GET,_512_connections|get16x GET,_64_connections,_16_requests_pipelined|" \
+              "tls64 GET_through_TLS,_64_connections|tlsnew GET_through_TLS,_a_handshake_for_each|" \
               "hey50 GET_by_hey_-c_50|hey500 GET_by_hey_-c_500|put64 durable_PUT,_64_connections|put512 durable_PUT,_512_connections|" \
               "put1 durable_PUT,_1_connection|put1a the_same,_client_always_awake|batch batch_of_100,_16_connections|scan scan_of_100_rows_from_anywhere,_16_connections|scan1 the_same_100_rows_each_time|" \
               "put64e durable_PUT,_64_connections,_beside_etcd|put1e durable_PUT,_1_connection,_beside_etcd|" \
