@@ -177,6 +177,34 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
     }
 }
 
+/// It is given the hash of the node's key, because it reads authorities only from a database.
+#[test]
+fn chromium_reads_a_value() {
+    if !["chromium --version", "openssl version"]
+        .iter()
+        .all(|it| is_there(it, runs("sh", &["-c", it])))
+    {
+        return;
+    }
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "require");
+    put(&mut authority.connect(node.port));
+    let script = format!(
+        "key=$(openssl x509 -in node.pem -pubkey -noout | openssl pkey -pubin -outform der | openssl sha256 -binary | base64)
+         exec chromium --headless --no-sandbox --user-data-dir=profile --disable-background-networking --no-proxy-server \
+         --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE localhost' --ignore-certificate-errors-spki-list=$key \
+         --dump-dom https://localhost:{}/kv/a",
+        node.port
+    );
+    says(
+        Command::new("sh")
+            .current_dir(dir.path())
+            .args(["-c", &script]),
+        0,
+        ">1</pre>",
+    );
+}
+
 #[test]
 fn files_that_cannot_serve_are_named_at_the_start() {
     let (dir, authority) = (scratch(), Authority::new());
