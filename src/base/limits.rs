@@ -175,6 +175,26 @@ pub const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
 pub const MGET_KEYS_MAX: usize = 100;
 pub const MGET_BYTES_MAX: usize = 16 << 20;
 
+/// Streams of `/watch` and reads that wait, of one core. More: 503.
+pub const WATCHES_PER_CORE_MAX: usize = 1024;
+/// A stream says so often where it stands: longer silence means a broken connection.
+pub const WATCH_BEAT: Duration = Duration::from_secs(15);
+/// Values whose ends one stream remembers. More: it sends the state again when one has ended, after at least this pause.
+pub const WATCH_ENDS_MAX: usize = 65_536;
+pub const WATCH_RESTATE_PAUSE: Duration = Duration::from_secs(60);
+/// Longest `wait` of a read. Longer: 400.
+pub const POLL_WAIT_MAX: Duration = Duration::from_secs(600);
+/// Changed keys that a shard remembers, and their memory on one core. A stream that is further behind sends the state.
+pub const FEED_KEYS_MAX: usize = 65_536;
+pub const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
+/// A shard that was not asked for its changes for so long stops remembering them.
+pub const FEED_LINGER: Duration = Duration::from_secs(600);
+/// A request for changes waits at most so long, and gets at most so many bytes of rows. More must be asked for.
+pub const FOLLOW_WAIT: Duration = Duration::from_secs(5);
+pub const FOLLOW_SMALL_BYTES: usize = 4096;
+/// Memory of such requests that wait at one core. More: they are refused as busy, and come again in a moment.
+pub const FOLLOWERS_BYTES_MAX: usize = 16 << 20;
+
 /// Longest name of a backup. Longer: 400.
 pub const BACKUP_NAME_BYTES_MAX: usize = 64;
 /// Backups in one data directory: all are looked at when the node starts. More: 409.

@@ -8,6 +8,7 @@ pub mod codec;
 pub mod condition;
 pub mod durations;
 pub mod fields;
+pub mod follow;
 pub mod hash;
 pub mod level;
 pub mod limits;

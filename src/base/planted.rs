@@ -77,6 +77,12 @@ pub enum Bug {
     FalseUnheld,
     /// A node alone judges a condition while earlier writes are still on their way into its log.
     LogNotDrained,
+    /// Watchers are sent the row that came last, not the one that the key holds.
+    LateRowShown,
+    /// A stream that goes on leaves out the first change after its bookmark.
+    ResumedLate,
+    /// A stream drops the changes of one shard.
+    ShardUnwatched,
     /// A row that has ended is dropped without a tombstone: an older value comes back.
     EndedDropped,
 }
@@ -117,6 +123,9 @@ pub const ORDER_BUGS: [Bug; 8] = [
     Bug::FalseUnheld,
     Bug::LogNotDrained,
 ];
+
+/// Bugs that only watchers see.
+pub const WATCH_BUGS: [Bug; 3] = [Bug::LateRowShown, Bug::ResumedLate, Bug::ShardUnwatched];
 
 /// Bugs that show on a disk that fills up.
 pub const ROOM_BUGS: [Bug; 1] = [Bug::ReserveSpent];

@@ -103,6 +103,7 @@ pub fn help() -> String {
          kvstore put KEY [VALUE]      (stores a value: kvstore put -help)\n       \
          kvstore del KEY..            (deletes keys: kvstore del -help)\n       \
          kvstore scan [PREFIX]        (lists keys and values: kvstore scan -help)\n       \
+         kvstore watch [PREFIX]       (prints changes as they happen: kvstore watch -help)\n       \
          kvstore export > FILE        (prints all rows: kvstore export -help)\n       \
          kvstore import < FILE        (stores them: kvstore import -help)\n       \
          kvstore backup NAME [URL...] (copies nodes while they serve: kvstore backup -help)\n       \

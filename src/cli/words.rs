@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 
 /// The commands, each with other words that people try for it.
-const COMMANDS: [(&str, &[&str]); 16] = [
+const COMMANDS: [(&str, &[&str]); 17] = [
     ("get", &["read", "fetch", "show", "cat"]),
     ("put", &["set", "write", "store", "add", "insert"]),
     ("del", &["delete", "remove", "rm", "unset", "erase"]),
     ("scan", &["list", "ls", "keys", "range", "find"]),
+    ("watch", &["follow", "subscribe", "tail"]),
     ("export", &["dump"]),
     ("import", &["restore"]),
     ("backup", &["snapshot"]),

@@ -248,6 +248,24 @@ impl Answers {
         }
     }
 
+    /// Takes the whole lines out of an answer of JSON lines that is still arriving, and may never end.
+    pub fn take_lines(&mut self) -> Vec<u8> {
+        let has_lines = |head: Answer<'_>| {
+            head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson")
+        };
+        let pending = self
+            .pending
+            .as_mut()
+            .filter(|it| !it.done && Answer::parse(&it.head).is_ok_and(has_lines));
+        let Some((last, body)) =
+            pending.and_then(|it| Some((memchr::memrchr(b'\n', &it.body)?, &mut it.body)))
+        else {
+            return Vec::new();
+        };
+        let rest = body.split_off(last + 1);
+        std::mem::replace(body, rest)
+    }
+
     /// Called when the server has closed: returns the answer that ends with the connection, if one was under way.
     pub fn closed(&mut self) -> Option<Answer<'_>> {
         let pending = self

@@ -112,10 +112,7 @@ pub struct Accept {
 impl Accept {
     /// Adds one `Accept` field. Parts that make no sense are ignored.
     pub(crate) fn add(&mut self, value: &[u8]) {
-        for range in value.split(|&byte| byte == b',') {
-            let mut parts = range.split(|&byte| byte == b';');
-            let name = parts.next().unwrap_or_default().trim_ascii();
-            let wanted = !parts.any(|parameter| is_zero_quality(parameter.trim_ascii()));
+        for name in wanted_types(value) {
             let bit = match name {
                 name if name.eq_ignore_ascii_case(b"application/json") => &mut self.json,
                 name if name.eq_ignore_ascii_case(b"text/plain") => &mut self.text_plain,
@@ -124,9 +121,26 @@ impl Accept {
                 }
                 _ => continue,
             };
-            *bit |= wanted;
+            *bit = true;
         }
     }
+
+    /// Whether the fields of a head name another type, for which few requests are looked at.
+    pub(crate) fn names(fields: &[u8], media_type: &str) -> bool {
+        let accepts = super::fields::pairs(fields)
+            .into_iter()
+            .filter(|(name, _)| name.eq_ignore_ascii_case("Accept"));
+        accepts
+            .flat_map(|(_, value)| wanted_types(value))
+            .any(|name| name.eq_ignore_ascii_case(media_type.as_bytes()))
+    }
+}
+
+fn wanted_types(accept: &[u8]) -> impl Iterator<Item = &[u8]> {
+    accept.split(|&byte| byte == b',').filter_map(|range| {
+        let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
+        parts.next().filter(|_| !parts.any(is_zero_quality))
+    })
 }
 
 /// `q=0`, `q=0.0`, `q=0.000`.

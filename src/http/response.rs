@@ -194,6 +194,8 @@ pub enum Kind {
     JsonLines,
     /// Prometheus refuses a page whose type differs in one byte.
     Metrics,
+    /// Server-sent events.
+    Events,
 }
 
 impl Kind {
@@ -203,6 +205,7 @@ impl Kind {
             Kind::Bytes => b"Content-Type: application/octet-stream\r\n",
             Kind::Json => b"Content-Type: application/json\r\n",
             Kind::JsonLines => b"Content-Type: application/x-ndjson\r\n",
+            Kind::Events => b"Content-Type: text/event-stream\r\n",
             Kind::Metrics => b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n",
         }
     }

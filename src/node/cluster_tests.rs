@@ -25,6 +25,7 @@ mod order_tests;
 mod start_tests;
 mod stop_tests;
 mod town;
+mod watch_tests;
 
 use self::town::*;
 

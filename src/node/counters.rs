@@ -44,6 +44,8 @@ pub(crate) enum Metric {
     ConnectionsAccepted,
     /// Turned away because the core had `CONNECTIONS_PER_CORE_MAX`.
     ConnectionsRefused,
+    /// Streams of `/watch`, and reads that wait.
+    Watches,
     /// Unfinished request bodies and unsent answers, of all connections.
     HeldBytes,
     /// Answers with a 4xx status, a plain "Not Found" of a key excepted.

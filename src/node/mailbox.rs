@@ -19,6 +19,8 @@ pub(crate) enum Asker {
     Request(u64),
     /// A scan that waits there, for this stream of it.
     Page { scan: u64, stream: usize },
+    /// A stream, for its request under this ticket.
+    Watch(u64),
     /// As `Request`, for one that is repairing this node's own copy.
     Repair(u64),
     /// The queue of a key's conditional writes, for its step under way.

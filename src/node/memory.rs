@@ -17,7 +17,7 @@ const PAGE_BYTES_WORST: usize = 4 * VALUE_BYTES_MAX;
 pub(crate) struct Memory {
     /// Connections: unfinished request bodies and unsent answers, without those for which room was taken.
     pub connections: Cell<usize>,
-    /// Running scans.
+    /// Running scans, and the streams of watchers.
     pub scans: Cell<usize>,
     /// The blocks that are being read for single keys.
     pub disk_reads: Cell<usize>,

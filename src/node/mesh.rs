@@ -16,6 +16,7 @@ use super::counters::Snapshot;
 use super::outgoing::Outgoing;
 use super::sight::{Reach, View};
 use crate::base::condition::Proposal;
+use crate::base::follow::{Follow, Followed};
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
@@ -118,6 +119,7 @@ pub(crate) enum OwnCopy {
     },
     /// Compare a range with a peer's.
     Compare(Box<Question>),
+    Follow(Box<Follow>),
 }
 
 /// A conditional write on its way to the queue of its key.
@@ -177,6 +179,7 @@ pub(crate) enum Reply {
     Applied(Result<(), Failure>),
     Bound(Result<Bound, Failure>),
     Page(Result<Page, Failure>),
+    Followed(Result<Box<Followed>, Failure>),
     Compared(Result<Compared, Failure>),
     Snapshot(Box<Snapshot>),
     /// About this node for a member, or about the cluster for a client.

@@ -236,6 +236,18 @@ impl Client {
         }
     }
 
+    /// Takes all bytes that come within this time.
+    pub(super) async fn take_for(&mut self, span: Duration) -> Vec<u8> {
+        let (until, mut pause) = (self.rt.now() + span, SHORT);
+        while self.rt.now() < until {
+            match self.receive() {
+                true => pause = SHORT,
+                false => self.wait(&mut pause).await,
+            }
+        }
+        std::mem::take(&mut self.input)
+    }
+
     /// Waits until the server has closed; returns whether it was by reset.
     pub(super) async fn until_closed(&mut self) -> bool {
         let mut pause = SHORT;

@@ -24,6 +24,8 @@ pub struct Line {
     answers: Answers,
     input: Vec<u8>,
     buffer: Vec<u8>,
+    /// Answers of JSON lines are returned piece by piece.
+    is_streaming: bool,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,7 @@ impl Line {
             answers: Answers::new(ANSWER_BYTES_MAX),
             input: Vec::new(),
             buffer: vec![0; BUFFER_BYTES],
+            is_streaming: false,
         })
     }
 
@@ -63,6 +66,19 @@ impl Line {
         self.to = None;
         self.input.clear();
         self.answers = Answers::new(ANSWER_BYTES_MAX);
+    }
+
+    /// From now on [`Line::ask`] returns with the first lines of an answer of JSON lines. Hang up before asking again.
+    pub fn stream(&mut self) {
+        self.is_streaming = true;
+    }
+
+    /// Waits for the next lines of that answer.
+    pub fn more_lines(&mut self, patience: Duration) -> io::Result<Vec<u8>> {
+        if self.to.is_none() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        Ok(self.exchange(Method::Get, &[], &mut 0, patience)?.0.body)
     }
 
     /// Waits this long, or less if the server closes the connection meanwhile.
@@ -164,6 +180,18 @@ impl Line {
                 }
                 if !more {
                     break;
+                }
+            }
+            if self.is_streaming && self.buffer[..read].contains(&b'\n') {
+                let lines = Answered {
+                    status: 200,
+                    version: None,
+                    ours: true,
+                    next: None,
+                    body: self.answers.take_lines(),
+                };
+                if !lines.body.is_empty() {
+                    return Ok(Some((lines, true)));
                 }
             }
             if read == 0 {

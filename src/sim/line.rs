@@ -89,6 +89,39 @@ impl Line {
         replies
     }
 
+    /// Returns the lines that an endless answer brings within `span`. The request is sent if no connection is open.
+    pub(super) async fn listen(&mut self, node: u16, request: &[u8], span: Duration) -> Vec<u8> {
+        let (deadline, mut lines) = (self.rt.now() + span, Vec::new());
+        let mut sent = if self.is_open() { request.len() } else { 0 };
+        while let Turn::Wait(token) = self.turn(node, request, &mut sent, 1, &mut Vec::new()) {
+            lines.extend(
+                self.call
+                    .iter_mut()
+                    .flat_map(|call| call.answers.take_lines()),
+            );
+            let is_sent = sent == request.len();
+            match self.rt.now() >= deadline {
+                true if is_sent => return lines,
+                true => break,
+                false => {}
+            }
+            let wants = self.net.set_interest(token, true, !is_sent);
+            if wants
+                .and(self.net.park(Some(deadline), &mut |_| false).await)
+                .is_err()
+            {
+                break;
+            }
+        }
+        self.hang_up();
+        self.rt.sleep(deadline - self.rt.now()).await;
+        lines
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.call.is_some()
+    }
+
     /// Writes what the socket takes, reads what it has.
     fn turn(
         &mut self,

@@ -25,6 +25,7 @@ pub mod plan;
 mod rolling;
 mod shortage;
 mod town;
+mod watcher;
 pub mod wide;
 
 use std::rc::Rc;
@@ -94,6 +95,7 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
     }
     book.busy.set(usize::from(plan.clients));
     contender::start(town, plan, book);
+    let watcher = watcher::start(town, plan, book);
     let mut nemesis = Nemesis::new(plan);
     until_idle(town, book, |town| nemesis.act(town, book))?;
     town.heal();
@@ -106,6 +108,11 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
     until_idle(town, book, |_| {})?;
     if plan.contenders > 0 {
         contender::audit(town, plan, book);
+        until_idle(town, book, |_| {})?;
+    }
+    if let Some(is_healed) = watcher {
+        is_healed.set(true);
+        book.busy.set(1);
         until_idle(town, book, |_| {})?;
     }
     if plan.rolling {

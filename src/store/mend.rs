@@ -167,6 +167,8 @@ impl Store {
         self.install(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
             gaps.into_iter().for_each(|gap| state.gaps.add(gap));
+            // Watchers may have been shown what is lost now: they need the state again.
+            self.end_feed();
         });
         table.erase_from(self.shared.cache());
         self.keep_aside(meta.id).await;

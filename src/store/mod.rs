@@ -31,6 +31,7 @@ mod cache;
 mod compact;
 pub mod completions;
 mod ends;
+pub(crate) mod feed;
 mod flush;
 pub mod format;
 mod gaps;
@@ -78,6 +79,7 @@ use std::time::Duration;
 
 use self::background::Lane;
 use self::completions::{Done, Failed};
+use self::feed::Feed;
 use self::format::record::Ops;
 use self::format::table::BlockHandle;
 use self::gaps::Gaps;
@@ -122,6 +124,8 @@ pub struct Store {
     /// When room was looked for, and the bytes of log written by then.
     looked: Cell<(Instant, u64)>,
     state: RefCell<State>,
+    /// `None` while nobody watches.
+    feed: RefCell<Option<Feed>>,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// The number of background jobs running.
@@ -298,6 +302,11 @@ impl Store {
         for row in Ops::new(group.body) {
             let row = row.expect("the body was encoded by this process");
             state.insert(row, group.seq);
+        }
+        if let Some(feed) = &mut *self.feed.borrow_mut() {
+            Ops::new(group.body)
+                .flatten()
+                .for_each(|row| feed.push(row));
         }
         let full = state.active.borrow().bytes() >= self.options.memtable_bytes;
         let wal_bytes = self.wal.stats().bytes;

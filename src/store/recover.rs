@@ -60,11 +60,10 @@ impl Store {
         let (gaps, listed) = found.contents.by_kind();
         let tables = open_tables(rt, &dir, &options, &listed).await?;
         let tables_done = rt.now();
-        let flushed_seq = found.contents.flushed_seq;
         let next_table_id =
             (largest_table_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
-        let wal_dir = dir.join("wal");
+        let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes);
         let (replayed, backlog) = replayed.await?;
         let unapplied = backlog.as_ref().map_or(Version::ZERO, |it| it.max_version);
@@ -86,6 +85,7 @@ impl Store {
             wal: Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve),
             manifest: found.into_manifest(rt, room::manifest_bytes(disk, parts)),
             reserve,
+            feed: RefCell::default(),
             dir,
             shared: Rc::clone(shared),
             state: RefCell::new(state),

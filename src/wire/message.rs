@@ -408,7 +408,10 @@ fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
     })
 }
 
-fn read_slices(cursor: &mut Cursor<'_>, present: bool) -> Result<Option<Box<Slices>>, Malformed> {
+pub(super) fn read_slices(
+    cursor: &mut Cursor<'_>,
+    present: bool,
+) -> Result<Option<Box<Slices>>, Malformed> {
     let read = |bytes| Box::new(Slices::from_bytes(&bytes));
     present
         .then(|| read_array::<SLICES_BYTES>(cursor).map(read))

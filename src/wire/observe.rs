@@ -1,29 +1,43 @@
 //! Pure. The messages by which one member observes another. Members before 0.6.0 know none of them.
 //!
 //! ```text
-//! 18 Tell                                    98 Told      varint length, a JSON object
+//! 18 Tell                                                           98 Told      varint length, a JSON object
+//! 19 Follow  flags u8, shard u16, position, prefix, [slices 512]    99 Followed  flags u8, position, rows
+//!
+//! position = feed u64, number u64      flags = Follow: 1 EXACT, 2 WAITS, 4 SLICES    Followed: 1 MORE, 2 LOST
 //! ```
 
-use super::message::{Malformed, read_bytes};
+use std::borrow::Cow;
+
+use super::message::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::limits::VITALS_BYTES_MAX;
+use crate::base::follow::{Follow, Followed, Keys, Position};
+use crate::base::limits::{KEY_BYTES_MAX, VITALS_BYTES_MAX};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observe<'a> {
     /// How are you?
     Tell,
     /// What `GET /cluster` shows of the answerer. JSON, so that later versions may say more.
-    Told { vitals: &'a [u8] },
+    Told {
+        vitals: &'a [u8],
+    },
+    Follow(Box<Follow>),
+    Followed(Cow<'a, Followed>),
 }
 
 const TELL: u8 = 0x18;
 const TOLD: u8 = 0x98;
+const FOLLOW: u8 = 0x19;
+const FOLLOWED: u8 = 0x99;
 
 impl<'a> Observe<'a> {
     pub(super) fn kind(&self) -> u8 {
         match self {
             Observe::Tell => TELL,
             Observe::Told { .. } => TOLD,
+            Observe::Follow(_) => FOLLOW,
+            Observe::Followed(_) => FOLLOWED,
         }
     }
 
@@ -31,6 +45,24 @@ impl<'a> Observe<'a> {
         match self {
             Observe::Tell => {}
             Observe::Told { vitals } => put_prefixed(out, vitals),
+            Observe::Follow(it) => {
+                out.push(
+                    u8::from(it.keys.exact)
+                        | u8::from(it.waits) << 1
+                        | u8::from(it.slices.is_some()) << 2,
+                );
+                out.extend(it.shard.to_le_bytes());
+                put_position(out, it.from);
+                put_prefixed(out, &it.keys.prefix);
+                if let Some(slices) = &it.slices {
+                    out.extend(slices.to_bytes());
+                }
+            }
+            Observe::Followed(it) => {
+                out.push(u8::from(it.more) | u8::from(it.lost) << 1);
+                put_position(out, it.next);
+                put_rows(out, &it.rows.iter().collect::<Vec<_>>());
+            }
         }
     }
 
@@ -44,7 +76,41 @@ impl<'a> Observe<'a> {
             TOLD => Observe::Told {
                 vitals: read_bytes(cursor, VITALS_BYTES_MAX)?,
             },
+            FOLLOW => {
+                let flags = read_flags(cursor, 7)?;
+                Observe::Follow(Box::new(Follow {
+                    shard: cursor.u16()?,
+                    from: read_position(cursor)?,
+                    keys: Keys {
+                        prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(),
+                        exact: flags & 1 != 0,
+                    },
+                    waits: flags & 2 != 0,
+                    slices: read_slices(cursor, flags & 4 != 0)?,
+                }))
+            }
+            FOLLOWED => {
+                let flags = read_flags(cursor, 3)?;
+                Observe::Followed(Cow::Owned(Followed {
+                    next: read_position(cursor)?,
+                    rows: read_rows(cursor)?.into_iter().collect(),
+                    more: flags & 1 != 0,
+                    lost: flags & 2 != 0,
+                }))
+            }
             _ => return Ok(None),
         }))
     }
+}
+
+fn put_position(out: &mut Vec<u8>, position: Position) {
+    out.extend(position.feed.to_le_bytes());
+    out.extend(position.number.to_le_bytes());
+}
+
+fn read_position(cursor: &mut Cursor<'_>) -> Result<Position, Malformed> {
+    Ok(Position {
+        feed: cursor.u64()?,
+        number: cursor.u64()?,
+    })
 }

@@ -32,3 +32,4 @@ mod tls;
 mod together;
 mod trio;
 mod verify;
+mod watch;

@@ -27,6 +27,8 @@ const STORY: &[(&str, &str, u16)] = &[
     ("GET /scan?keys=true", "", 200),
     ("GET /scan?count=true", "", 200),
     ("GET /scan?format=ndjson", "", 200),
+    ("GET /watch?key=a&prefix=a", "", 400),
+    ("GET /kv/c?wait=1s", "", 200),
     ("POST /delete", r#"{"key":"a"}"#, 200),
     ("DELETE /delete?key=b", "", 200),
     ("DELETE /kv/e", "", 200),

@@ -304,6 +304,11 @@ fn planted_bugs_in_the_order_of_writes_are_caught() {
     clients_catch(ORDER_BUGS);
 }
 
+#[test]
+fn planted_bugs_are_caught_by_watchers() {
+    clients_catch(planted::WATCH_BUGS);
+}
+
 fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
     for bug in bugs {
@@ -351,6 +356,7 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::PartialAnswers => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
+        _ if planted::WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
         _ if ORDER_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,

@@ -11,6 +11,7 @@ use super::Command;
 use super::backup::Backup;
 use super::export::Export;
 use super::import::Import;
+use super::watch::Watch;
 use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
@@ -56,6 +57,7 @@ pub(super) enum Act {
         /// Print only the keys.
         keys: bool,
     },
+    Watch(Watch),
     Export(Export),
     Import(Import),
     Backup(Backup),
@@ -103,6 +105,7 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
         Command::Put => (&["version"], &["if", "ttl"]),
         Command::Del => (&["yes"], &["prefix", "if"]),
         Command::Scan => (&["keys", "reverse"], &["limit", "start", "end"]),
+        Command::Watch => (&[], &["key", "state", "after"]),
         Command::Export => (&[], &["prefix", "start", "end", "dir", "continue"]),
         Command::Import => (&["partial"], &["skip", "if"]),
         Command::Backup => (&["rm", "list"], &[]),
@@ -237,6 +240,7 @@ fn act(command: Command, given: &Given<'_>) -> Result<Act, StartError> {
             keys: given.is_on("keys")?,
         }),
         (Command::Scan, _) => Err(given.refused("scan takes one PREFIX")),
+        (Command::Watch, words) => watch(words, given).map(Act::Watch),
         (Command::Export, _) => export(given).map(Act::Export),
         (Command::Import, _) => Ok(Act::Import(Import {
             skip: given
@@ -278,6 +282,30 @@ fn delete(keys: &[Vec<u8>], given: &Given<'_>) -> Result<Act, StartError> {
             Ok(Act::Delete(keys.collect::<Result<_, _>>()?, terms))
         }
     }
+}
+
+fn watch(words: &[Vec<u8>], given: &Given<'_>) -> Result<Watch, StartError> {
+    let (prefix, exact) = match (words, given.bytes("key")) {
+        _ if given.bytes("r").or(given.bytes("w")).is_some() => {
+            return Err(
+                given.refused("watch follows one copy of each key: it takes neither -r nor -w")
+            );
+        }
+        ([] | [_], None) => (words.concat(), false),
+        ([], Some(key)) => (given.key(&key)?, true),
+        _ => return Err(given.refused("watch takes one PREFIX, or -key")),
+    };
+    let with_state = given.value("state", |text| match text {
+        "yes" | "true" => Ok(true),
+        "no" | "false" => Ok(false),
+        _ => Err("yes or no".to_owned()),
+    })?;
+    Ok(Watch {
+        prefix,
+        exact,
+        with_state: with_state.unwrap_or(true),
+        after: given.bytes("after").unwrap_or_default(),
+    })
 }
 
 fn condition(text: &str) -> Result<Condition, String> {

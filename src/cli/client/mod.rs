@@ -1,5 +1,5 @@
 //! `kvstore get`, `put`, `del` and `scan`: reads and writes through a node that runs, for people and for scripts.
-//! `export`, `import` and `backup` do the same with all of the data.
+//! `export`, `import` and `backup` do the same with all of the data, and `watch` prints changes.
 //!
 //! ```text
 //!  flags ─▶ what to do, and whom to ask ─▶ nodes: one request after the other ─▶ answer: good, or which exit code
@@ -19,6 +19,7 @@ mod nodes;
 mod pages;
 mod progress;
 mod usage;
+mod watch;
 mod waves;
 
 use std::ffi::{OsStr, OsString};
@@ -45,17 +46,19 @@ pub(super) enum Command {
     Put,
     Del,
     Scan,
+    Watch,
     Export,
     Import,
     Backup,
 }
 
 impl Command {
-    const ALL: [Command; 7] = [
+    const ALL: [Command; 8] = [
         Command::Get,
         Command::Put,
         Command::Del,
         Command::Scan,
+        Command::Watch,
         Command::Export,
         Command::Import,
         Command::Backup,
@@ -67,6 +70,7 @@ impl Command {
             Command::Put => "put",
             Command::Del => "del",
             Command::Scan => "scan",
+            Command::Watch => "watch",
             Command::Export => "export",
             Command::Import => "import",
             Command::Backup => "backup",
@@ -133,6 +137,7 @@ fn perform(act: Act, how: How) -> Result<u8, StartError> {
             rows_max,
             keys,
         } => scan(&mut Nodes::new(how)?, &range, rows_max, keys)?,
+        Act::Watch(watch) => watch::watch(watch, &mut Nodes::new(how)?, quiet)?,
         Act::Export(export) => export::export(export, how)?,
         Act::Import(import) => import::import(&import, &how)?,
         Act::Backup(backup) => backup::backup(&backup, how)?,

@@ -8,6 +8,7 @@ use super::answer::{Kind, after_doubt, judge, may_go_on, silence};
 use super::flags::{How, Terms, nodes};
 use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
+use crate::base::limits::WATCH_BEAT;
 use crate::cli::{StartError, status, tls, tokens};
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
@@ -144,9 +145,7 @@ impl Nodes {
     }
 
     pub(super) fn ask(&mut self, request: Request, kind: Kind) -> Result<Answered, StartError> {
-        let request = request
-            .with("Accept", Some("application/json"))
-            .with("Authorization", self.authorization.as_deref());
+        let request = self.completed(request);
         let (clock, mut pause, mut deadline) = (Clock::start(), PAUSE_MIN, None);
         let mut is_in_doubt = false;
         loop {
@@ -179,6 +178,44 @@ impl Nodes {
             self.line.rest(pause).unwrap_or_default();
             pause = PAUSE_MAX.min(pause * 2);
         }
+    }
+
+    /// Asks for an answer without end, and returns its first lines. `insists`: until some node gives it, however long
+    /// that takes.
+    pub(super) fn open_stream(
+        &mut self,
+        target: String,
+        insists: bool,
+    ) -> Result<Vec<u8>, StartError> {
+        let request = self.completed(Request::new(Method::Get, target));
+        let mut pause = PAUSE_MIN;
+        self.line.stream();
+        loop {
+            if insists {
+                self.line.hang_up();
+                self.line.rest(pause).unwrap_or_default();
+                pause = PAUSE_MAX.min(pause * 2);
+            }
+            match self.hear(&request, Kind::Read, &mut false) {
+                Ok(Answered {
+                    status: 502..=504, ..
+                }) if insists => self.turn_to_next(),
+                Err(_) if insists => {}
+                heard => return Ok(judge(heard?, Kind::Read, &self.how.nodes[self.at])?.body),
+            }
+        }
+    }
+
+    /// Its next lines, or why none will come.
+    pub(super) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
+        let lines = self.line.more_lines(WATCH_BEAT + self.how.patience);
+        lines.map_err(|error| format!("{}: {error}", self.how.nodes[self.at]))
+    }
+
+    fn completed(&self, request: Request) -> Request {
+        request
+            .with("Accept", Some("application/json"))
+            .with("Authorization", self.authorization.as_deref())
     }
 
     fn turn_to_next(&mut self) {

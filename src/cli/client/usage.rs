@@ -6,6 +6,7 @@ use super::Command;
 pub(super) fn usage(command: Command) -> String {
     let common = match command {
         Command::Export | Command::Import | Command::Backup => BULK,
+        Command::Watch => ENDLESS,
         _ => COMMON,
     };
     format!("Usage: {}\n{common}", own(command))
@@ -44,11 +45,26 @@ fn own(command: Command) -> &'static str {
              \x20 -end K        up to this key, which is included\n\
              \x20 -reverse      the same keys, from the last one down\n"
         }
+        Command::Watch => WATCH,
         Command::Export => EXPORT,
         Command::Import => IMPORT,
         Command::Backup => BACKUP,
     }
 }
+
+const WATCH: &str = "kvstore watch [flags] [PREFIX]\n\n\
+    Prints the keys between {\"state\":\"begin\"} and {\"state\":\"end\"}, and then each change, a line of JSON each. If the\n\
+    stream breaks, it tries until some node answers, and goes on where it was or prints the state again.\n\n\
+    \x20 -key K        this key alone, instead of a PREFIX\n\
+    \x20 -state no     begin without the state\n\
+    \x20 -after NEXT   go on at the last \"next\" that an earlier run has printed\n";
+
+const ENDLESS: &str = "\
+    \x20 -url U[,U]    nodes to ask, one at a time [KVSTORE_URL, or the node that a start here would run]\n\
+    \x20 -timeout 5s   longest wait for a line that is due\n\
+    \x20 -q            no warnings, errors and hints\n\n\
+    The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.\n\n\
+    Exit codes: 0 nobody reads the output any more, 2 usage, 3 refused, or no answer at the start\n";
 
 const EXPORT: &str = "kvstore export [flags] [URL..] > FILE\n\n\
     Prints all rows in byte order, a line of JSON each, and a last line that counts them. kvstore import reads that.\n\n\

@@ -14,6 +14,7 @@ use super::routes::{self, ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, needs};
 use super::rows::Shown;
 use super::terms::{self, Terms};
 use super::tokens::Right;
+use super::watch::Wanted;
 use crate::base::level::Level;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, KEY_BYTES_MAX, PUT_BODY_BYTES_MAX, VALUE_BYTES_MAX,
@@ -26,6 +27,7 @@ use crate::node::backups::{Name, Order};
 use crate::node::router::batch::Change;
 
 mod many;
+mod watching;
 
 /// What a request asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,6 +65,8 @@ pub(crate) enum Op<'a> {
         level: Level,
         shown: Shown,
     },
+    /// A stream of changes, or a read that waits for one.
+    Watch(Box<Wanted>),
     Backup(Box<Order>),
     /// Of the API, as OpenAPI.
     Description,
@@ -213,11 +217,11 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
         (_, Method::Options) => options(request, route.allow),
         (Target::Get, Method::Get | Method::Head) => {
             let [key, word, copies] = parameters(request, &routes::OF_GET)?;
-            get(request, in_query(key)?, level(word, copies)?)?
+            get(request, in_query(key)?, level(word, copies)?, None)?
         }
         (Target::Bytes, Method::Get | Method::Head) => {
-            let [word, copies] = parameters(request, &routes::OF_READ)?;
-            get(request, in_path(request.path)?, level(word, copies)?)?
+            let [word, copies, wait] = parameters(request, &routes::OF_READ)?;
+            get(request, in_path(request.path)?, level(word, copies)?, wait)?
         }
         (Target::Put, Method::Post | Method::Put) => {
             return Ok(Asked::Put(terms_of_put(request)?));
@@ -246,6 +250,7 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
         }
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Scan, Method::Get | Method::Head) => many::scan(request)?,
+        (Target::Watch, Method::Get | Method::Head) => watching::stream(request)?,
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
             prometheus: wants_prometheus(request)?,
         },
@@ -359,12 +364,20 @@ fn number<T: FromStr>(text: &[u8]) -> Option<T> {
     is_number.then(|| text.parse().ok())?
 }
 
-fn get<'a>(request: &Request<'_>, key: Cow<'a, [u8]>, level: Level) -> Result<Op<'a>, Refusal> {
+fn get<'a>(
+    request: &Request<'_>,
+    key: Cow<'a, [u8]>,
+    level: Level,
+    wait: Option<Cow<'_, [u8]>>,
+) -> Result<Op<'a>, Refusal> {
     let after = match request.after {
         Some(text) => Version::parse(text).ok_or(Refusal::BadAfter)?,
         None => Version::ZERO,
     };
-    Ok(Op::Get { key, level, after })
+    match wait {
+        None => Ok(Op::Get { key, level, after }),
+        Some(wait) => watching::poll(request, &key, (level, after), &wait),
+    }
 }
 
 fn backup(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
@@ -422,6 +435,7 @@ impl Op<'_> {
                 reverse,
             },
             Op::Several { keys, level, shown } => Op::Several { keys, level, shown },
+            Op::Watch(wanted) => Op::Watch(wanted),
             Op::Backup(order) => Op::Backup(order),
             Op::Description => Op::Description,
             Op::Peer => Op::Peer,
@@ -455,7 +469,7 @@ impl Op<'_> {
     pub(crate) fn access(&self) -> Access {
         match self {
             Op::Get { .. } | Op::Metrics { .. } => Access::Read,
-            Op::Scan { .. } | Op::Several { .. } | Op::Backup(_) => Access::Scan,
+            Op::Scan { .. } | Op::Several { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster

@@ -193,6 +193,9 @@ impl Conn {
         for ticket in scans {
             context.router.end_scan(ticket);
         }
+        if let Some(id) = self.responder.pipeline.watch() {
+            context.router.end_watch(id);
+        }
         context.net.close(self.responder.token);
     }
 

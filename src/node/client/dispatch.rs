@@ -10,6 +10,7 @@ use super::responder::Responder;
 use super::scan::ScanAnswer;
 use super::several::Several;
 use super::terms::Terms;
+use super::watch::WatchAnswer;
 use crate::base::condition::Proposal;
 use crate::base::level::Level;
 use crate::base::record::{self, Entry, OwnedEntry, Row};
@@ -36,6 +37,9 @@ impl Responder {
             Op::Scan { .. } | Op::Several { .. } if context.full => Err(Failure::Busy.into()),
             Op::Several { keys, level, shown } => {
                 self.several(context, form, Several::new(keys, shown), level)
+            }
+            Op::Watch(wanted) => {
+                WatchAnswer::start(context, place, *wanted).map(|it| State::Watch(Box::new(it)))
             }
             Op::Description => {
                 return self.put(context, form, |out| encoder.description(out, form));

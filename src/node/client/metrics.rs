@@ -42,6 +42,7 @@ const NAMES: [&str; METRICS] = [
     "connections",
     "connections_accepted",
     "connections_refused",
+    "watches",
     "held_bytes",
     "bad_requests",
     "rejected_overload",
@@ -134,6 +135,11 @@ const FAMILIES: &[Family] = &[
         "kvstore_reload_failed",
         "1 while a file of tokens or certificates cannot be used.",
         &[("", Metric::ReloadFailed)],
+    ),
+    (
+        "kvstore_watches",
+        "Streams of /watch, and reads that wait.",
+        &[("", Metric::Watches)],
     ),
     (
         "kvstore_held_bytes",

@@ -17,6 +17,7 @@ use super::backup::BackupAnswer;
 use super::encode::Form;
 use super::scan::ScanAnswer;
 use super::several::Several;
+use super::watch::WatchAnswer;
 use crate::base::hash::KeyHash;
 use crate::base::time::Instant;
 use crate::node::router::outcome::Outcome;
@@ -71,6 +72,8 @@ pub(crate) enum State {
     Scan(ScanAnswer),
     /// The same for an order about backups.
     Backup(Box<BackupAnswer>),
+    /// And for changes.
+    Watch(Box<WatchAnswer>),
     /// The read of key number `.0` for the next `Several` behind it.
     OneOf(usize),
     /// Its reads, which stand in front of it.
@@ -93,13 +96,17 @@ impl State {
             | State::Held(_)
             | State::Scan(_)
             | State::Backup(_)
+            | State::Watch(_)
             | State::OneOf(_) => 0,
         }
     }
 
     /// Whether it counts as a read until it leaves the queue.
     fn reads_to_the_end(&self) -> bool {
-        matches!(self, State::Scan(_) | State::Backup(_) | State::Several(_))
+        matches!(
+            self,
+            State::Scan(_) | State::Backup(_) | State::Several(_) | State::Watch(_)
+        )
     }
 }
 
@@ -193,6 +200,7 @@ impl Pipeline {
     fn fill_part(&mut self, place: usize, outcome: Outcome) -> bool {
         match (&mut self.slots[place].state, outcome) {
             (State::Backup(answer), Outcome::Backup(report)) => answer.report = Some(report),
+            (State::Watch(answer), outcome) => answer.outcome = Some(outcome),
             (&mut State::OneOf(at), outcome) => {
                 self.slots[place].state = State::Encoded(Vec::new());
                 for slot in self.slots.range_mut(place..) {
@@ -253,6 +261,14 @@ impl Pipeline {
     pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
         self.slots.iter().filter_map(|slot| match &slot.state {
             State::Scan(scan) => Some(scan.ticket),
+            _ => None,
+        })
+    }
+
+    /// The id of its stream of changes; there is one at most.
+    pub(crate) fn watch(&self) -> Option<u64> {
+        self.slots.iter().find_map(|slot| match &slot.state {
+            State::Watch(answer) => Some(answer.id),
             _ => None,
         })
     }

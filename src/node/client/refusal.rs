@@ -21,6 +21,9 @@ const CROSS_SITE: &str =
 
 const USE_TLS: &str = "this port speaks TLS: use https://";
 
+const FULL: &str =
+    "too many clients watch or wait here; ask another node, or watch a prefix instead of many keys";
+
 const LIMIT: &str = "limit must be a whole number above 0";
 
 const AFTER: &str = "X-KV-After must be a version as X-KV-Version spells it";
@@ -58,6 +61,7 @@ pub(crate) enum Refusal {
     BadParameter(&'static str),
     /// A read of several keys is beyond one of its limits.
     TooManyKeys,
+    TooManyWatches,
     Backup(Trouble),
     /// A consistency that cannot be met anywhere.
     BadLevel,
@@ -351,6 +355,9 @@ impl Refusal {
             Refusal::BadFormat(text) => (bad, "bad_format", (*text).into()),
             Refusal::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
             Refusal::TooManyKeys => (bad, "too_many_keys", too_many_keys()),
+            Refusal::TooManyWatches => {
+                (Status::ServiceUnavailable, "too_many_watches", FULL.into())
+            }
             Refusal::Backup(trouble) => words_of_backup(trouble),
             Refusal::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
             Refusal::Conditional => (
@@ -444,6 +451,7 @@ impl Refusal {
         matches!(
             self,
             Refusal::Store(Failure::Busy)
+                | Refusal::TooManyWatches
                 | Refusal::Unread(Reject {
                     status: Status::ServiceUnavailable,
                     ..

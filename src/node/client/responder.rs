@@ -144,7 +144,7 @@ impl Responder {
 
     /// Takes a request that has just come.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut form: Form, op: Op<'_>) {
-        if form.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_)) {
+        if form.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
             // To HTTP/1.0, the end of a long scan can be shown only by closing the connection.
             form.frame.keep_alive = false;
         }
@@ -230,6 +230,7 @@ impl Responder {
                     | State::Scan(_)
                     | State::Several(_)
                     | State::Backup(_)
+                    | State::Watch(_)
             );
             if ready && context.out.len() >= room {
                 self.has_more = true;
@@ -252,6 +253,13 @@ impl Responder {
                     Taken::Cut => return Fate::Close,
                     Taken::Done => {}
                 },
+                State::Watch(answer) => {
+                    let taken = answer.take(context, form, room, self.eof);
+                    if taken != Taken::Done {
+                        self.has_more = taken == Taken::NoRoom;
+                        return Fate::Keep;
+                    }
+                }
                 State::Several(several) => several.answer(context.encoder, context.out, form),
                 State::Write(..) | State::Read(_) | State::Held(_) | State::OneOf(_) => {
                     return Fate::Keep;
@@ -298,7 +306,8 @@ impl Responder {
         }
         let readable = match self.life {
             Life::Open => !self.eof && has_room && !self.is_blocked(context),
-            Life::Closing => false,
+            // Only reading tells that a watcher has left.
+            Life::Closing => !self.eof && self.pipeline.watch().is_some(),
             Life::Lingering { .. } => true,
         };
         // Likewise for requests that waited for room: there is some now, and nothing unsent that would wake us.

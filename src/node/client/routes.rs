@@ -24,6 +24,7 @@ pub(super) enum Target {
     Several,
     Batch,
     Scan,
+    Watch,
     Delete,
     Bytes,
     Backup,
@@ -51,6 +52,7 @@ pub(super) const ROUTES: &[Route] = &[
     // Here and at /backup writes need more, see the function `needs`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/mget", Target::Several, READS, READER),
+    route(b"/watch", Target::Watch, READS, READER),
     route(b"/metrics", Target::Metrics, READS, READER),
     route(b"/cluster", Target::Cluster, READS, READER),
     // Monitors and load balancers have no token.
@@ -66,7 +68,7 @@ pub(super) const ROUTES: &[Route] = &[
 
 // The parameters of the query; `Route::parameters` says where each list holds.
 pub(super) const OF_GET: [&str; 3] = ["key", "consistency", "r"];
-pub(super) const OF_READ: [&str; 2] = ["consistency", "r"];
+pub(super) const OF_READ: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const OF_PUT: [&str; 4] = ["consistency", "w", "ttl", "if"];
 pub(super) const OF_BATCH: [&str; 3] = ["consistency", "w", "ttl"];
 pub(super) const OF_REMOVE: [&str; 3] = ["consistency", "w", "if"];
@@ -84,6 +86,7 @@ pub(super) const OF_SCAN: [&str; 10] = [
     "count",
     "reverse",
 ];
+pub(super) const OF_WATCH: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const OF_BACKUP: [&str; 1] = ["name"];
 
 /// Every method that some route allows: the answer to `OPTIONS *`.
@@ -95,6 +98,7 @@ pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"val
   GET  /mget?key=a&key=b
   POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
   GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a
+  GET  /watch?prefix=a
   POST /delete?key=k
   GET, PUT, DELETE /kv/k   (bytes)
   GET, POST, DELETE /backup?name=n
@@ -135,6 +139,7 @@ impl Route {
             (Target::Delete, _) => &OF_DELETE,
             (Target::Several, _) => &OF_SEVERAL,
             (Target::Scan, _) => &OF_SCAN,
+            (Target::Watch, _) => &OF_WATCH,
             (Target::Backup, _) => &OF_BACKUP,
             (Target::Metrics, _) => &["format"],
             (

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::encode::spell;
 use super::json;
 use crate::base::record::{Row, State};
+use crate::base::version::Version;
 use crate::http::response::Kind;
 use crate::node::router::streams::RowWriter;
 
@@ -104,6 +105,19 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     out.extend_from_slice(b",\"version\":\"");
     out.extend_from_slice(&spell(entry.version));
     out.extend_from_slice(b"\"}\n");
+}
+
+/// The line of a key that has lost its value. A tombstone that has been purged has no version.
+pub(super) fn put_deletion(out: &mut Vec<u8>, row: Row<'_>) {
+    out.extend_from_slice(b"{\"key\":");
+    json::put_string(out, row.key);
+    out.extend_from_slice(b",\"deleted\":true");
+    let version = row.entry.shown(0).0.version;
+    if version > Version::ZERO {
+        out.extend_from_slice(b",\"version\":");
+        json::put_text(out, &spell(version));
+    }
+    out.extend_from_slice(b"}\n");
 }
 
 pub(crate) fn put_last_line(out: &mut Vec<u8>, rows: u64, cut: bool) {

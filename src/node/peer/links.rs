@@ -4,6 +4,7 @@
 //!  Idle(when to dial) ──▶ Greeting ──▶ Open ──▶ Idle ..
 //! ```
 
+use crate::base::follow::Followed;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
@@ -95,6 +96,8 @@ pub(crate) enum What {
     Whole,
     /// How it is.
     Vitals,
+    /// A page or changes for a watcher. These may wait long, and count towards no limit of the link.
+    Watch,
     /// Its newest version, or a promise.
     Canvass,
     /// A conditional write, for it to carry out.
@@ -122,6 +125,7 @@ pub(crate) enum Heard {
         partial: bool,
     },
     Vitals(Box<[u8]>),
+    Followed(Box<Followed>),
     Outbid(Version),
     Verdict {
         done: bool,
@@ -188,6 +192,7 @@ impl Heard {
                 resume: resume.map(Box::from),
             },
             Message::Same => Heard::Same,
+            Message::Observe(Observe::Followed(it)) => Heard::Followed(Box::new(it.into_owned())),
             Message::Observe(Observe::Told { vitals }) => Heard::Vitals(vitals.into()),
             Message::Heads { heads, resume } => Heard::Heads {
                 heads,

@@ -242,13 +242,13 @@ impl Peers {
             what,
             bytes: 0,
         });
-        link.requests += 1;
+        link.requests += usize::from(what != What::Watch);
         if link.out.is_empty() {
             self.dirty.push(token);
         }
         let before = link.out.len();
         frame::put(link.out.end(), id, message);
-        let bytes = link.out.len() - before;
+        let bytes = (link.out.len() - before) * usize::from(what != What::Watch);
         peer.asked_bytes += bytes;
         if let Some(request) = self.requests.get_mut(id) {
             request.bytes = bytes;
@@ -480,7 +480,7 @@ impl Peers {
             let Some(request) = self.requests.remove(frame.id) else {
                 continue;
             };
-            self.link(spot).requests -= 1;
+            self.link(spot).requests -= usize::from(request.what != What::Watch);
             self.peers[spot.node.index()].asked_bytes -= request.bytes;
             let event = match request.what {
                 What::Ping => health::Event::Pong,

@@ -237,6 +237,7 @@ impl Served {
                 (true, !digest_only)
             }
             Message::Scan(_) | Message::Order(Order::Promise { .. }) => (true, true),
+            Message::Observe(Observe::Follow(_)) => (true, true),
             _ => (false, false),
         };
         // One read of the socket may hold a thousand requests for a value of 8 MiB.
@@ -263,6 +264,7 @@ impl Served {
             Message::Read { key, digest_only } => context.read(to, key, digest_only, Heed::Nothing),
             Message::Scan(scan) => context.scan(to.job, scan),
             Message::Compare(compare) => context.compare(to.job, compare),
+            Message::Observe(Observe::Follow(follow)) => context.follow(to.job, follow),
             Message::Observe(Observe::Tell) => {
                 context.inquiries.push(to.job);
                 Ok(())

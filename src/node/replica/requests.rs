@@ -1,7 +1,10 @@
 //! What other members ask of this node as a replica: writes, reads, pages of scans and comparisons of our shards.
 
+use std::borrow::Cow;
+
 use super::link::{Answers, Context};
 use crate::base::condition::Proposal;
+use crate::base::follow::Follow;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
@@ -158,6 +161,19 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Tells a peer the changes of a shard. The answer goes to the job.
+    pub(super) fn follow(&mut self, job: Job, follow: Box<Follow>) -> Result<(), Why> {
+        self.may_ask_for(follow.shard)?;
+        if self
+            .members
+            .is_partial_in(follow.slices.as_deref().unwrap_or(&Slices::ALL))
+        {
+            return Err(Why::Partial);
+        }
+        self.shards.follow(follow, Asker::Peer(job));
+        Ok(())
+    }
+
     /// Compares for a peer. The answer goes to the job.
     pub(super) fn compare(&mut self, job: Job, compare: Compare<'_>) -> Result<(), Why> {
         self.may_ask_for(compare.shard)?;
@@ -216,6 +232,7 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
                 resume: page.resume.as_deref(),
             });
         }
+        Reply::Followed(Ok(it)) => give(&Message::Observe(Observe::Followed(Cow::Borrowed(it)))),
         Reply::Json(json) => give(&Message::Observe(Observe::Told {
             vitals: json.as_bytes(),
         })),
@@ -235,6 +252,7 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
         | Reply::Bound(Err(failure))
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
+        | Reply::Followed(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => give(&refusal(*failure)),
         // No request of a peer has such an answer.

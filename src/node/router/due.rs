@@ -36,8 +36,10 @@ impl Router {
     /// When the next deadline, hedge, comparison, dial or ping is due, if nothing arrives before.
     pub(crate) fn wake_at(&mut self) -> Option<Instant> {
         let survey = self.surveys.front().map(|(at, _)| *at);
+        let own = [survey, self.watches.tick_at, self.shards.followers_due_at()];
+        let own = own.into_iter().flatten().min();
         let Some(cluster) = &mut self.cluster else {
-            return survey;
+            return own;
         };
         // Most requests are finished long before their deadline.
         for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
@@ -50,7 +52,7 @@ impl Router {
         }
         let front = |queue: &VecDeque<(Instant, u64)>| queue.front().map(|(at, _)| *at);
         [
-            survey,
+            own,
             front(&cluster.deadlines),
             front(&cluster.hedges),
             Some(cluster.healing.wake_at()),
@@ -65,6 +67,8 @@ impl Router {
     pub(crate) fn look_at_dues(&mut self) {
         let now = self.now();
         self.end_surveys(now);
+        self.look_at_watches(now);
+        self.shards.look_at_followers(now);
         while let Some(ticket) = self
             .cluster
             .as_mut()

@@ -12,6 +12,7 @@
 //!  one read             read        R replicas, read repair; one copy alone: own_read
 //!  one scan             scan        over streams: rows in order
 //!                       readers     who reads which part, and who reads on when a reader is lost
+//!  changes              watch       streams, which follow one replica of each key
 //!  how is the node      survey      asks every core
 //!  backups              backup      so does this
 //!  how is the cluster   census      asks every member
@@ -40,6 +41,7 @@ mod readers;
 pub(super) mod scan;
 pub(super) mod streams;
 pub(super) mod survey;
+pub(super) mod watch;
 mod write;
 
 use std::collections::VecDeque;
@@ -56,6 +58,7 @@ use self::own_read::OwnRead;
 use self::read::Reading;
 use self::scan::ScanRun;
 use self::survey::{Recipient, Survey};
+use self::watch::Watches;
 use self::write::Writing;
 use super::counters::Written;
 use super::healing::Healing;
@@ -90,6 +93,7 @@ pub(crate) struct Router {
     /// Reads that wait for the disk or another core.
     reads_waiting: usize,
     scans: usize,
+    watches: Watches,
     /// When questions about the node's health are answered at the latest, by ticket.
     surveys: VecDeque<(Instant, u64)>,
     census: Census,
@@ -162,6 +166,7 @@ impl Router {
             decisions: Decisions::default(),
             reads_waiting: 0,
             scans: 0,
+            watches: Watches::new(),
             surveys: VecDeque::new(),
             census: Census::default(),
             dir,
@@ -381,6 +386,7 @@ impl Router {
                     self.on_page(scan, stream, page);
                 }
             }
+            Asker::Watch(ticket) => self.on_watch_reply(ticket, reply),
             Asker::Repair(ticket) => {
                 if let Reply::Applied(outcome) = reply {
                     self.on_own_repair(ticket, outcome);
@@ -495,6 +501,7 @@ impl Router {
             What::Full | What::Digest | What::Repair => {
                 self.on_peer_read(ticket, (node, what), heard);
             }
+            What::Watch => self.on_watch_heard(ticket, heard),
             What::Page(stream) => self.on_peer_page(ticket, (node, stream), heard),
             What::Handoff(_) | What::Comparison | What::Refill | What::Whole => {
                 self.heal(ticket, node, what, heard)

@@ -132,7 +132,11 @@ impl Router {
 }
 
 /// One stream for each shard of each node.
-fn streams(members: &Membership, own_shards: u16, covered: &[cover::Stream]) -> Vec<Stream> {
+pub(super) fn streams(
+    members: &Membership,
+    own_shards: u16,
+    covered: &[cover::Stream],
+) -> Vec<Stream> {
     let of_part = |part: &cover::Stream| {
         let here = part.node == members.config.me;
         let shards = match here {

@@ -188,14 +188,7 @@ impl Router {
         rows_max: usize,
     ) {
         let now = self.now();
-        let message = Message::Scan(wire::Scan {
-            shard,
-            rows_max: rows_max as u32,
-            from: range.from.as_deref(),
-            after: range.after.as_deref(),
-            to: range.to.as_deref(),
-            slices: range.slices.clone(),
-        });
+        let message = page_request(shard, range, rows_max);
         let Some(cluster) = &mut self.cluster else {
             return;
         };
@@ -318,4 +311,15 @@ impl Router {
         (run.taken, run.flows) = (true, true);
         Piece::Part(&run.body)
     }
+}
+
+pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
+    Message::Scan(wire::Scan {
+        shard,
+        rows_max: rows_max as u32,
+        from: range.from.as_deref(),
+        after: range.after.as_deref(),
+        to: range.to.as_deref(),
+        slices: range.slices.clone(),
+    })
 }

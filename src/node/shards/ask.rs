@@ -23,7 +23,7 @@ impl Shards {
 
     /// Asks another core; the asker gets its reply.
     pub(crate) fn ask(&mut self, core: usize, asker: Asker, ask: Ask) {
-        let is_page = matches!(ask, Ask::Own(OwnCopy::Scan { .. }));
+        let is_page = matches!(ask, Ask::Own(OwnCopy::Scan { .. } | OwnCopy::Follow(_)));
         self.in_flight[core] += usize::from(!is_page);
         self.counters.count(Metric::Forwarded);
         let ticket = self.tickets.insert(Ticket::Asked(asker));
@@ -37,7 +37,7 @@ impl Shards {
         ticket: u64,
         reply: Reply,
     ) -> Option<(Asker, Reply)> {
-        let is_page = matches!(reply, Reply::Page(_));
+        let is_page = matches!(reply, Reply::Page(_) | Reply::Followed(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
         match self.tickets.remove(ticket) {
             Some(Ticket::Asked(asker)) => Some((asker, reply)),
@@ -91,6 +91,7 @@ impl Shards {
                 range,
                 rows_max,
             } => self.scan(shard, range, rows_max, asker),
+            OwnCopy::Follow(follow) => self.follow(follow, asker),
             OwnCopy::Compare(question) => self.compare(*question, asker),
         }
     }

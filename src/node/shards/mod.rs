@@ -10,13 +10,14 @@
 //! comes out of [`Shards::on_done`], [`Shards::on_reply`] or [`Shards::next_arrived`].
 //!
 //! Bound: at most `MESH_IN_FLIGHT_MAX` requests to one core are unanswered; beyond that, clients get 503. The pages of
-//! a running scan are exempt (one per shard and scan, and the number of scans is limited).
+//! a scan and the requests of a watcher are exempt (one per shard, and both are limited in number).
 //!
 //! Absent: other replicas (`router`), and where rows of this node that others lack are kept (`healing`).
 
 mod apply;
 mod ask;
 mod compare;
+mod followers;
 pub(super) mod owners;
 mod pages;
 mod votes;
@@ -27,6 +28,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use self::apply::Gather;
+use self::followers::Followers;
 use self::owners::Owners;
 use self::pages::Pages;
 use super::counters::{Counters, Metric, Snapshot};
@@ -75,6 +77,7 @@ pub(crate) struct Shards {
     /// Unanswered requests to each core, pages of scans excepted.
     in_flight: Vec<usize>,
     pages: Pages,
+    followers: Followers,
     /// Whether a shard of this core is being walked over for another member.
     comparing: Rc<Cell<bool>>,
 }
@@ -151,6 +154,7 @@ impl Shards {
             last_stamped: vec![None; owners.shards_of(rt.core()).len()],
             behind: Map::default(),
             pages: Pages::default(),
+            followers: Followers::default(),
             comparing: Rc::default(),
         }
     }

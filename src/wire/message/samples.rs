@@ -1,7 +1,10 @@
 //! One message of each shape, as spelled by tests/golden/wire/frame.py.
 
+use std::borrow::Cow;
+
 use super::*;
 use crate::base::condition::Condition;
+use crate::base::follow::{Follow, Followed, Keys, Position};
 use crate::base::slices::Slice;
 use crate::wire::compare::{Sum, Window};
 
@@ -218,7 +221,38 @@ fn orders() -> Vec<Message<'static>> {
 }
 
 fn observations() -> Vec<Message<'static>> {
-    let all = [Observe::Tell, Observe::Told { vitals: b"{}" }];
+    let at = Position {
+        feed: 9,
+        number: 258,
+    };
+    let follow = |exact: bool| {
+        Observe::Follow(Box::new(Follow {
+            shard: 3,
+            keys: Keys {
+                prefix: (*b"a").into(),
+                exact,
+            },
+            slices: exact.then(|| Box::new(Slices::ALL)),
+            from: at,
+            waits: !exact,
+        }))
+    };
+    let followed = |more: bool| {
+        Observe::Followed(Cow::Owned(Followed {
+            rows: rows().into_iter().filter(|_| more).collect(),
+            next: at,
+            more,
+            lost: !more,
+        }))
+    };
+    let all = [
+        Observe::Tell,
+        Observe::Told { vitals: b"{}" },
+        follow(true),
+        follow(false),
+        followed(true),
+        followed(false),
+    ];
     all.map(Message::Observe).to_vec()
 }
 

@@ -107,6 +107,10 @@ messages.append(("Refused: Contended", 0x83, b"\x08"))
 messages += [
     ("Tell", 0x18, b""),
     ("Told", 0x98, text(b"{}")),
+    ("Follow a key in all slices", 0x19, struct.pack("<BHQQ", 5, 3, 9, 258) + text(b"a") + b"\xff" * 512),
+    ("Follow a prefix, and wait", 0x19, struct.pack("<BHQQ", 2, 3, 9, 258) + text(b"a")),
+    ("Followed: four rows, and more", 0x99, struct.pack("<BQQ", 1, 9, 258) + rows(*four)),
+    ("Followed: lost", 0x99, struct.pack("<BQQ", 2, 9, 258) + rows()),
 ]
 
 for at, (title, kind, body) in enumerate(messages):

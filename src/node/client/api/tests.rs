@@ -268,6 +268,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/get", Some(Right::Read)),
     ("GET", "/mget", Some(Right::Read)),
     ("GET", "/scan", Some(Right::Read)),
+    ("GET", "/watch", Some(Right::Read)),
     ("GET", "/kv/", Some(Right::Read)),
     ("GET", "/backup", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),

@@ -1,0 +1,77 @@
+//! `kvstore watch`: prints the lines of `/watch`, and goes on at the last `next` whenever the stream breaks.
+
+use serde_json::Value;
+
+use super::nodes::{Nodes, put_parameter};
+use super::{print, warn};
+use crate::cli::StartError;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Watch {
+    pub(super) prefix: Vec<u8>,
+    /// Only the key that equals the prefix.
+    pub(super) exact: bool,
+    pub(super) with_state: bool,
+    /// Empty: not said.
+    pub(super) after: Vec<u8>,
+}
+
+/// Runs until nobody reads the output, or a node refuses for a reason that will not pass.
+pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
+    let mut insists = false;
+    loop {
+        let mut heard = Ok(nodes.open_stream(watch.target(), insists)?);
+        let why = loop {
+            let lines = match heard {
+                Ok(lines) => lines,
+                Err(why) => break why,
+            };
+            let (shown, error) = watch.read(&lines);
+            if !print(shown)? {
+                return Ok(());
+            }
+            heard = error.map_or_else(|| nodes.more_lines(), Err);
+        };
+        warn(quiet, &format!("the stream has ended: {why}; trying again"));
+        insists = true;
+    }
+}
+
+impl Watch {
+    fn target(&self) -> String {
+        let mut target = "/watch".to_owned();
+        put_parameter(
+            &mut target,
+            if self.exact { "key" } else { "prefix" },
+            &self.prefix,
+        );
+        put_parameter(
+            &mut target,
+            "state",
+            if self.with_state { b"yes" } else { b"no" },
+        );
+        put_parameter(&mut target, "after", &self.after);
+        target
+    }
+
+    /// Notes the last `next`. Returns the lines before an error, and its message.
+    fn read<'a>(&mut self, lines: &'a [u8]) -> (&'a [u8], Option<String>) {
+        let mut shown = 0;
+        for line in lines
+            .split_inclusive(|byte| *byte == b'\n')
+            .filter(|line| line.ends_with(b"\n"))
+        {
+            if !line.starts_with(b"{\"key\":") {
+                let told: Value = serde_json::from_slice(line).unwrap_or_default();
+                if let Some(message) = told["message"].as_str() {
+                    return (&lines[..shown], Some(message.to_owned()));
+                }
+                if let Some(next) = told["next"].as_str() {
+                    self.after = next.into();
+                }
+            }
+            shown += line.len();
+        }
+        (&lines[..shown], None)
+    }
+}

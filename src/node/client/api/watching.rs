@@ -1,0 +1,82 @@
+//! Pure. The queries of `/watch`, and of reads that wait.
+
+use super::{NO_KEY, Op, judge_key, parameters};
+use crate::base::follow::Keys;
+use crate::base::level::Level;
+use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX};
+use crate::base::units::parse_seconds;
+use crate::base::version::Version;
+use crate::http::fields;
+use crate::http::request::{Accept, Request};
+use crate::node::client::refusal::Refusal;
+use crate::node::client::routes::OF_WATCH;
+use crate::node::client::watch::{Manner, Poll, Wanted};
+use crate::node::router::watch::bookmark::Bookmark;
+
+pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
+    let [prefix, key, after, state] = parameters(request, &OF_WATCH)?;
+    let exact = key.is_some();
+    let prefix = match (prefix, key) {
+        (Some(_), Some(_)) => {
+            return Err(Refusal::BadParameter("watch takes key or prefix, not both"));
+        }
+        (Some(prefix), None) if prefix.len() > KEY_BYTES_MAX => {
+            return Err(Refusal::KeyTooLong {
+                bytes: prefix.len(),
+            });
+        }
+        (None, Some(key)) => judge_key(key, NO_KEY)?,
+        (prefix, None) => prefix.unwrap_or_default(),
+    };
+    let with_state = match state.as_deref() {
+        None | Some(b"yes" | b"true" | b"True" | b"1") => true,
+        Some(b"no" | b"false" | b"False" | b"0") => false,
+        Some(_) => return Err(Refusal::BadParameter("state is yes or no")),
+    };
+    // An EventSource repeats its first query, so the field is the later of the two.
+    let pairs = fields::pairs(request.fields);
+    let last = pairs
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
+    let after = last
+        .map(|(_, id)| *id)
+        .or(after.as_deref())
+        .filter(|it| !it.is_empty());
+    Ok(Op::Watch(Box::new(Wanted {
+        keys: Keys {
+            prefix: prefix.into(),
+            exact,
+        },
+        after: after
+            .map(Bookmark::parse)
+            .or(with_state.then(Bookmark::default)),
+        manner: match Accept::names(request.fields, "text/event-stream") {
+            true => Manner::Events,
+            false => Manner::Lines,
+        },
+        authorization: request.authorization.map(Box::from),
+    })))
+}
+
+/// A read of one key whose query has `wait`.
+pub(super) fn poll(
+    request: &Request<'_>,
+    key: &[u8],
+    (level, after): (Level, Version),
+    wait: &[u8],
+) -> Result<Op<'static>, Refusal> {
+    let wait = str::from_utf8(wait)
+        .ok()
+        .and_then(parse_seconds)
+        .filter(|wait| *wait <= POLL_WAIT_MAX);
+    let wait = wait.ok_or(Refusal::BadParameter("wait is at most 10 minutes: a whole number of seconds, or with a unit as in 500ms, 60s, 5m"))?;
+    Ok(Op::Watch(Box::new(Wanted {
+        keys: Keys {
+            prefix: key.into(),
+            exact: true,
+        },
+        after: Some(Bookmark::default()),
+        manner: Manner::Poll(Poll { wait, level, after }),
+        authorization: request.authorization.map(Box::from),
+    })))
+}

@@ -1,0 +1,283 @@
+//! The answers of `/watch`, as lines or as server-sent events, and of reads that wait.
+//!
+//! A read that waits watches its key only to learn when to read: the answer is that of an ordinary read.
+
+use std::time::Duration;
+
+use super::context::Context;
+use super::encode::{Form, Tag};
+use super::refusal::Refusal;
+use super::rows::{put_deletion, put_line};
+use super::scan::Taken;
+use super::tokens::Right;
+use crate::base::follow::Keys;
+use crate::base::level::Level;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::http::response::{Kind, Stream};
+use crate::http::status::Status;
+use crate::node::mailbox::Place;
+use crate::node::mesh::Failure;
+use crate::node::router::outcome::Outcome;
+use crate::node::router::watch::bookmark::Bookmark;
+use crate::node::router::watch::machine::Event;
+
+/// What a request asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub keys: Keys,
+    /// `None`: from now on.
+    pub after: Option<Bookmark>,
+    pub manner: Manner,
+    /// Judged again whenever something is sent: the token may have been withdrawn.
+    pub authorization: Option<Box<[u8]>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Manner {
+    Lines,
+    Events,
+    Poll(Poll),
+}
+
+/// How long to wait, and how to read then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Poll {
+    pub wait: Duration,
+    pub level: Level,
+    pub after: Version,
+}
+
+/// The answer, as far as it has left.
+pub(crate) struct WatchAnswer {
+    /// Of the stream in the router.
+    pub id: u64,
+    wanted: Wanted,
+    place: Place,
+    /// Set once the head has left.
+    stream: Option<Stream>,
+    /// The rest is for a read that waits: how long, whether the state has named its key, and the read itself.
+    until: Option<Instant>,
+    is_named: bool,
+    is_reading: bool,
+    pub outcome: Option<Outcome>,
+}
+
+impl WatchAnswer {
+    pub(super) fn start(
+        context: &mut Context<'_>,
+        place: Place,
+        mut wanted: Wanted,
+    ) -> Result<WatchAnswer, Refusal> {
+        let (level, until) = match wanted.manner {
+            Manner::Poll(poll) => (poll.level, Some(context.now + poll.wait)),
+            Manner::Lines | Manner::Events => (Level::One, None),
+        };
+        context.router.read_needed(level)?;
+        let id = context.router.start_watch(
+            place.token,
+            wanted.keys.clone(),
+            wanted.after.take(),
+            until,
+        );
+        Ok(WatchAnswer {
+            id: id.ok_or(Refusal::TooManyWatches)?,
+            wanted,
+            place,
+            stream: None,
+            until,
+            is_named: false,
+            is_reading: false,
+            outcome: None,
+        })
+    }
+
+    /// As [`ScanAnswer::take`](super::scan::ScanAnswer::take). `has_left`: the client has closed its side.
+    pub(super) fn take(
+        &mut self,
+        context: &mut Context<'_>,
+        form: Form,
+        bytes_max: usize,
+        has_left: bool,
+    ) -> Taken {
+        let admitted = context
+            .admission
+            .tokens
+            .judge(self.wanted.authorization.as_deref(), Right::Read);
+        let taken = match (admitted, self.wanted.manner) {
+            (Err(bad), _) => Err(bad.into()),
+            (_, Manner::Poll(poll)) => self.poll(context, form, poll, has_left),
+            _ if context.stopping => Err(Failure::Closed.into()),
+            _ if has_left || form.frame.head_only => {
+                self.started(context, form).end(context.out);
+                Ok(Taken::Done)
+            }
+            _ => self.flow(context, form, bytes_max),
+        };
+        let taken = taken.unwrap_or_else(|refusal| self.refuse(context, form, &refusal));
+        if taken == Taken::Done {
+            context.router.end_watch(self.id);
+        }
+        taken
+    }
+
+    fn started(&mut self, context: &mut Context<'_>, form: Form) -> Stream {
+        let kind = if self.is_for_browser() {
+            Kind::Events
+        } else {
+            Kind::JsonLines
+        };
+        // Without the second, nginx holds lines back until its buffer is full.
+        let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), ("X-Accel-Buffering", b"no")];
+        *self.stream.get_or_insert_with(|| {
+            form.frame
+                .start(context.out, &context.encoder.date, Status::Ok, kind, &extra)
+        })
+    }
+
+    fn is_for_browser(&self) -> bool {
+        self.wanted.manner == Manner::Events
+    }
+
+    fn refuse(&mut self, context: &mut Context<'_>, form: Form, refusal: &Refusal) -> Taken {
+        // After any status but 200 an EventSource gives up for good.
+        if self.stream.is_none() && !self.is_for_browser() {
+            context.encoder.refused(context.out, form, refusal);
+            return Taken::Done;
+        }
+        let (problem, mut text) = (refusal.problem(), Vec::new());
+        let line = serde_json::json!({"error": problem.code, "message": problem.text});
+        self.put(&mut text, |out| out.extend(format!("{line}\n").bytes()));
+        let stream = self.started(context, form);
+        stream.piece(context.out, &text);
+        stream.end(context.out);
+        Taken::Done
+    }
+
+    fn flow(
+        &mut self,
+        context: &mut Context<'_>,
+        form: Form,
+        bytes_max: usize,
+    ) -> Result<Taken, Refusal> {
+        while context.out.len() < bytes_max {
+            let text = match context.router.next_event(self.id) {
+                None => return Ok(Taken::Waiting),
+                Some(Event::Failed(failure)) => return Err(explained(context, failure)),
+                // Who has seen a part of the state cannot go on where it was before.
+                Some(Event::Begin) => self.mark("\"state\":\"begin\",", &Bookmark::default()),
+                Some(Event::End(next)) => self.mark("\"state\":\"end\",", &next),
+                Some(Event::Next(next)) => self.mark("", &next),
+                Some(Event::Rows(rows, judged_ms)) => {
+                    let mut text = Vec::with_capacity(rows.byte_len() + 80 * rows.len());
+                    for row in rows.iter() {
+                        self.put(&mut text, |out| {
+                            match row.entry.is_live(judged_ms.max(context.encoder.now_ms)) {
+                                true => put_line(out, row, true),
+                                false => put_deletion(out, row),
+                            }
+                        });
+                    }
+                    text
+                }
+            };
+            self.started(context, form).piece(context.out, &text);
+        }
+        Ok(Taken::NoRoom)
+    }
+
+    /// A line with these fields, and `next`.
+    fn mark(&self, fields: &str, next: &Bookmark) -> Vec<u8> {
+        let mut text = Vec::new();
+        if self.is_for_browser() {
+            text.extend(format!("id: {next}\n").bytes());
+        }
+        self.put(&mut text, |out| {
+            out.extend(format!("{{{fields}\"next\":\"{next}\"}}\n").bytes())
+        });
+        text
+    }
+
+    fn put(&self, out: &mut Vec<u8>, line: impl FnOnce(&mut Vec<u8>)) {
+        if !self.is_for_browser() {
+            return line(out);
+        }
+        out.extend_from_slice(b"data: ");
+        line(out);
+        out.push(b'\n');
+    }
+
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        form: Form,
+        poll: Poll,
+        has_left: bool,
+    ) -> Result<Taken, Refusal> {
+        let encoder = context.encoder;
+        if let Some(outcome) = &self.outcome {
+            encoder.answer(context.out, form, outcome);
+            return Ok(Taken::Done);
+        }
+        let news = match has_left || context.stopping || self.until <= Some(context.now) {
+            true => Some(Version::ZERO),
+            false => self.news(context, form.unless)?,
+        };
+        let Some(seen) = news.filter(|_| !self.is_reading) else {
+            return Ok(Taken::Waiting);
+        };
+        self.is_reading = true;
+        context.router.end_watch(self.id);
+        // The read may ask another replica than the one that has told.
+        let wanted = (
+            context.router.read_needed(poll.level)?,
+            poll.after.max(seen),
+        );
+        let found = context
+            .router
+            .get(&self.wanted.keys.prefix, wanted, self.place, |entry| {
+                encoder.found(context.out, form, entry)
+            });
+        Ok(found.transpose()?.map_or(Taken::Waiting, |()| Taken::Done))
+    }
+
+    /// If the key holds something else than the client knows, the least version that shows it.
+    fn news(
+        &mut self,
+        context: &mut Context<'_>,
+        known: Option<Tag>,
+    ) -> Result<Option<Version>, Refusal> {
+        while let Some(event) = context.router.next_event(self.id) {
+            let entry = match &event {
+                Event::Failed(failure) => return Err(explained(context, *failure)),
+                Event::Rows(rows, now_ms) => rows.last().map(|row| row.entry.shown(*now_ms).0),
+                Event::End(_) if !self.is_named => None,
+                Event::Begin => {
+                    self.is_named = false;
+                    continue;
+                }
+                Event::End(_) | Event::Next(_) => continue,
+            };
+            self.is_named = true;
+            let (version, is_live) = entry.map_or((Version::ZERO, false), |it| {
+                (it.version, it.value().is_some())
+            });
+            match known {
+                None if is_live => return Ok(Some(version)),
+                Some(Tag::Any) if !is_live => return Ok(Some(version)),
+                // An older value only says that this copy is behind.
+                Some(Tag::Version(known)) if !is_live || version > known => {
+                    return Ok(Some(version.max(known)));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A node that may no longer serve says why.
+fn explained(context: &Context<'_>, failure: Failure) -> Refusal {
+    let denied = context.router.read_needed(Level::One).err();
+    denied.map_or(failure.into(), Refusal::from)
+}

@@ -1,0 +1,301 @@
+//! Streams of changes, and reads that wait.
+
+use serde_json::Value;
+
+use super::*;
+use crate::base::limits::{
+    FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_BEAT, WATCHES_PER_CORE_MAX,
+};
+use crate::http::request::Method;
+
+const MOMENT: Duration = Duration::from_millis(400);
+
+/// A request whose answer is looked at later.
+struct Open<'t> {
+    town: &'t Town,
+    client: Client,
+    input: Vec<u8>,
+    next: String,
+    version: String,
+}
+
+impl Town {
+    /// By HTTP/1.0, so that lines come without chunks.
+    fn open(&self, node: u16, target: &str, fields: &str) -> Open<'_> {
+        let mut client = Client::connect(&self.client, address(node), self.world.seed());
+        let request = format!("GET {target} HTTP/1.0\r\n{fields}\r\n");
+        self.world
+            .run(&self.client, client.send(request.as_bytes()));
+        Open {
+            town: self,
+            client,
+            input: Vec::new(),
+            next: String::new(),
+            version: String::new(),
+        }
+    }
+
+    fn set(&self, key: &str, value: &str) {
+        let request = post(&format!("/kv/{key}"), value).replacen("POST", "PUT", 1);
+        assert_eq!(self.ask(A, &request), "200 OK");
+    }
+}
+
+impl Open<'_> {
+    /// The lines that come within this time, in short, without those that only say `next`.
+    fn told(&mut self, span: Duration) -> Vec<String> {
+        let town = self.town;
+        self.input
+            .extend(town.world.run(&town.client, self.client.take_for(span)));
+        let whole = memchr::memrchr(b'\n', &self.input).map_or(0, |at| at + 1);
+        let text = String::from_utf8(self.input.drain(..whole).collect()).unwrap();
+        let lines = text.lines().filter(|line| line.starts_with('{'));
+        lines
+            .filter_map(|line| self.short(&serde_json::from_str(line).unwrap()))
+            .collect()
+    }
+
+    fn short(&mut self, line: &Value) -> Option<String> {
+        let field = |name: &str| line[name].as_str().map(str::to_owned);
+        self.next = field("next").unwrap_or(self.next.clone());
+        self.version = field("version").unwrap_or(self.version.clone());
+        match field("key") {
+            Some(key) if line["deleted"] == true => Some(format!("-{key}")),
+            Some(key) => Some(format!("{key}={}", field("value")?)),
+            None => field("state").or(field("error")),
+        }
+    }
+
+    fn answer(&mut self) -> String {
+        self.town
+            .world
+            .run(&self.town.client, self.client.answer(Method::Get))
+    }
+}
+
+fn with_copies(seed: u64, copies: usize) -> Town {
+    let mut town = Town::new(seed);
+    town.copies = copies;
+    town.started()
+}
+
+#[test]
+fn a_stream_has_the_state_then_the_changes_and_goes_on_where_it_was() {
+    for copies in 1..=3 {
+        let town = with_copies(copies as u64, copies);
+        town.set("p/a?consistency=all", "1");
+        let mut all = town.open(B, "/watch?prefix=p/", "");
+        let mut one = town.open(C, "/watch?key=p/a&state=no", "");
+        assert_eq!(all.told(MOMENT), ["begin", "p/a=1", "end"]);
+        let long = "v".repeat(100_000);
+        for (key, value) in [("p/a", "2"), ("p/ab", &long), ("p/", "")] {
+            town.set("p", "elsewhere");
+            town.set(key, value);
+            assert_eq!(all.told(MOMENT), [format!("{key}={value}")]);
+        }
+        assert!(all.told(WATCH_BEAT).is_empty());
+        town.ask(A, &post("/delete?key=p/a", ""));
+        let resumed = format!("/watch?prefix=p/&after={}", all.next);
+        assert_eq!(town.open(B, &resumed, "").told(MOMENT), ["-p/a"]);
+        assert_eq!(one.told(MOMENT), ["p/a=2", "-p/a"]);
+        assert_eq!(
+            town.open(B, &resumed.replace("p/", "q"), "").told(MOMENT),
+            ["begin", "end"]
+        );
+        town.world.stop(ip_of(B));
+        assert_eq!(all.told(MOMENT), ["-p/a", "stopping"]);
+        drop(all);
+        town.world.run_for(5 * MOMENT);
+        assert_eq!(
+            town.setup(B).ended.borrow().len(),
+            town.setup(B).cores,
+            "followers hold up no stop"
+        );
+        town.boot(B);
+        town.world.run_for(10 * MOMENT);
+        assert_eq!(town.open(B, &resumed, "").told(MOMENT).len(), 4);
+    }
+}
+
+#[test]
+fn another_replica_is_followed_in_place_of_one_that_is_lost() {
+    for (lost, other) in [(B, C), (C, B)] {
+        let town = with_copies(lost.into(), 2);
+        let mut all = town.open(A, "/watch", "");
+        let mut each: Vec<_> = (0..12)
+            .map(|key| town.open(A, &format!("/watch?key={key}"), ""))
+            .collect();
+        assert_eq!(all.told(MOMENT), ["begin", "end"]);
+        town.world.pause(ip_of(lost));
+        (0..12).for_each(|key| town.set(&key.to_string(), "v"));
+        let told = all.told(SOON);
+        let last = told.rsplit(|line| line == "begin").next().unwrap();
+        for (key, one) in each.iter_mut().enumerate() {
+            let line = format!("{key}=v");
+            assert!(
+                last.contains(&line) && one.told(MOMENT).contains(&line),
+                "{line}: {told:?}"
+            );
+        }
+        town.world.kill(ip_of(other));
+        assert_eq!(all.told(2 * MOMENT), ["unavailable"]);
+        assert!(town.ask(A, &get("/watch")).starts_with("503 "));
+    }
+}
+
+#[test]
+fn a_value_is_told_as_deleted_at_its_end_also_to_who_was_away() {
+    let town = Town::whole(1);
+    town.set("a?ttl=3&w=3", "1");
+    let mut all = town.open(B, "/watch", "");
+    assert_eq!(all.told(MOMENT), ["begin", "a=1", "end"]);
+    let resumed = format!("/watch?after={}", all.next);
+    town.set("a?ttl=5", "2");
+    assert_eq!(all.told(Duration::from_secs(4)), ["a=2"]);
+    assert_eq!(all.told(Duration::from_secs(2)), ["-a"]);
+    assert_eq!(town.open(B, &resumed, "").told(MOMENT), ["begin", "end"]);
+}
+
+#[test]
+fn a_read_waits_until_the_key_holds_something_else() {
+    for node in [A, B, C] {
+        let town = with_copies(0, 2);
+        let mut key = town.open(node, "/watch?key=k", "");
+        let poll = |tag: &str, meanwhile: &dyn Fn()| {
+            let field = if tag.is_empty() {
+                String::new()
+            } else {
+                format!("If-None-Match: {tag}\r\n")
+            };
+            let (mut poll, since) = (town.open(node, "/kv/k?wait=5s", &field), town.world.now());
+            town.world.run_for(MOMENT);
+            meanwhile();
+            let answer = poll.answer().replace(" close", "");
+            format!(
+                "{} after {}",
+                answer.trim(),
+                town.world.now().since(since).as_secs()
+            )
+        };
+        assert_eq!(poll("", &|| {}), "404 Not Found after 5");
+        assert_eq!(poll("", &|| town.set("k", "1")), "200 1 after 0");
+        key.told(MOMENT);
+        let tag = format!("\"{}\"", key.version);
+        assert_eq!(poll(&tag, &|| town.set("kk", "1")), "304 after 5");
+        assert_eq!(poll(&tag, &|| town.set("k", "2")), "200 2 after 0");
+        assert_eq!(poll(&tag, &|| {}), "200 2 after 0");
+        assert_eq!(
+            poll("*", &|| town.set("k?ttl=2", "3")),
+            "404 Not Found after 2"
+        );
+        assert_eq!(poll(&tag, &|| {}), "404 Not Found after 0");
+        assert_eq!(town.metric(node, "watches"), 1);
+    }
+}
+
+/// A node that is alone, with one core and one shard.
+fn single() -> Town {
+    let town = Town::new(0);
+    town.setup(A).shards.set(1);
+    town.wipe(A, 100);
+    let alone = || crate::node::Config {
+        cluster: None,
+        ..town.config(A)
+    };
+    let started = crate::node::tests::start(
+        town.world.boot(ip_of(A), 1),
+        alone,
+        &town.setup(A).log,
+        &town.setup(A).ended,
+    );
+    crate::node::tests::until_announced(&town.world, &started);
+    town
+}
+
+#[test]
+fn who_does_not_read_holds_little_and_gets_the_state_when_too_far_behind() {
+    let town = single();
+    let mut slow = town.open(A, "/watch?prefix=p", "");
+    assert_eq!(slow.told(MOMENT), ["begin", "end"]);
+    let value = "v".repeat(100_000);
+    (0..60).for_each(|_| town.set("p", &value));
+    assert!(town.metric(A, "memory_request_bytes") < 2 << 20);
+    town.set("p", "last");
+    let items: Vec<_> = (0..FEED_KEYS_MAX)
+        .map(|key| format!(r#"{{"key":"{key}","value":""}}"#))
+        .collect();
+    town.ask(
+        A,
+        &post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(","))),
+    );
+    let told = slow.told(SOON);
+    assert_eq!(told[told.len() - 3..], ["begin", "p=last", "end"]);
+    assert_eq!(
+        town.open(A, "/watch?prefix=11", "").told(SOON).len(),
+        1111 + 2,
+        "a state of several pages"
+    );
+}
+
+#[test]
+fn streams_are_limited_never_idle_and_leave_nothing_behind() {
+    let town = single();
+    let mut all: Vec<_> = (0..WATCHES_PER_CORE_MAX)
+        .map(|_| town.open(A, "/watch", ""))
+        .collect();
+    town.world.run_for(MOMENT);
+    assert!(
+        town.ask(A, &get("/watch"))
+            .starts_with("503 too many clients watch")
+    );
+    all.truncate(1);
+    assert_eq!(all[0].told(MOMENT), ["begin", "end"]);
+    assert_eq!(town.metric(A, "watches"), 1);
+    town.world.run_for(2 * IDLE_TIMEOUT);
+    town.set("k", "1");
+    assert_eq!(all[0].told(MOMENT), ["k=1"]);
+    let resumed = format!("/watch?after={}", all.remove(0).next);
+    town.world.run_for(FEED_LINGER + SOON);
+    assert_eq!(
+        town.open(A, &resumed, "").told(MOMENT),
+        ["begin", "k=1", "end"]
+    );
+}
+
+#[test]
+fn a_value_that_had_ended_by_a_wrong_clock_is_shown_again() {
+    let town = single();
+    town.set("k?ttl=5m", "1");
+    town.world.set_skew_ms(ip_of(A), 3_600_000);
+    let mut all = town.open(A, "/watch", "");
+    assert_eq!(all.told(MOMENT), ["begin", "end"]);
+    town.world.set_skew_ms(ip_of(A), 0);
+    let resumed = town.open(A, &format!("/watch?after={}", all.next), "");
+    for mut stream in [all, resumed] {
+        assert_eq!(stream.told(MOMENT), ["begin", "k=1", "end"]);
+    }
+}
+
+#[test]
+fn bad_queries_say_what_is_allowed() {
+    let town = single();
+    for (target, words) in [
+        ("/watch?key=", "missing query parameter"),
+        ("/watch?key=a&prefix=", "not both"),
+        ("/watch?state=maybe", "yes or no"),
+        (&format!("/watch?prefix={}", "k".repeat(4097)), "4096"),
+        ("/kv/k?wait=11m", "at most 10 minutes"),
+        ("/kv/k?wait=-1", "at most 10 minutes"),
+    ] {
+        let answer = town.ask(A, &get(target));
+        assert!(
+            answer.starts_with("400 ") && answer.contains(words),
+            "{answer}"
+        );
+    }
+    assert_eq!(town.ask(A, &get("/watch").replace("GET", "HEAD")), "200 ");
+    assert_eq!(
+        town.open(A, "/watch?state=no&after=%ff", "").told(MOMENT),
+        ["begin", "end"]
+    );
+}

@@ -1,0 +1,180 @@
+//! A client that watches all keys, hangs up now and then, and folds its lines into a map. Once all is healed, that must
+//! equal a scan.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::book::Book;
+use super::client::machine;
+use super::line::{Line, plain_request};
+use super::plan::Plan;
+use super::town::Town;
+use crate::base::limits::WATCH_BEAT;
+use crate::base::time::Instant;
+use crate::http::client::put_query_value;
+use crate::http::request::Method;
+use crate::judge::answer::Reply;
+use crate::rt::Rt;
+
+/// Its number among the clients.
+const ID: u16 = 400;
+const PAUSE: Duration = Duration::from_millis(300);
+/// So many pauses may pass until the map is right.
+const ATTEMPTS: usize = 50;
+
+/// The last line of each key.
+type Lines = BTreeMap<String, Value>;
+
+struct Watcher {
+    rt: Rt,
+    rng: fastrand::Rng,
+    plan: Rc<Plan>,
+    book: Rc<Book>,
+    line: Line,
+    node: u16,
+    heard_at: Instant,
+    next: String,
+    lines: Lines,
+}
+
+impl Plan {
+    /// Every third world has a watcher.
+    #[must_use]
+    pub fn is_watched(&self) -> bool {
+        self.seed % 3 == 2
+    }
+}
+
+/// Starts it, if there is one. It ends with its audit, once the flag is set, and then clears `Book::busy`.
+pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Option<Rc<Cell<bool>>> {
+    if !plan.is_watched() {
+        return None;
+    }
+    let rt = town.world.boot(machine(ID), 1).remove(0);
+    let watcher = Watcher {
+        rt: rt.clone(),
+        rng: fastrand::Rng::with_seed(plan.seed ^ 0x7761_7463),
+        plan: Rc::clone(plan),
+        book: Rc::clone(book),
+        line: Line::new(&rt),
+        node: 1,
+        heard_at: rt.now(),
+        next: String::new(),
+        lines: Lines::new(),
+    };
+    let is_healed = Rc::default();
+    rt.spawn(watcher.work(Rc::clone(&is_healed)));
+    Some(is_healed)
+}
+
+fn parsed(lines: &[u8]) -> impl Iterator<Item = Value> {
+    serde_json::Deserializer::from_slice(lines)
+        .into_iter()
+        .map(|line| line.expect("a node sends JSON"))
+}
+
+impl Watcher {
+    async fn work(mut self, is_healed: Rc<Cell<bool>>) {
+        while !is_healed.get() {
+            self.listen().await;
+            if self.rng.u8(..16) == 0 {
+                self.line.hang_up();
+            }
+        }
+        if let Err(what) = self.audit().await {
+            self.book
+                .broken(format!("the watcher at node {}: {what}", self.node));
+        }
+        self.line.hang_up();
+        self.book.busy.set(0);
+    }
+
+    /// Takes in the lines of one pause.
+    async fn listen(&mut self) {
+        if !self.line.is_open() || self.rt.now().since(self.heard_at) > WATCH_BEAT + 4 * PAUSE {
+            if self.rng.u8(..4) == 0 {
+                self.node = self.rng.u16(1..=self.plan.nodes);
+            }
+            self.line.hang_up();
+            self.heard_at = self.rt.now();
+            self.book.step(
+                self.heard_at,
+                &format!("the watcher asks node {} after {:?}", self.node, self.next),
+            );
+        }
+        let request = format!(
+            "GET /watch?after={} HTTP/1.1\r\nHost: node\r\n\r\n",
+            self.next
+        );
+        let lines = self.line.listen(self.node, request.as_bytes(), PAUSE).await;
+        parsed(&lines).for_each(|line| self.fold(line));
+    }
+
+    fn fold(&mut self, line: Value) {
+        self.heard_at = self.rt.now();
+        if line["state"] == "begin" {
+            self.lines.clear();
+        }
+        if let Some(next) = line["next"].as_str() {
+            next.clone_into(&mut self.next);
+        }
+        if let Some(key) = line["key"].as_str()
+            && let Some(before) = self.lines.insert(key.to_owned(), line.clone())
+            && line["version"].as_str().is_some_and(|it| Some(it) < before["version"].as_str())
+            // A conditional write that no majority has taken may be undone.
+            && !key.starts_with('c')
+        {
+            self.book
+                .broken(format!("the watcher is told {line} after {before}"));
+        }
+    }
+
+    async fn audit(&mut self) -> Result<(), String> {
+        let (mut other, patience) = (Line::new(&self.rt), 2 * self.plan.timeout);
+        if self.rng.bool() {
+            self.line.hang_up();
+        }
+        let put = plain_request(Method::Put, "watched?consistency=all", Vec::new);
+        other.ask(self.node, &[put], patience).await;
+        let scan =
+            [b"GET /scan?format=ndjson&consistency=all HTTP/1.1\r\nHost: node\r\n\r\n".to_vec()];
+        let mut verdict = Err("no scan is answered".to_owned());
+        for _ in 0..ATTEMPTS {
+            self.listen().await;
+            let Reply::Answer {
+                status: 200, body, ..
+            } = other.ask(self.node, &scan, patience).await.remove(0).0
+            else {
+                continue;
+            };
+            let all: Lines = parsed(&body)
+                .filter_map(|line| Some((line["key"].as_str()?.to_owned(), line)))
+                .collect();
+            let told = |key| self.lines.get(key).filter(|line| line["deleted"] != true);
+            let Some(key) = all
+                .keys()
+                .chain(self.lines.keys())
+                .find(|key| told(*key) != all.get(*key))
+            else {
+                verdict = Ok(());
+                break;
+            };
+            verdict = Err(format!(
+                "it has {:?}, and a scan {:?}",
+                self.lines.get(key),
+                all.get(key)
+            ));
+            // Replicas may differ in a key that nobody has read from all of them.
+            let mut path = String::new();
+            put_query_value(&mut path, key.as_bytes());
+            let get = plain_request(Method::Get, &(path + "?consistency=all"), Vec::new);
+            other.ask(self.node, &[get], patience).await;
+        }
+        other.hang_up();
+        verdict
+    }
+}
