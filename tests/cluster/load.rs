@@ -1,6 +1,7 @@
 //! The clients of `kvstore verify` at work while nodes are killed and paused, one at a time: no promise is broken, and
 //! in the end all replicas are equal.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -57,8 +58,23 @@ fn promises_are_kept_while_nodes_die_and_pause() {
     {
         panic!("key {}: {}", broken.key, broken.text);
     }
-    let scans: Vec<_> = trio.running().map(|node| get(node, "/scan?r=1")).collect();
-    assert!(scans.windows(2).all(|pair| pair[0] == pair[1]), "{scans:?}");
+    // A hint may have died with its node, and `settle` has not read these keys.
+    for key in watched
+        .calls
+        .iter()
+        .map(|call| call.key)
+        .collect::<BTreeSet<_>>()
+    {
+        get(trio.node(0), &format!("/get?key=k{key}&r=3"));
+    }
+    until("equal", || {
+        let scans: Vec<_> = trio.running().map(|node| get(node, "/scan?r=1")).collect();
+        scans
+            .windows(2)
+            .all(|pair| pair[0] == pair[1])
+            .then_some(())
+            .ok_or(format!("{scans:?}"))
+    });
 }
 
 /// Kills one node and starts it again, then pauses another one for a while.
