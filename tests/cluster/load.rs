@@ -67,14 +67,8 @@ fn promises_are_kept_while_nodes_die_and_pause() {
     {
         get(trio.node(0), &format!("/get?key=k{key}&r=3"));
     }
-    until("equal", || {
-        let scans: Vec<_> = trio.running().map(|node| get(node, "/scan?r=1")).collect();
-        scans
-            .windows(2)
-            .all(|pair| pair[0] == pair[1])
-            .then_some(())
-            .ok_or(format!("{scans:?}"))
-    });
+    let scans: Vec<_> = trio.running().map(|node| get(node, "/scan?r=1")).collect();
+    assert!(scans.windows(2).all(|pair| pair[0] == pair[1]), "{scans:?}");
 }
 
 /// Kills one node and starts it again, then pauses another one for a while.

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::client::Connection;
 
 /// A start, or a stop, that takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A directory for one test, below `target/tmp`, removed at its end.
 pub(crate) fn scratch() -> TempDir {

@@ -172,7 +172,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
         shell(
             &format!("{client} -tls1_1 -cipher DEFAULT@SECLEVEL=0"),
             1,
-            "",
+            "SSL alert number",
         );
     }
 }

@@ -2,12 +2,14 @@
 //! `src/node/client/api.rs`.
 
 use std::fs::Permissions;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::authority::replace;
 use crate::client::{Answer, Connection};
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, PATIENCE, command, output, scratch};
 use crate::start::refused;
 
 const OLD: &str = "the-old-token-of-all-clients";
@@ -116,6 +118,30 @@ fn a_removed_token_ends_on_open_connections_and_a_bad_file_changes_nothing() {
     expect(OLD, 401);
     expect(third, 200);
     expect(READER, 200);
+}
+
+#[test]
+fn a_stream_ends_with_its_token_and_shows_nothing_more() {
+    let dir = scratch();
+    let mut node = guarded(dir.path(), &[]);
+    let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let watch = request("GET /watch", OLD, "").replace("HTTP/1.1", "HTTP/1.0");
+    stream.write_all(watch.as_bytes()).unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    replace(&dir.path().join("tokens"), NEW);
+    assert!(node.has_printed("tokens were read again"));
+    let mut writer = node.connect();
+    writer
+        .send(request("PUT /kv/a", NEW, "private").as_bytes())
+        .unwrap();
+    assert_eq!(next(&mut writer).status, 200);
+    let mut last = String::new();
+    for line in BufReader::new(stream).lines() {
+        last = line.unwrap();
+        assert!(!last.contains("private"), "{last}");
+    }
+    assert!(last.contains(r#""error":"wrong_token""#), "{last}");
 }
 
 #[test]

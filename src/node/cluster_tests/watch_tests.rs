@@ -97,6 +97,12 @@ fn a_stream_has_the_state_then_the_changes_and_goes_on_where_it_was() {
         town.ask(A, &post("/delete?key=p/a", ""));
         let resumed = format!("/watch?prefix=p/&after={}", all.next);
         assert_eq!(town.open(B, &resumed, "").told(MOMENT), ["-p/a"]);
+        let field = format!("Last-Event-ID: {}\r\n", all.next);
+        assert_eq!(
+            town.open(B, "/watch?prefix=p/&after=0", &field)
+                .told(MOMENT),
+            ["-p/a"]
+        );
         assert_eq!(one.told(MOMENT), ["p/a=2", "-p/a"]);
         assert_eq!(
             town.open(B, &resumed.replace("p/", "q"), "").told(MOMENT),

@@ -138,7 +138,7 @@ fn tables_that_read_back_damaged_refuse_writers_and_are_reported_once() {
                 .all(|pair| ends(pair[0]) != ends(pair[1])),
             "{told:?}"
         );
-        let begun = flushes.iter().filter(|line| !ends(line)).count();
+        let begun = told.iter().filter(|line| !ends(line)).count();
         assert!(shared.job_failures() > begun as u64, "{told:?}");
         disk.end_rot();
         rt.sleep(LONG).await;
