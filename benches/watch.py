@@ -97,16 +97,16 @@ def in_bulk(node):
     print(f"batches of 1000 rows to 10 streams: {(costs[1] - costs[0]) / 10:.2f} us of CPU per line")
 
 
-def status_page(nodes):
+def census(nodes):
     costs = []
-    for is_open in (False, True):
+    for is_asked in (False, True):
         before = sum(node.cpu_us() for node in nodes)
         for _ in range(5):
-            if is_open:
+            if is_asked:
                 nodes[0].ask("GET", "/cluster")
             time.sleep(2)
         costs.append((sum(node.cpu_us() for node in nodes) - before) / 1e5)
-    print(f"three idle members together: {costs[0]:.2f} % of a core, with a status page open {costs[1]:.2f} %")
+    print(f"three idle members together: {costs[0]:.2f} % of a core, with GET /cluster every 2 s {costs[1]:.2f} %")
 
 
 resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
@@ -114,6 +114,6 @@ with cluster(1) as [alone]:
     in_bulk(alone)
     fan_out("a node alone", alone)
 with cluster(3) as members:
-    status_page(members)
+    census(members)
     for at, member in enumerate(members, 1):
         fan_out(f"member {at} of 3, N=1", member)

@@ -51,21 +51,13 @@ pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
 /// The `Authorization` a command sends. Its token is read like a node's, but from the environment only, and it is the
 /// first one if there are several in a file.
 pub(super) fn of_client() -> Result<Option<String>, StartError> {
-    in_environment("CLIENT_TOKEN", |settings| &settings.token)
-}
-
-/// The `Authorization` for the token in the variable `name`, or in the file that `name` with `_FILE` names.
-pub(super) fn in_environment(
-    name: &str,
-    source: fn(&Settings) -> &TokenSource,
-) -> Result<Option<String>, StartError> {
-    let names = [name, &format!("{name}_FILE")];
+    let names = ["CLIENT_TOKEN", "CLIENT_TOKEN_FILE"];
     let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|it| name == it));
     let mut settings = Settings::defaults();
     let found = settings
         .apply_environment(variables)
         .map_err(refused)
-        .and_then(|_| listed(&settings, source(&settings), name));
+        .and_then(|_| listed(&settings, &settings.token, "CLIENT_TOKEN"));
     match found {
         Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {token}"))),
         // These commands use 1 for a verdict.
