@@ -41,7 +41,18 @@ tests:
         values: "1209700x5"
       - series: kvstore_certificate_end_timestamp_seconds{instance="b:1"}
         values: "0x5"
+      - series: kvstore_reload_failed{instance="a:1"}
+        values: "0 1x6 0"
     alert_rule_test:
+      - alertname: KvstoreReloadFailed
+        eval_time: 5m
+      - alertname: KvstoreReloadFailed
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations: { summary: "a:1 cannot use a file of tokens or certificates; see its node.log" }
+      - alertname: KvstoreReloadFailed
+        eval_time: 8m
       - alertname: KvstoreCertificateEnds
         eval_time: 1m
       - alertname: KvstoreCertificateEnds
