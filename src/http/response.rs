@@ -196,6 +196,11 @@ pub enum Kind {
     Metrics,
     /// Server-sent events.
     Events,
+    /// This and the following are for files of the program only: a browser runs them, so never for stored values.
+    Html,
+    Script,
+    Style,
+    Svg,
 }
 
 impl Kind {
@@ -206,6 +211,10 @@ impl Kind {
             Kind::Json => b"Content-Type: application/json\r\n",
             Kind::JsonLines => b"Content-Type: application/x-ndjson\r\n",
             Kind::Events => b"Content-Type: text/event-stream\r\n",
+            Kind::Html => b"Content-Type: text/html; charset=utf-8\r\n",
+            Kind::Script => b"Content-Type: text/javascript; charset=utf-8\r\n",
+            Kind::Style => b"Content-Type: text/css; charset=utf-8\r\n",
+            Kind::Svg => b"Content-Type: image/svg+xml\r\n",
             Kind::Metrics => b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n",
         }
     }

@@ -21,11 +21,13 @@ mod client;
 mod process;
 
 mod backup;
+mod browser;
 mod census;
 mod damage;
 mod load;
 mod namespaces;
 mod order;
+mod page;
 mod quorum;
 mod strangers;
 mod tls;

@@ -14,6 +14,7 @@ use super::routes::{self, ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, needs};
 use super::rows::Shown;
 use super::terms::{self, Terms};
 use super::tokens::Right;
+use super::ui;
 use super::watch::Wanted;
 use crate::base::level::Level;
 use crate::base::limits::{
@@ -70,6 +71,8 @@ pub(crate) enum Op<'a> {
     Backup(Box<Order>),
     /// Of the API, as OpenAPI.
     Description,
+    /// A file of the status page.
+    Page(&'static ui::File),
     /// A member dials: the connection is to become its link.
     Peer,
     Metrics {
@@ -262,6 +265,9 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
             backup(request)?
         }
         (Target::Description, Method::Get | Method::Head) => Op::Description,
+        (Target::Page, Method::Get | Method::Head) => {
+            Op::Page(ui::File::at(request.path).ok_or(Refusal::UnknownPath)?)
+        }
         _ => return Err(Refusal::Method { allow: route.allow }),
     };
     Ok(Asked::Whole(op))
@@ -438,6 +444,7 @@ impl Op<'_> {
             Op::Watch(wanted) => Op::Watch(wanted),
             Op::Backup(order) => Op::Backup(order),
             Op::Description => Op::Description,
+            Op::Page(file) => Op::Page(file),
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
             Op::Cluster => Op::Cluster,
@@ -475,6 +482,7 @@ impl Op<'_> {
             | Op::Cluster
             | Op::Ready
             | Op::Description
+            | Op::Page(_)
             | Op::Peer
             | Op::Front { .. }
             | Op::Options { .. } => Access::None,

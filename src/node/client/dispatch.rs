@@ -44,6 +44,10 @@ impl Responder {
             Op::Description => {
                 return self.put(context, form, |out| encoder.description(out, form));
             }
+            Op::Page(file) => {
+                let write = |out: &mut Vec<u8>| file.answer(out, form.frame, &encoder.date);
+                return self.put(context, form, write);
+            }
             Op::Backup(order) => match context.router.backup(place, *order) {
                 Ok(()) => Ok(State::Backup(Box::new(BackupAnswer::new(place)))),
                 Err(failure) => Err(failure.into()),

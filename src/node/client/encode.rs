@@ -6,7 +6,7 @@ use super::admission;
 use super::json;
 use super::metrics;
 use super::refusal::Refusal;
-use super::{openapi, routes};
+use super::{openapi, routes, ui};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
 use crate::http::date::Date;
@@ -352,7 +352,7 @@ impl Encoder {
         frame.answer(out, date, Status::NoContent, Kind::Text, shown, b"");
     }
 
-    /// What somebody sees who opens the address in a browser, and a balancer that asks for `/`. `word`: the node's
+    /// What curl and a balancer get for `/`; a browser goes on to the status page. `word`: the node's
     /// state; `endpoints`: the client may know them.
     fn front(&self, out: &mut Vec<u8>, form: Form, word: &str, endpoints: bool) {
         let mut body = format!("kvstore {}: {word}\n", env!("CARGO_PKG_VERSION"));
@@ -362,7 +362,7 @@ impl Encoder {
             body.push('\n');
         }
         let (frame, date, body) = (form.frame, &self.date, body.as_bytes());
-        frame.answer(out, date, Status::Ok, Kind::Text, &[], body);
+        frame.answer(out, date, Status::Ok, Kind::Text, &[ui::FROM_FRONT], body);
     }
 
     fn count(&self, status: Status) {

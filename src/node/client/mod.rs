@@ -35,6 +35,7 @@ pub(super) mod scan;
 mod several;
 pub(crate) mod terms;
 pub mod tokens;
+mod ui;
 mod watch;
 
 /// The names that these types had in the first release.

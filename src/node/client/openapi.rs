@@ -42,7 +42,8 @@ fn describe() -> Value {
     let words = words();
     let mut all = words["document"].clone();
     all["info"]["version"] = env!("CARGO_PKG_VERSION").into();
-    for route in ROUTES.iter().filter(|route| route.target != Target::Peer) {
+    let is_for_programs = |route: &&Route| !matches!(route.target, Target::Peer | Target::Page);
+    for route in ROUTES.iter().filter(is_for_programs) {
         let mut path = String::from_utf8_lossy(route.path).into_owned();
         if route.target == Target::Bytes {
             path.push_str("{key}");

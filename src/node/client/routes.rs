@@ -33,6 +33,7 @@ pub(super) enum Target {
     Health,
     Ready,
     Description,
+    Page,
     Peer,
     Front,
 }
@@ -64,6 +65,9 @@ pub(super) const ROUTES: &[Route] = &[
     route(b"/", Target::Front, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     route(b"/openapi.json", Target::Description, READS, READER),
+    // A browser has no token until the page has asked for one.
+    route(b"/ui", Target::Page, READS, None),
+    route(b"/ui/", Target::Page, READS, None),
 ];
 
 // The parameters of the query; `Route::parameters` says where each list holds.
@@ -103,6 +107,7 @@ pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"val
   GET, PUT, DELETE /kv/k   (bytes)
   GET, POST, DELETE /backup?name=n
   GET  /openapi.json
+  GET  /ui              (status page)
   GET  /metrics
   GET  /cluster
   GET  /health
@@ -147,6 +152,7 @@ impl Route {
                 | Target::Health
                 | Target::Ready
                 | Target::Description
+                | Target::Page
                 | Target::Peer
                 | Target::Front,
                 _,

@@ -264,6 +264,8 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/", None),
     ("GET", "/health", None),
     ("GET", "/ready", None),
+    ("GET", "/ui", None),
+    ("GET", "/ui/", None),
     ("GET", "/internal/peer", None),
     ("GET", "/get", Some(Right::Read)),
     ("GET", "/mget", Some(Right::Read)),

@@ -1,0 +1,432 @@
+// The status page: asks GET /cluster every two seconds, makes rates of its counters, judges, and draws.
+// Whatever a node says enters the document as a text node, never as markup.
+
+const INTERVAL_MS = 2000;
+const PATIENCE_MS = 5000;
+const HISTORY_MS = 300_000;
+/** Percentiles are of the writes in this time: those of one interval would be too few. */
+const WINDOW_MS = 10_000;
+/** Older figures are those of a member that has fallen silent. */
+const FRESH_MS = 3000;
+const SLICES = 4096;
+const DAY_SECONDS = 86_400;
+// As in the alerts for Prometheus.
+const CERTIFICATE_SECONDS_MIN = 14 * DAY_SECONDS;
+const CLOCK_MS_MAX = 100;
+const L0_PER_SHARD_MAX = 12;
+const DISK_FREE_MIN = 0.15;
+/** The worst first. */
+const TONES = ["bad", "warn", "note", "good"];
+const NONE = "–";
+
+// ---- Words and numbers
+
+const sum = (numbers) => numbers.reduce((all, it) => all + it, 0);
+const digits = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
+const rate = (n) => (n === undefined ? NONE : digits(n));
+const count = (n, thing) => `${digits(n)} ${thing}${n === 1 ? "" : "s"}`;
+const percent = (share) => `${Math.round(share * 100)}\u00a0%`;
+const listed = (words) => new Intl.ListFormat("en").format(words.length > 4 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
+const micros = (us) => (us < 1e3 ? `${us} µs` : us < 1e6 ? `${us / 1e3} ms` : `${us / 1e6} s`);
+
+function size(bytes) {
+  const power = Math.max(0, Math.floor(Math.log2(bytes) / 10));
+  const n = bytes / 1024 ** power;
+  return `${n.toFixed(power && n < 100 ? 1 : 0)}\u00a0${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+}
+
+function span(seconds) {
+  if (seconds >= 2 * DAY_SECONDS) return count(Math.floor(seconds / DAY_SECONDS), "day");
+  if (seconds >= 7200) return `${Math.floor(seconds / 3600)}\u00a0h`;
+  return seconds >= 120 ? `${Math.floor(seconds / 60)}\u00a0min` : `${Math.floor(seconds)}\u00a0s`;
+}
+
+// ---- Rates
+
+/** A node that is alone has no name. */
+const nameOf = (member) => member.name || location.host;
+const hasTold = (member) => member.age_ms !== undefined;
+const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
+const isAway = (member) => member.state === "down" || member.state === "mismatch";
+
+/** By name: what a member has told within the window, and the rates that this gave last. */
+let tracks = new Map();
+/** Oldest first: the time, the rates of all members together, and those of each. */
+let history = [];
+
+/** Time is the member's own uptime, so it does not matter how late its figures arrive. */
+function follow(member, { told, rates } = { told: [] }) {
+  const last = told.at(-1);
+  if (!last || member.uptime_ms < last.uptime_ms || member.requests < last.requests) return { told: [member] };
+  if (member.uptime_ms === last.uptime_ms) return { told, rates };
+  const kept = told.filter((it) => it === last || member.uptime_ms - it.uptime_ms <= WINDOW_MS);
+  const perSecond = (name) => (Math.max(0, member[name] - last[name]) * 1000) / (member.uptime_ms - last.uptime_ms);
+  const [now, then] = [member.write_times, kept[0].write_times];
+  const writes = { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
+  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors: perSecond("errors"), writes } };
+}
+
+function together(all) {
+  if (!all.length) return undefined;
+  const of = (pick) => sum(all.map(pick));
+  const counts = all[0].writes.counts.map((_, at) => of((it) => it.writes.counts[at]));
+  const writes = { ...all[0].writes, counts, count: of((it) => it.writes.count) };
+  return { requests: of((it) => it.requests), errors: of((it) => it.errors), writes };
+}
+
+function record(cluster) {
+  const at = Date.now();
+  tracks = new Map(cluster.members.filter(isFresh).map((it) => [it.name, follow(it, tracks.get(it.name))]));
+  const each = new Map([...tracks].map(([name, track]) => [name, track.rates]));
+  history = history.filter((it) => at - it.at < HISTORY_MS);
+  history.push({ at, each, all: together([...each.values()].filter(Boolean)) });
+}
+
+/** The bound of the bucket within which this share of the writes ended; the last bound if they took longer. */
+function percentile(rates, share) {
+  if (!(rates?.writes.count > 0)) return undefined;
+  const { within_us, counts, count } = rates.writes;
+  const at = counts.findIndex((n) => n >= share * count);
+  return { us: within_us.at(at), text: `${at < 0 ? ">" : "≤"} ${micros(within_us.at(at))}` };
+}
+
+// ---- What is wrong, and what to do. A finding is a tone, then the parts of one sentence.
+
+const code = (text) => el("code", {}, text);
+
+/** By the words in which a node says why it has no link to another: what follows the other's name. */
+const REMEDIES = [
+  [/cluster secret/, () => ["and this node do not share a secret: give all members the same ", code("CLUSTER_SECRET")]],
+  [/topology differs/, () => ["and this node disagree on the ring: start all members with the same ", code("-peers"), ", N, virtual nodes and zones"]],
+  [/was copied/, () => ["runs on the same data directory as another member, or on a copy: give each its own"]],
+  [/certificate/, () => ["and this node do not agree on a certificate: each needs a valid one for its name, by an authority in ", code("TLS_CA_FILE")]],
+  [/speaks (TLS|plain)/, () => ["and this node do not both speak TLS: set ", code("TLS_MODE=offer"), " until all members have it"]],
+  [/lookup address/, () => ["is not found by its name: check ", code("-peers"), " and the resolver"]],
+];
+
+function ofLink(member, cluster) {
+  const { name, state, why } = member;
+  if (state === "suspect") return ["warn", `${name} is slow to answer: if that lasts, check its load and the network.`];
+  if (!isAway(member)) return undefined;
+  // Either end may be the one with the new directory.
+  const stranger = why.match(/(\S+) has a new or another data directory/)?.[1];
+  if (stranger) {
+    const command = code(`kvstore cluster replace ${stranger}`);
+    return ["bad", `${stranger} has a new or another data directory: correct its `, code("-dir"), " or, if its disk is lost, run ", command, "."];
+  }
+  const remedy = REMEDIES.find(([words]) => words.test(why))?.[1]();
+  if (remedy) return [state === "mismatch" ? "bad" : "warn", `${name} `, ...remedy, "."];
+  return state === "mismatch" && ["bad", `${name} and ${cluster.me} refuse each other (${why}): see the log of both.`];
+}
+
+/** Members that are down for no reason that has a remedy of its own, and what all absent members cost together. */
+function* ofAbsent(cluster) {
+  const { members, n, w, r, change } = cluster;
+  const down = members.filter((it) => it.state === "down" && !ofLink(it, cluster)).map(nameOf);
+  const [is, it] = down.length > 1 ? ["are", "them"] : ["is", "it"];
+  const left = n - members.filter((it) => isAway(it) && it.role !== "joining").length;
+  const failing = [left < w && "writes", left < r && "reads"].filter(Boolean);
+  const cost = failing.length ? `${listed(failing)} ${members.length > n ? "of some keys can " : ""}fail` : "";
+  if (!down.length) {
+    if (cost) yield ["bad", `Too few members are linked, so ${cost}: mend those that are not.`];
+    return;
+  }
+  const stalls = members.some((it) => down.includes(it.name) && (it.role === "joining" || change?.waits_for?.includes(it.name)));
+  const what = `${listed(down)} ${is} down`;
+  if (cost) yield ["bad", `${what}, so ${cost}: start ${it}, or check the network.`];
+  else if (stalls) yield ["warn", `${what}, and the change of members waits: start ${it}, or run `, code("kvstore cluster cancel"), "."];
+  else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
+}
+
+const isBehind = (member) => member.l0_files > L0_PER_SHARD_MAX * member.shards;
+const isDamaged = (member) => member.gaps + member.shards_closed > 0;
+const owes = (member) => member.hint_bytes + member.dirty_slices > 0;
+const isOff = (member) => Math.abs(member.clock_offset_ms) > CLOCK_MS_MAX;
+const endsSoon = (member) => (member.certificate_seconds ?? Infinity) < CERTIFICATE_SECONDS_MIN;
+
+/** By what a member says of itself. */
+function* ofMember(member, cluster) {
+  const [name, { status, certificate_seconds: seconds }, log] = [nameOf(member), member, () => code("node.log")];
+  const clock = `The clock of ${name} is ${Math.abs(member.clock_offset_ms)} ms ${member.clock_offset_ms > 0 ? "ahead" : "behind"}`;
+  if (status === "clock_skew") yield ["bad", `${clock}, so it takes no writes: check NTP.`];
+  else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
+  if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or make room, but remove no file of its data directory.`];
+  if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or make room before puts are refused.`];
+  if (isDamaged(member)) {
+    yield cluster.n > 1
+      ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
+      : ["bad", `${name} has damaged data that nobody else has: restore a backup, or stop it and run `, code("kvstore salvage"), "."];
+  }
+  if (endsSoon(member)) {
+    yield seconds > 0
+      ? ["warn", `The certificate of ${name} ends in ${span(seconds)}: replace its files, which needs no restart.`]
+      : ["bad", `The certificate of ${name} has ended: replace its files, which needs no restart.`];
+  }
+  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates and keeps the old ones: its `, log(), " says why."];
+  if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
+  if (status === "joining") yield ["note", `${name} has just started and waits to hear from the others.`];
+  if (status === "stopping") yield ["note", `${name} is stopping.`];
+  // The rest would only repeat what is said of a member that is away.
+  if (cluster.members.some(isAway)) return;
+  if (status === "mismatch" || (status === "degraded" && !isDamaged(member))) {
+    yield ["warn", `${name} has no link to a member that this node reaches: if that lasts, its `, log(), " says why."];
+  }
+  if (status === "ok" && tracks.get(member.name)?.rates?.errors > 0) yield ["warn", `${name} answers some requests with errors: see its `, log(), "."];
+  if (owes(member) && !cluster.change) yield ["note", `${name} is sending writes that others have missed: wait for that before you stop a member.`];
+}
+
+const progress = (change) => (change.slices ? Math.floor((100 * (change.slices - change.slices_left)) / change.slices) / 100 : 1);
+
+function findings(cluster) {
+  const { members, change } = cluster;
+  const fresh = members.filter(isFresh);
+  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster)];
+  if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
+  all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
+  const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
+  if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: programs before 0.6.0 tell none, so upgrade if this lasts.`]);
+  const versions = [...new Set(fresh.map((it) => it.version))].sort();
+  if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
+  if (!all.length) all.push(["good", members.length > 1 ? `All ${members.length} members are up, and nothing needs doing.` : "The node is up, and nothing needs doing."]);
+  const distinct = new Map(all.map((finding) => [finding.map((part) => part.textContent ?? part).join(), finding]));
+  return [...distinct.values()].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
+}
+
+// ---- Drawing
+
+const byId = (id) => document.getElementById(id);
+
+function fill(node, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+  node.append(...children.flat().filter(Boolean));
+  return node;
+}
+
+const el = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
+const svg = (tag, attributes, ...children) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+const small = (...children) => el("small", {}, ...children);
+const line = (text, tone) => el("div", { class: tone || "" }, text);
+const pill = (text, tone) => el("span", { class: `pill ${tone}` }, text);
+const bar = (share, tone) => svg("svg", { class: `bar ${tone}`, "aria-hidden": true }, svg("rect", { width: `${share * 100}%`, height: "100%" }));
+const colour = (at) => `c${at % 7}`;
+
+/** Changes only what differs: a selection survives, and a screen reader does not say the same sentence again. */
+function patch(old, wanted) {
+  const [olds, news] = [[...old.childNodes], [...wanted.childNodes]];
+  olds.slice(news.length).forEach((it) => it.remove());
+  news.forEach((next, at) => {
+    const now = olds[at];
+    if (!now) old.append(next);
+    else if (now.cloneNode().isEqualNode(next.cloneNode())) patch(now, next);
+    else now.replaceWith(next);
+  });
+}
+
+const show = (id, ...children) => patch(byId(id), el("div", {}, ...children));
+
+/** How far the charts go back: they grow with the history. */
+const minutes = () => Math.max(1, Math.ceil((history.at(-1).at - history[0].at) / 60_000));
+
+/** The history of `pick`, with a gap wherever it gives nothing. */
+function chart(pick, top, tone) {
+  const [now, width_ms, runs] = [history.at(-1).at, minutes() * 60_000, [[]]];
+  for (const moment of history) {
+    const value = pick(moment);
+    if (value === undefined) runs.push([]);
+    else runs.at(-1).push([300 - (300 * (now - moment.at)) / width_ms, 100 - (100 * value) / top].map((it) => it.toFixed(1)));
+  }
+  const path = (shape) => runs.filter((run) => run.length).map(shape).join("");
+  return svg("svg", { class: `chart ${tone}`, viewBox: "0 0 300 100", preserveAspectRatio: "none", "aria-hidden": true },
+    svg("path", { class: "area", d: path((run) => `M${run[0][0]},100L${run.join(" ")}V100Z`) }),
+    svg("path", { class: "curve", d: path((run) => `M${run[0]}L${run.join(" ")}`) }));
+}
+
+/** A round number that no value of `pick` exceeds. */
+function ceiling(pick) {
+  const most = Math.max(1, ...history.map((it) => pick(it) ?? 0));
+  const unit = 10 ** Math.floor(Math.log10(most));
+  return [1, 2, 2.5, 5, 10].map((it) => it * unit).find((it) => it >= most);
+}
+
+function tile(title, figure, pick, words, tone) {
+  const top = ceiling(pick);
+  const hasValues = history.some((it) => pick(it) !== undefined);
+  return el("section", {}, el("h2", {}, title), el("p", { class: "figure" }, figure),
+    el("small", { class: "scale" }, hasValues ? words(top) : "\u00a0"), chart(pick, top, tone),
+    el("div", { class: "ends" }, small(`${minutes()} min ago`), small("now")));
+}
+
+function tiles() {
+  const { all } = history.at(-1);
+  const [p50, p99] = [0.5, 0.99].map((share) => percentile(all, share)?.text);
+  const hadErrors = history.some((it) => it.all?.errors > 0);
+  return el("div", { class: "charts" },
+    tile("Requests per second", rate(all?.requests), (it) => it.all?.requests, digits, "note"),
+    tile("Errors per second", rate(all?.errors), (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
+    tile("Time of writes, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all, 0.99)?.us, micros, "c2"));
+}
+
+function who(member, at) {
+  return [line(nameOf(member), `name ${colour(at)}`), member.zone && small(`zone ${member.zone}`),
+    hasTold(member) && small(member.version, isFresh(member) && ` · up ${span(member.uptime_ms / 1000)}`)];
+}
+
+/** A member's own word is shown where it is about itself: `degraded` and `mismatch` are mostly about others. */
+function how(member) {
+  const own = { clock_skew: "bad", disk_full: "bad", damaged: "bad", disk_low: "warn", joining: "note", stopping: "note" };
+  const status = isDamaged(member) && !own[member.status] ? "damaged" : member.status;
+  const age = hasTold(member) ? `figures from ${span(member.age_ms / 1000)} ago` : "has told no figures";
+  return [pill(member.state, { up: "good", suspect: "warn" }[member.state] ?? "bad"),
+    member.role && member.role !== "member" && pill(member.role, "note"),
+    isFresh(member) && own[status] && pill(status === "joining" ? "starting" : status.replace("_", " "), own[status]),
+    member.state !== "up" && member.why && small(member.why), !isFresh(member) && small(age)];
+}
+
+function disk({ data_bytes, disk_bytes, disk_free_bytes }) {
+  const free = disk_free_bytes / disk_bytes;
+  const room = disk_bytes > 0 ? [bar(1 - free, free < DISK_FREE_MIN ? "warn" : ""), small(`${size(disk_free_bytes)} free (${percent(free)})`)] : [];
+  return [line(`${size(data_bytes)} of data`), ...room];
+}
+
+function requests(member, rates, at) {
+  const pick = (moment) => moment.each.get(member.name)?.requests;
+  return [line(rate(rates?.requests)), chart(pick, ceiling(pick), colour(at))];
+}
+
+function certificate(member) {
+  const seconds = member.certificate_seconds;
+  const text = seconds === null ? "no TLS" : seconds > 0 ? `${span(seconds)} left` : "ended";
+  return line(text, endsSoon(member) && (seconds > 0 ? "warn" : "bad"));
+}
+
+/** The columns of figures: a title, and what a cell holds. */
+const FIGURES = [
+  ["Requests/s", requests],
+  ["Errors/s", (_, rates) => line(rate(rates?.errors), rates?.errors > 0 && "bad")],
+  ["Writes, p99", (_, rates) => [line(percentile(rates, 0.99)?.text ?? NONE), rates?.writes.count > 0 && small(`p50 ${percentile(rates, 0.5).text}`)]],
+  ["Owes others", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing"))],
+  ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn")],
+  ["Disk", disk],
+  ["Clock offset", (it) => line(it.clock_offset_ms ? `${it.clock_offset_ms > 0 ? "+" : "−"}${Math.abs(it.clock_offset_ms)} ms` : "< 100 ms", isOff(it) && "warn")],
+  ["Certificate", certificate],
+];
+
+function table(cluster) {
+  const row = (member, at) => {
+    const cell = ([label, draw]) => el("td", { "data-label": label }, hasTold(member) ? draw(member, tracks.get(member.name)?.rates, at) : line(NONE));
+    return el("tr", { class: isFresh(member) ? "" : hasTold(member) ? "silent" : "silent untold" },
+      el("td", {}, who(member, at)), el("td", {}, how(member)), FIGURES.map(cell));
+  };
+  const titles = ["Name", "State", ...FIGURES.map(([label]) => label)].map((it) => el("th", { scope: "col" }, it));
+  return el("section", { id: "members" }, el("h2", {}, "Members"),
+    el("table", {}, el("thead", {}, el("tr", {}, titles)), el("tbody", {}, cluster.members.map(row))));
+}
+
+/** One circle of the ring. `parts`: each with its `copies` and its `tone`. */
+function arcs(parts, r, width) {
+  const total = sum(parts.map((it) => it.copies));
+  let from = 0;
+  return parts.filter((it) => it.copies).map(({ copies, tone }) => {
+    const length = (100 * copies) / total;
+    const drawn = length < 100 ? Math.max(length - 0.6, length / 2) : length;
+    from += length;
+    return svg("circle", { class: tone, r, pathLength: 100, transform: "rotate(-90)", "stroke-width": width,
+      "stroke-dasharray": `${drawn} ${100 - drawn}`, "stroke-dashoffset": length - from });
+  });
+}
+
+function ring({ members, n }) {
+  const parts = members.map((it, at) => ({ ...it, name: nameOf(it), tone: colour(at) }));
+  const zones = [...new Set(members.map((it) => it.zone))].sort().map((zone, at) => {
+    const within = parts.filter((it) => it.zone === zone);
+    return { name: zone || "no zone", within, copies: sum(within.map((it) => it.copies)), tone: `z${at % 4}` };
+  });
+  const [hasZones, total] = [members.some((it) => it.zone), sum(members.map((it) => it.copies))];
+  const legend = (title, what, all, whole) => el("ul", { class: "legend" }, el("li", {}, small(title), small(what)),
+    all.map((it) => el("li", { class: it.tone }, el("span", {}, it.name), el("span", {}, percent(it.copies / whole)))));
+  const picture = svg("svg", { class: "ring", viewBox: "-50 -50 100 100", "aria-hidden": true },
+    arcs(zones.flatMap((it) => it.within), hasZones ? 36 : 42, 13), hasZones && arcs(zones, 47, 5),
+    svg("text", { y: 2 }, `${n}×`), svg("text", { y: 12 }, "each key"));
+  return el("section", { id: "ring" }, el("h2", {}, "Ring"), el("div", { class: "shares" }, picture,
+    legend("Member", "Share of keys it keeps", parts, SLICES), hasZones && legend("Zone", "Share of all copies", zones, total)));
+}
+
+function moving(change) {
+  const waits = change.waits_for?.length && small(`Still handing over: ${listed(change.waits_for)}`);
+  return el("section", { id: "change" }, el("h2", {}, "Change of members"),
+    el("p", { class: "figure" }, percent(progress(change)), small(change.what)), bar(progress(change), "note"),
+    el("div", { class: "ends" }, small(`${digits(change.slices_left)} of ${count(change.slices, "slice")} left`), waits));
+}
+
+function tell([[tone, ...sentence], ...others], title) {
+  byId("verdict").className = `verdict ${tone}`;
+  show("sentence", sentence);
+  show("others", others.map(([tone, ...parts]) => el("li", { class: tone }, parts)));
+  document.title = `${title ?? { bad: "Trouble", warn: "Warning", note: "Up", good: "Up" }[tone]} · kvstore ${location.host}`;
+}
+
+function draw(cluster) {
+  const fact = (label, value) => el("span", {}, `${label} `, el("b", {}, `${value}`));
+  const { me, n, w, r, epoch, change } = cluster;
+  show("facts", me && fact("seen from", me), fact("N", n), fact("W", w), fact("R", r), epoch > 0 && fact("epoch", epoch));
+  tell(findings(cluster));
+  show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(), table(cluster), ring(cluster));
+}
+
+// ---- Asking
+
+let token = "";
+let timer;
+/** Counts the questions, so that the answer to one that was overtaken is dropped. */
+let asked = 0;
+
+/** Resolves to `{cluster}`, to `{isLocked}`, or to `{failure}` in words. */
+async function ask() {
+  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  try {
+    const answer = await fetch("cluster", { headers, cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) });
+    if (answer.ok) return { cluster: await answer.json() };
+    const words = (await answer.text()).trim().split("\n")[0].slice(0, 200);
+    if (answer.status === 401) return { isLocked: true };
+    return { failure: `answers ${answer.status}${words && !words.startsWith("<") ? ` (${words})` : ""}: see its log` };
+  } catch {
+    return { failure: "does not answer: start it or check the network" };
+  }
+}
+
+/** Nothing is asked again until a token is entered. */
+function lock(isWrong) {
+  [token, tracks, history] = ["", new Map(), []];
+  show("facts");
+  show("cluster");
+  const words = isWrong ? "The node does not know this token" : "This node needs a token";
+  tell([[isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."]], "Token needed");
+  byId("login").hidden = false;
+  byId("token").focus();
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  const question = ++asked;
+  const { cluster, isLocked, failure } = await ask();
+  if (question !== asked) return;
+  if (isLocked) return lock(token !== "");
+  timer = setTimeout(refresh, INTERVAL_MS);
+  byId("login").hidden = true;
+  byId("cluster").className = cluster ? "" : "stale";
+  record(cluster ?? { members: [] });
+  if (cluster) draw(cluster);
+  else tell([["bad", `${location.host} ${failure}, or open this page at another member.`]], "No answer");
+}
+
+byId("login").addEventListener("submit", (event) => {
+  event.preventDefault();
+  token = byId("token").value.trim();
+  byId("token").value = "";
+  // Other characters are in no token, and fetch would refuse them.
+  if (/^[ -~]+$/.test(token)) refresh();
+  else lock(true);
+});
+// Browsers slow down the timers of a tab that is hidden.
+document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
+refresh();

@@ -1,0 +1,244 @@
+//! The status page in Chromium: against real members, and against answers made up for states that are hard to bring about.
+
+use serde_json::{Value, json};
+
+use crate::browser::Browser;
+use crate::process::{Node, scratch};
+use crate::trio::{list, member, ports, put};
+
+const TOKEN: &str = "a-token-that-may-write";
+const READ_TOKEN: &str = "a-token-that-only-reads";
+/// Makes the page ask at once, as when somebody returns to its tab.
+const ASK: &str = "document.dispatchEvent(new Event('visibilitychange'))";
+
+fn shows(browser: &mut Browser, selector: &str, words: &str) {
+    let script = format!("document.querySelector('{selector}')?.innerText");
+    browser.gives(&script, words);
+}
+
+/// Nothing sticks out, on a telephone and on a desk.
+fn fits(browser: &mut Browser) {
+    for width in [360, 1280] {
+        let screen =
+            json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        browser.call("Emulation.setDeviceMetricsOverride", screen);
+        let wide = "[...document.querySelectorAll('html, section')].filter(it => it.scrollWidth > it.clientWidth).length";
+        assert_eq!(browser.run(wide), 0, "{width} pixels");
+    }
+}
+
+#[test]
+fn the_files_need_no_token_and_may_load_nothing_foreign() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);
+    let get = |path| node.connect().get(path).expect("an answer");
+    for (path, kind) in [
+        ("/ui", "text/html"),
+        ("/ui/page.js", "text/javascript"),
+        ("/ui/page.css", "text/css"),
+        ("/ui/icon.svg", "image/svg+xml"),
+    ] {
+        let answer = get(path);
+        assert_eq!(answer.status, 200, "{path}");
+        assert!(answer.field("content-type").unwrap().starts_with(kind));
+        assert_eq!(
+            answer.field("content-security-policy").unwrap(),
+            "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
+             base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+        );
+    }
+    let others = ["/", "/ui/mod.rs", "/ui/../cluster", "/cluster"];
+    assert_eq!(others.map(|it| get(it).status), [200, 404, 404, 401]);
+}
+
+#[test]
+fn a_node_with_tokens_is_shown_to_who_enters_one() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (dir, browser) = (scratch(), &mut browser);
+    let tokens = [("CLIENT_TOKEN", TOKEN), ("CLIENT_READ_TOKEN", READ_TOKEN)];
+    let node = Node::start(dir.path(), &tokens, &["-cores", "1"]);
+    browser.open(node.port, "/");
+    shows(browser, "#sentence", "This node needs a token");
+    for (token, words) in [
+        ("a-token-that-is-wrong", "The node does not know this token"),
+        (READ_TOKEN, "The node is up, and nothing needs doing."),
+    ] {
+        fits(browser);
+        browser.call("Input.insertText", json!({"text": token}));
+        browser.run("document.querySelector('button').click()");
+        shows(browser, "#sentence", words);
+    }
+    shows(browser, "tbody", &format!("localhost:{}", node.port));
+    fits(browser);
+    let kept = "[location.pathname + location.search, document.cookie, localStorage.length + sessionStorage.length, token.value]";
+    assert_eq!(browser.run(kept), json!(["/ui", "", 0, ""]));
+    // The browser notes each refusal, and the icon that it looks for while it is at `/`.
+    browser
+        .complaints
+        .retain(|it| !it.contains("status of 401"));
+    assert_eq!(browser.complaints, [""; 0]);
+    node.kill();
+    browser.run(ASK);
+    shows(browser, "#sentence", "does not answer: start it");
+    shows(browser, ".stale", "no TLS");
+}
+
+#[test]
+fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (dir, ports, browser) = (scratch(), ports::<3>(), &mut browser);
+    let [a, b, c] = ports.map(|port| format!("localhost:{port}"));
+    let (peers, zones) = (list(&ports), format!("{a}=east,{b}=east,{c}=<u>a</u>"));
+    let start = |port: u16, secret| {
+        let settings = [("CLUSTER_ZONES", &*zones), ("CLUSTER_SECRET", secret)];
+        let flags = ["-peers", &peers, "-cores", "1"];
+        member(dir.path(), &port.to_string(), port, &settings, &flags)
+    };
+    let [first, _second, third] = ports.map(|port| start(port, "the secret of these members"));
+    browser.open(first.port, "/ui/");
+    shows(browser, "#sentence", "All 3 members are up");
+    shows(browser, "#ring", "<u>a</u> 33 % east 67 %");
+    shows(browser, "tbody", &format!("{c} zone <u>a</u>"));
+    fits(browser);
+    third.kill();
+    put(&first, "/put", "a", "1");
+    shows(browser, ".charts", "p50 ");
+    shows(browser, "#sentence", &format!("{c} is down: start it"));
+    shows(browser, ".silent", "down Connection refused");
+    shows(browser, "tbody", "B of hints");
+    let _third = start(ports[2], "a secret that nobody else has");
+    shows(
+        browser,
+        "#sentence",
+        "give all members the same CLUSTER_SECRET.",
+    );
+    fits(browser);
+    assert_eq!(browser.complaints, [""; 0]);
+}
+
+/// The answer of a node alone, made into that of three members.
+fn three_of(node: &Node) -> Value {
+    let answer = node.connect().get("/cluster").expect("an answer");
+    let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
+    let one = changed(&all["members"][0], &json!({"status": "ok"}));
+    all["members"] = ["a:1", "b:1", "c:1"]
+        .map(|name| changed(&one, &json!({"name": name})))
+        .into();
+    changed(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
+}
+
+fn changed(object: &Value, fields: &Value) -> Value {
+    let mut all = object.as_object().expect("an object").clone();
+    all.extend(fields.as_object().expect("an object").clone());
+    all.into()
+}
+
+/// Makes the page get `all`, with these fields in the last member.
+fn answer(browser: &mut Browser, all: &Value, last: &Value) {
+    let mut all = all.clone();
+    all["members"][2] = changed(&all["members"][2], last);
+    // Once `json` has resolved, the page draws before the next task.
+    browser.run(&format!(
+        "new Promise(done => {{ fetch = async () => ({{ok: true, json: async () => (setTimeout(done), {all})}}); {ASK} }})"
+    ));
+}
+
+/// What the last member says or is said to be, and the sentence for it.
+#[rustfmt::skip]
+const TROUBLES: &[(&str, &str)] = &[
+    (r#"{"state":"suspect"}"#, "c:1 is slow to answer"),
+    (r#"{"state":"down","why":"failed to lookup address"}"#, "c:1 is not found by its name: check -peers"),
+    (r#"{"state":"down","why":"the certificate has expired"}"#, "by an authority in TLS_CA_FILE."),
+    (r#"{"state":"mismatch","why":"topology differs in n"}"#, "start all members with the same -peers"),
+    (r#"{"state":"mismatch","why":"c:1 has a new or another data directory, 1f"}"#, "run kvstore cluster replace c:1."),
+    (r#"{"state":"mismatch","why":"<img src=x>"}"#, "c:1 and a:1 refuse each other (<img src=x>)"),
+    (r#"{"status":"clock_skew","clock_offset_ms":-700}"#, "The clock of c:1 is 700 ms behind, so it takes no writes"),
+    (r#"{"clock_offset_ms":200}"#, "is 200 ms ahead: check NTP."),
+    (r#"{"status":"disk_full","version":"9.0.0","l0_files":99}"#, "The disk of c:1 is full"),
+    (r#"{"status":"disk_low"}"#, "The disk of c:1 is nearly full"),
+    (r#"{"status":"degraded","gaps":1}"#, "c:1 has damaged data, which the other members send again"),
+    (r#"{"status":"degraded"}"#, "c:1 has no link to a member that this node reaches"),
+    (r#"{"certificate_seconds":300000}"#, "The certificate of c:1 ends in 3 days"),
+    (r#"{"certificate_seconds":-1}"#, "The certificate of c:1 has ended"),
+    (r#"{"reload_failed":true}"#, "c:1 cannot use a file of tokens or certificates"),
+    (r#"{"l0_files":99}"#, "c:1 writes faster than it compacts"),
+    (r#"{"dirty_slices":5}"#, "c:1 is sending writes that others have missed"),
+    (r#"{"version":"9.0.0"}"#, "and 9.0.0: finish the upgrade"),
+    (r#"{"age_ms":9000}"#, "No figures come from c:1"),
+    (r#"{"certificate_seconds":3000000}"#, "All 3 members are up"),
+];
+
+fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
+    let told = |seconds: u64, requests: u64, errors: u64, [fast, slow]: [u64; 2]| {
+        let times =
+            json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});
+        json!({"name": "d:1", "uptime_ms": seconds * 1000, "requests": requests, "errors": errors, "write_times": times})
+    };
+    answer(browser, all, &told(100, 5000, 7, [900, 0]));
+    answer(browser, all, &told(104, 9800, 9, [990, 10]));
+    shows(
+        browser,
+        "tbody tr:last-child",
+        "1,200 0.5 ≤ 2.5 ms p50 ≤ 500 µs",
+    );
+    shows(browser, ".charts", "Requests per second 1,200");
+    shows(
+        browser,
+        "#sentence",
+        "d:1 answers some requests with errors",
+    );
+    // It was started again.
+    answer(browser, all, &told(1, 10, 0, [0, 0]));
+    shows(browser, "tbody tr:last-child", "up – – –");
+}
+
+fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
+    let change =
+        json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
+    let mut all = changed(all, &json!({"epoch": 5, "change": change}));
+    let name = "kvstore-3.kvstore-peers.a-long-namespace.svc.cluster.local:8081";
+    answer(browser, &all, &json!({"role": "joining", "name": name}));
+    shows(browser, "#sentence", "The members are changing (add c:1)");
+    shows(browser, "#change", "61 %");
+    shows(
+        browser,
+        "#change",
+        "1,200 of 3,102 slices left Still handing over: b:1",
+    );
+    shows(browser, "tbody tr:last-child", "joining");
+    shows(browser, "header", "epoch 5");
+    fits(browser);
+    all["members"][1]["state"] = "down".into();
+    answer(browser, &all, &json!({"role": "joining"}));
+    shows(
+        browser,
+        "#sentence",
+        "b:1 is down, and the change of members waits",
+    );
+    answer(browser, &all, &json!({"role": "leaving", "state": "down"}));
+    shows(browser, "#sentence", "b:1 and c:1 are down, so writes fail");
+}
+
+#[test]
+fn each_trouble_has_its_sentence_and_counters_become_rates() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (dir, browser) = (scratch(), &mut browser);
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    browser.open(node.port, "/ui");
+    shows(browser, "#sentence", "The node is up");
+    fits(browser);
+    let all = three_of(&node);
+    rates_are_made_of_counters(browser, &all);
+    for (fields, words) in TROUBLES {
+        answer(browser, &all, &serde_json::from_str(fields).expect(fields));
+        shows(browser, "#sentence", words);
+    }
+    a_change_of_members_is_shown(browser, &all);
+    assert_eq!(browser.complaints, [""; 0]);
+}
