@@ -1,11 +1,12 @@
-//! `kvstore watch` and curl, while the node that they ask is killed.
+//! `kvstore watch`, curl and a browser, while the node that they ask is killed.
 
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
+use crate::browser::Browser;
 use crate::process::{command, scratch};
-use crate::trio::{Trio, list, until};
+use crate::trio::{Trio, list, member, ports, put, until};
 
 /// A program that runs until it is dropped, and prints into a file.
 struct Printing(Child, PathBuf);
@@ -71,4 +72,33 @@ fn the_command_goes_on_at_another_node_and_curl_sees_each_line_at_once() {
         Some(curl) => curl.prints("\n\ndata: {\"key\":\"p/a\",\"value\":\"2\"", 1),
         None => eprintln!("skipped: curl is not installed"),
     }
+}
+
+#[test]
+fn an_event_source_resumes_by_itself_after_a_restart() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (dir, [port]) = (scratch(), ports());
+    let start = || member(dir.path(), "node", port, &[], &["-cores", "1"]);
+    let node = start();
+    put(&node, "/put", "p/a", "1");
+    browser.open(port, "/health");
+    browser.gives("document.body.innerText", "\"status\"");
+    browser.run(
+        "lines = []; new EventSource('/watch?prefix=p/&state=no').onmessage = (event) => {
+            const line = JSON.parse(event.data);
+            lines.push(line.state ?? (line.key ? `${line.key}=${line.value}` : line.next === event.lastEventId ? 'id' : 'other'));
+        }",
+    );
+    let lines = "lines.filter((it, at) => it !== 'id' || at === 0).join(' ')";
+    browser.gives(lines, "id");
+    put(&node, "/put", "p/b", "2");
+    browser.gives(lines, "id p/b=2");
+    node.kill();
+    let _node = start();
+    // Only its `Last-Event-ID` tells the node that this stream has missed something.
+    browser.gives(lines, "id p/b=2 begin");
+    browser.gives(lines, "p/a=1");
+    browser.gives(lines, "end");
 }
