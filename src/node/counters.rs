@@ -46,7 +46,7 @@ pub(crate) enum Metric {
     ConnectionsRefused,
     /// Streams of `/watch`, and reads that wait.
     Watches,
-    /// Unfinished request bodies and unsent answers, of all connections.
+    /// Unfinished request bodies, unsent answers and TLS sessions, of all connections.
     HeldBytes,
     /// Answers with a 4xx status, a plain "Not Found" of a key excepted.
     BadRequests,

@@ -110,7 +110,7 @@ impl Net {
         self.session(token)?.binding()
     }
 
-    /// Whether a TLS handshake is under way, and how many bytes TLS holds of records that are unfinished, unread or unsent.
+    /// Whether a TLS handshake is under way, and how many bytes TLS holds: the session, and records on their way.
     #[inline]
     #[must_use]
     pub fn tls_progress(&self, token: Token) -> (bool, usize) {

@@ -92,6 +92,18 @@ fn a_member_of_another_authority_is_refused_until_its_files_are_replaced() {
     is(&other, 200, "ok");
 }
 
+#[test]
+fn members_and_commands_that_know_only_the_root_accept_a_chain() {
+    let (dir, root, ports) = (scratch(), Authority::new(), ports::<2>());
+    let nodes = ports.map(|port| {
+        let (name, flags) = (port.to_string(), ["-peers", &list(&ports)]);
+        root.issue_chain(&dir.path().join(&name));
+        member(dir.path(), &name, port, &settings("require"), &flags)
+    });
+    let put = format!("put -w 2 -url https://localhost:{} a b", ports[0]);
+    until("written to both", || run(&nodes[1], &put));
+}
+
 fn pass_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

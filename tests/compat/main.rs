@@ -9,6 +9,9 @@
     reason = "tests of the outside stand outside"
 )]
 
+#[path = "../node/authority.rs"]
+#[expect(dead_code, reason = "tests/node has clients of its own, and chains")]
+mod authority;
 #[path = "../node/client.rs"]
 #[expect(dead_code, reason = "tests/node looks at raw bytes, and puts JSON")]
 mod client;

@@ -15,8 +15,9 @@ use kvstore::rt::plain::Clock;
 use kvstore::rt::stop::Stop;
 use tempfile::TempDir;
 
+use crate::authority::{Authority, settings};
 use crate::process::{Node, command, scratch};
-use crate::trio::{get, is, list, ports, put, until};
+use crate::trio::{get, is, list, member, ports, put, until};
 
 /// Commits whose programs may still be members of a cluster.
 const RELEASED: [&str; 1] = ["7357970"];
@@ -260,4 +261,35 @@ fn conditions_begin_with_the_last_upgrade_and_end_the_way_back() {
         get(&mixed.member(0, None), "/kv/k?r=1"),
         (200, "v".to_owned())
     );
+}
+
+#[test]
+fn members_that_offer_tls_work_beside_a_released_one() {
+    let program = match released(RELEASED[0]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<3>());
+    let flags = ["-peers", &list(&ports), "-cores", "1"];
+    let secret = ("CLUSTER_SECRET", "the secret of these members");
+    let mut old = Command::new(program);
+    old.current_dir(dir.path()).env_clear().envs([secret]);
+    let mut nodes = vec![Node::try_run(old, dir.path(), ports[0], &flags).expect("it starts")];
+    let mut offering = settings("offer");
+    offering.push(secret);
+    for port in &ports[1..] {
+        let name = port.to_string();
+        authority.issue(&dir.path().join(&name), "localhost", 4000);
+        nodes.push(member(dir.path(), &name, *port, &offering, &flags));
+    }
+    nodes.iter().for_each(|node| is(node, 200, "ok"));
+    for (at, node) in nodes.iter().enumerate() {
+        put(node, "/put?w=3", "k", &value(at));
+        assert_eq!(get(&nodes[(at + 1) % 3], "/kv/k?r=3"), (200, value(at)));
+    }
+    // It tells no figures, and is up all the same.
+    let all: serde_json::Value = serde_json::from_str(&get(&nodes[1], "/cluster").1).expect("JSON");
+    let members = all["members"].as_array().expect("a list").iter();
+    let mute = members.filter(|it| it["state"] == "up" && it["age_ms"].is_null());
+    assert_eq!(mute.count(), 1, "{all}");
 }

@@ -8,6 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "../node/authority.rs"]
+#[expect(dead_code, reason = "chains: tests/node looks at")]
 mod authority;
 mod clients;
 mod conditions;

@@ -28,16 +28,27 @@ pub(crate) fn replace(path: &Path, bytes: impl AsRef<[u8]>) {
     fs::rename(next, path).expect("it is ours");
 }
 
+fn named(name: &str) -> CertificateParams {
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, name);
+    authority
+}
+
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     pub(crate) fn new() -> Authority {
-        let mut own = CertificateParams::default();
-        own.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        own.distinguished_name.push(DnType::CommonName, "authority");
+        let own = named("authority");
         Authority(
             CertifiedIssuer::self_signed(own, KeyPair::generate().expect("a key")).expect("signed"),
         )
+    }
+
+    /// An authority for which this one vouches.
+    fn intermediate(&self) -> Authority {
+        let (own, key) = (named("intermediate"), KeyPair::generate().expect("a key"));
+        Authority(CertifiedIssuer::signed_by(own, key, &self.0).expect("signed"))
     }
 
     /// Writes `ca.pem`, and `node.pem` and `node.key` for `name`, valid until `year` begins.
@@ -52,6 +63,15 @@ impl Authority {
             wanted.signed_by(&key, &self.0).expect("signed").pem(),
         );
         replace(&dir.join("node.key"), key.serialize_pem());
+    }
+
+    /// As [`Authority::issue`], by an intermediate authority whose certificate follows the node's.
+    pub(crate) fn issue_chain(&self, dir: &Path) {
+        let between = self.intermediate();
+        between.issue(dir, "localhost", 4000);
+        let own = fs::read_to_string(dir.join("node.pem")).expect("just written");
+        replace(&dir.join("node.pem"), own + &between.0.pem());
+        replace(&dir.join("ca.pem"), self.0.pem());
     }
 
     /// A connection to `localhost`, before its handshake.

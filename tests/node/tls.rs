@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{TryRecvError, channel};
+use std::time::Instant;
 
 use crate::authority::{Authority, replace, settings};
-use crate::process::{Node, command, output, scratch};
+use crate::process::{Node, PATIENCE, command, output, scratch};
 use crate::real_clients::{is_there, runs};
 use crate::start::refused;
 
@@ -206,6 +207,26 @@ fn chromium_reads_a_value() {
 }
 
 #[test]
+fn a_chain_is_sent_whole_and_a_member_without_its_intermediate_does_not_start() {
+    let (dir, root) = (scratch(), Authority::new());
+    root.issue_chain(dir.path());
+    let node = Node::start(dir.path(), &settings("require"), &[]);
+    let mut stream = root.connect(node.port);
+    put(&mut stream);
+    assert_eq!(stream.conn.peer_certificates().unwrap().len(), 2);
+    node.kill();
+    let chain = fs::read_to_string(dir.path().join("node.pem")).unwrap();
+    let own = &chain[..chain.rfind("-----BEGIN").unwrap()];
+    replace(&dir.path().join("node.pem"), own);
+    let mut member = command(dir.path());
+    member
+        .envs(settings("require"))
+        .args(["-peers", "localhost:1"]);
+    let (error, _) = refused(&output(&mut member), 1);
+    assert!(error.contains("not signed by"), "{error}");
+}
+
+#[test]
 fn files_that_cannot_serve_are_named_at_the_start() {
     let (dir, authority) = (scratch(), Authority::new());
     let path = |name: &str| dir.path().join(name);
@@ -320,4 +341,26 @@ fn requests_that_are_decrypted_and_unread_are_answered() {
     let mut answers = String::new();
     stream.read_to_string(&mut answers).unwrap();
     assert_eq!(answers.matches(" 200 OK").count(), 13);
+}
+
+#[test]
+fn idle_connections_count_as_memory_until_they_are_closed() {
+    let dir = scratch();
+    let (authority, node) = start(dir.path(), "offer");
+    let held = || {
+        let metrics = node.connect().get("/metrics").unwrap().body;
+        let metrics: serde_json::Value = serde_json::from_slice(&metrics).unwrap();
+        metrics["held_bytes"].as_u64().unwrap()
+    };
+    let mut streams: Vec<_> = (0..20).map(|_| authority.connect(node.port)).collect();
+    streams.iter_mut().for_each(put);
+    assert!(held() >= 20 * 8192, "{}", held());
+    for mut stream in streams {
+        stream.write_all(b"GET /kv/a HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_end(&mut Vec::new()).unwrap();
+    }
+    let since = Instant::now();
+    while held() > 0 {
+        assert!(since.elapsed() < PATIENCE, "{} bytes stay", held());
+    }
 }

@@ -62,7 +62,7 @@ pub(crate) struct Conn {
     mark: usize,
     /// What this connection holds according to the core's last count ([`Conn::held_bytes`]).
     pub(crate) counted: usize,
-    /// What TLS holds for it, beyond what every session takes.
+    /// What TLS holds for it.
     tls_bytes: u32,
     /// Set when a member has dialled: the core that takes over its connection, and what that core must know.
     guest: Option<Box<(usize, Guest)>>,

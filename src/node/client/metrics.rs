@@ -143,7 +143,7 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_held_bytes",
-        "Request bodies in the making and answers not sent.",
+        "Request bodies in the making, answers not sent, and TLS sessions.",
         &[("", Metric::HeldBytes)],
     ),
     (

@@ -19,6 +19,8 @@ use crate::base::planted::{self, Bug};
 pub(in crate::rt) const SCRATCH_BYTES: usize = 64 << 10;
 /// The most bytes that are encrypted before the socket has taken those in front of them.
 const SEALED_BYTES_MAX: usize = 64 << 10;
+/// What a session takes between requests: its keys, its state and the buffer that rustls keeps. Measured.
+const IDLE_BYTES: usize = 8 << 10;
 /// Every connection begins with this byte, in both directions, and no HTTP does.
 pub(in crate::rt) const FIRST_BYTE: u8 = 0x16;
 
@@ -64,9 +66,10 @@ impl Session {
         self.connection.wants_write() && self.failure.is_none()
     }
 
-    /// Memory that the other end makes it hold.
+    /// Its memory, with what the other end makes it hold.
     pub(in crate::rt) fn held_bytes(&self) -> usize {
-        self.unread.len() + self.unfinished + usize::from(self.is_ahead) * SEALED_BYTES_MAX
+        let unsent = usize::from(self.is_ahead) * SEALED_BYTES_MAX;
+        IDLE_BYTES + self.unread.len() + self.unfinished + unsent
     }
 
     /// `None` during the handshake.
