@@ -55,28 +55,27 @@ def cluster(size):
         yield nodes
 
 
-def hear(streams, keys):
-    """Reads until each stream has told so many keys."""
+def hear(streams, keys, write):
+    """Writes, and reads until each stream has told so many keys. Returns the milliseconds that this took."""
     with select.epoll() as poll:
         left = {stream.fileno(): keys for stream in streams}
         for number in left:
             poll.register(number, select.EPOLLIN)
+        since = time.perf_counter()
+        write()
         while left:
             for number, _ in poll.poll(30) or sys.exit("error: a stream is silent"):
                 text = os.read(number, 1 << 20) or sys.exit("error: a stream has ended")
-                left[number] -= text.count(b"\n") - text.count(b'"next"')
+                left[number] = left.get(number, 0) - text.count(b"\n") + text.count(b'"next"')
                 if left[number] <= 0:
-                    poll.unregister(number)
                     del left[number]
+        return (time.perf_counter() - since) * 1e3
 
 
 def fan_out(title, node):
     streams, times, before = [node.watch("key=k") for _ in range(STREAMS)], [], node.cpu_us()
     for value in range(ROUNDS):
-        since = time.perf_counter()
-        node.ask("PUT", "/kv/k", str(value))
-        hear(streams, 1)
-        times.append((time.perf_counter() - since) * 1e3)
+        times.append(hear(streams, 1, lambda: node.ask("PUT", "/kv/k", str(value))))
         time.sleep(0.05)
     each = (node.cpu_us() - before) / ROUNDS / STREAMS
     print(f"{title}: from PUT to the last of {STREAMS} streams: median {statistics.median(times):.1f} ms, "
@@ -91,8 +90,7 @@ def in_bulk(node):
     for count in (0, 10):
         streams, before = [node.watch("prefix=b/") for _ in range(count)], node.cpu_us()
         for _ in range(ROUNDS):
-            node.ask("POST", "/batch", batch)
-            hear(streams, 1000)
+            hear(streams, 1000, lambda: node.ask("POST", "/batch", batch))
         costs.append((node.cpu_us() - before) / ROUNDS / 1000)
     print(f"batches of 1000 rows to 10 streams: {(costs[1] - costs[0]) / 10:.2f} us of CPU per line")
 
