@@ -1,4 +1,4 @@
-//! Durable writes beside sockets: they go through a ring that the socket loop submits and reaps.
+//! Durable writes and short reads beside sockets: they go through a ring that the socket loop submits and reaps.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -107,6 +107,83 @@ fn writes_end_while_the_loop_sleeps() {
                     net.poll(&mut Vec::new()).expect("poll");
                 }
                 assert!(holds(&rt, &path, MANY, at_once as u8).await);
+            }
+        },
+    );
+}
+
+/// A file in which no two pages are alike, and its bytes.
+async fn patterned(rt: &Rt, path: &Path) -> (Rc<File>, Rc<[u8]>) {
+    let file = rt.open(path, Mode::Create).await.expect("create");
+    let mut buf = file.alloc(MANY * DISK_PAGE_BYTES);
+    fastrand::Rng::with_seed(1).fill(&mut buf);
+    let bytes = Rc::from(&buf[..]);
+    file.write_at(buf, 0).await.expect("write");
+    (Rc::new(file), bytes)
+}
+
+#[test]
+fn reads_and_writes_end_while_the_loop_sleeps() {
+    in_a_node(
+        "durable::reads_and_writes_end_while_the_loop_sleeps",
+        async |rt, path| {
+            let (table, bytes) = patterned(&rt, &path.with_extension("sst")).await;
+            let log = Rc::new(zeroed(&rt, &path, MANY).await);
+            let mut net = rt.net(&[]).expect("sockets");
+            for at_once in [1, 8, MANY] {
+                net.poll(&mut Vec::new()).expect("poll");
+                let left = Rc::new(Left::default());
+                left.count.set(at_once);
+                for first in 0..at_once {
+                    let (table, bytes) = (Rc::clone(&table), Rc::clone(&bytes));
+                    let (log, left) = (Rc::clone(&log), Rc::clone(&left));
+                    rt.spawn(async move {
+                        for page in (first..MANY).step_by(at_once) {
+                            let part = page * 4001..page * 4031 + 1;
+                            let read = table.read_at(part.start as u64, part.len()).await;
+                            assert!(read.expect("read") == bytes[part], "read {page}");
+                            fill(&log, page, at_once as u8).await;
+                        }
+                        left.one_less();
+                    });
+                }
+                while left.count.get() > 0 {
+                    net.park(None, &mut |cx| {
+                        *left.waiting.borrow_mut() = Some(cx.waker().clone());
+                        left.count.get() == 0
+                    })
+                    .await
+                    .expect("park");
+                    net.poll(&mut Vec::new()).expect("poll");
+                }
+                assert!(holds(&rt, &path, MANY, at_once as u8).await);
+            }
+        },
+    );
+}
+
+/// The loop polls and does not come back, so each read has to submit and reap by itself.
+#[test]
+fn a_read_brings_all_bytes_or_fails_whatever_became_of_those_before() {
+    in_a_node(
+        "durable::a_read_brings_all_bytes_or_fails_whatever_became_of_those_before",
+        async |rt, path| {
+            let (file, bytes) = patterned(&rt, &path).await;
+            let mut net = rt.net(&[]).expect("sockets");
+            let end = bytes.len();
+            for (from, len) in [(0, 1), (end - 9, 9), (end - 9, 10), (end, 1), (5, 9000)] {
+                net.poll(&mut Vec::new()).expect("poll");
+                for page in 0..20 {
+                    let abandoned = async { drop(file.read_at(page * PAGE, 9000).await) };
+                    begun(&mut pin!(abandoned)).await;
+                }
+                let read = file.read_at(from as u64, len).await;
+                let wanted = bytes.get(from..from + len);
+                assert!(
+                    read.as_deref().map_err(io::Error::kind)
+                        == wanted.ok_or(io::ErrorKind::UnexpectedEof),
+                    "{len} bytes from {from}"
+                );
             }
         },
     );

@@ -21,15 +21,15 @@
 //!
 //! What would wake the executor from its sleep, and how a doze deals with it:
 //! - sockets: they are in the set.
-//! - durable writes: they have a ring of their own, which is in the set (`durable.rs`). The kernel finishes most of
-//!   them on this thread, which it interrupts for that; the rest make the ring readable.
+//! - durable writes and short reads: they have a ring of their own, which is in the set (`durable.rs`). The kernel
+//!   finishes most of them on this thread, which it interrupts for that; the rest make the ring readable.
 //! - other disk operations: while one is in flight the core does not doze (`turn.rs`). Its end would interrupt the doze
 //!   too, unless a kernel worker did the work: that only fills a ring which is in no set.
 //! - other cores: they wake whatever waker is registered, which here is an [`Alarm`]: a flag if this core is awake, and
 //!   an eventfd in the set if it sleeps.
 //! - timers of other tasks, the blocking thread, pings of the watchdog: late by at most two dozes (`turn.rs`), because
-//!   a doze that brings nothing is followed by a park, an interrupted one by a turn (or, while durable writes are in
-//!   flight, by another doze), and none begins when the reactor is due for a turn.
+//!   a doze that brings nothing is followed by a park, an interrupted one by a turn (or, while the ring is
+//!   busy, by another doze), and none begins when the reactor is due for a turn.
 
 #![expect(unsafe_code, reason = "eventfd has no safe wrapper")]
 

@@ -1,4 +1,4 @@
-//! Durable writes, on an io_uring of the core's own beside those of glommio.
+//! Durable writes and short reads, on an io_uring of the core's own beside those of glommio.
 //!
 //! ```text
 //! begin ─▶ submission queue ─ submit: one io_uring_enter ─▶ kernel: write, flush ─▶ completion queue ─ reap ─▶ waker
@@ -20,17 +20,22 @@
 //! no loop to reap: its writes go through glommio. In case the loop waits for something else, each write submits and
 //! reaps by itself now and then.
 //!
-//! Invariants: buffer and file belong to the write until the kernel has answered, even if nobody waits any more; no
-//! more writes are in flight than the completion queue holds.
+//! A read comes here only while the loop is awake and nothing is in flight with glommio: the loop then submits the
+//! reads of a whole turn in one call, and dozes until one ends. Otherwise the core waits in the executor anyway, which
+//! learns of the end of its own reads sooner.
+//!
+//! Invariants: buffer and file belong to a transfer until the kernel has answered, even if nobody waits any more; no
+//! more are in flight than the completion queue holds; reads never take the slots of writes.
 
 #![expect(
     unsafe_code,
-    reason = "a pushed entry points to memory the kernel reads"
+    reason = "a pushed entry points to memory the kernel reads or fills"
 )]
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -41,11 +46,19 @@ use glommio::io::{DmaBuffer, DmaFile};
 use glommio::timer::Timer;
 use io_uring::{IoUring, opcode, squeue, types};
 
+use super::turn;
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// The most writes in flight; one shard has one. Any beyond that go through glommio.
-const ENTRIES: u32 = 32;
-/// A write that takes this long submits and reaps by itself: its core's loop may be waiting for something else.
+const WRITES_MAX: usize = 32;
+/// The same for reads.
+const READS_MAX: usize = 64;
+const SLOTS: usize = WRITES_MAX + READS_MAX;
+/// Of the submission queue. The completion queue has twice as many: one for each read, two for each write and its flush.
+const ENTRIES: u32 = (2 * WRITES_MAX + READS_MAX) as u32 / 2;
+/// Longer reads are those of merges and long values, beside which a turn of the reactor counts for little.
+const READ_BYTES_MAX: usize = 64 << 10;
+/// A transfer that takes this long submits and reaps by itself: its core's loop may be waiting for something else.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct Ring {
@@ -58,18 +71,24 @@ pub(super) struct Ring {
 
 struct Inner {
     ring: IoUring,
-    writes: Vec<Option<Write>>,
+    transfers: Vec<Option<Transfer>>,
     free: Vec<usize>,
+    /// Slots that reads have, and writes; and the bytes of these writes.
+    reads: usize,
+    writes: usize,
+    write_bytes: usize,
     /// Entries not yet submitted to the kernel.
     queued: usize,
 }
 
-struct Write {
+/// A read or a write.
+struct Transfer {
     buf: DmaBuffer,
+    is_read: bool,
     /// Keeps the descriptor open until the kernel has looked it up.
     _file: Rc<DmaFile>,
-    /// The kernel's answers to the write and to its flush: the bytes written, or zero, or a negative error number.
-    written: Option<i32>,
+    /// The kernel's answers to the transfer and to its flush: the bytes moved, or zero, or a negative error number.
+    moved: Option<i32>,
     flushed: Option<i32>,
     state: State,
 }
@@ -79,7 +98,7 @@ const FLUSH: u64 = 1 << 32;
 
 enum State {
     UnderWay(Option<Waker>),
-    /// The bytes written, or a negative error number.
+    /// The bytes moved, or a negative error number.
     Done(i32),
     /// Nobody waits any more.
     Abandoned,
@@ -93,15 +112,18 @@ impl Ring {
         let ring = IoUring::builder()
             .setup_coop_taskrun()
             .setup_single_issuer()
-            .build(2 * ENTRIES)
-            .or_else(|_| IoUring::new(2 * ENTRIES))?;
+            .build(ENTRIES)
+            .or_else(|_| IoUring::new(ENTRIES))?;
         // Kernels before 5.14 refuse this: their workers run on any CPU.
         stay_on_this_cpu(&ring).unwrap_or_default();
         Ok(Ring {
             inner: RefCell::new(Inner {
                 ring,
-                writes: (0..ENTRIES).map(|_| None).collect(),
-                free: (0..ENTRIES as usize).collect(),
+                transfers: (0..SLOTS).map(|_| None).collect(),
+                free: (0..SLOTS).collect(),
+                reads: 0,
+                writes: 0,
+                write_bytes: 0,
                 queued: 0,
             }),
             watched: Cell::new(0),
@@ -138,22 +160,50 @@ impl Ring {
         buf: DmaBuffer,
         pos: u64,
         forced: bool,
-    ) -> Result<Writing, DmaBuffer> {
-        if self.watched.get() == 0 {
+    ) -> Result<Moving, DmaBuffer> {
+        if self.watched.get() == 0 || !self.makes_room(2) {
             return Err(buf);
         }
         let slot = self.inner.borrow_mut().write(file, buf, pos, forced)?;
         if !self.attended.get() {
             self.submit();
         }
-        Ok(Writing {
+        Ok(self.moving(slot))
+    }
+
+    /// Begins a read of whole sectors. `None`: not here, but through glommio.
+    pub(super) fn begin_read(
+        self: &Rc<Self>,
+        file: &Rc<DmaFile>,
+        pos: u64,
+        len: usize,
+    ) -> Option<Moving> {
+        let pays = self.attended.get() && !turn::is_under_way() && len <= READ_BYTES_MAX;
+        if !pays || !self.makes_room(1) {
+            return None;
+        }
+        let mut inner = self.inner.borrow_mut();
+        (inner.reads < READS_MAX).then(|| self.moving(inner.read(file, pos, len)))
+    }
+
+    /// Submits if the queue cannot take so many more entries. Returns whether it can then.
+    fn makes_room(&self, entries: usize) -> bool {
+        let fits = || self.inner.borrow().queued + entries <= ENTRIES as usize;
+        if !fits() {
+            self.submit();
+        }
+        fits()
+    }
+
+    fn moving(self: &Rc<Self>, slot: usize) -> Moving {
+        Moving {
             ring: Rc::clone(self),
             slot,
             look: Timer::new(LOOK_INTERVAL),
-        })
+        }
     }
 
-    /// Submits the writes that have been begun.
+    /// Submits the transfers that have been begun.
     pub(super) fn submit(&self) {
         self.enter(0);
     }
@@ -176,26 +226,29 @@ impl Ring {
         }
     }
 
-    /// Whether a write has been begun but not submitted.
+    /// Whether a transfer has been begun but not submitted.
     pub(super) fn is_queued(&self) -> bool {
         self.inner.borrow().queued > 0
     }
 
-    /// Whether a single write of one page is all that is in flight, so that few clients wait for it: it holds some 25
-    /// puts of 100 bytes.
+    /// Whether a single write of one page is the only write in flight, so that few clients wait for it: it holds some
+    /// 25 puts of 100 bytes.
     pub(super) fn is_lone(&self) -> bool {
         let inner = self.inner.borrow();
-        let mut writes = inner.writes.iter().flatten();
-        inner.free.len() + 1 == ENTRIES as usize
-            && writes.all(|write| write.buf.as_bytes().len() <= DISK_PAGE_BYTES)
+        inner.writes == 1 && inner.write_bytes <= DISK_PAGE_BYTES
     }
 
     /// Whether any write is in flight.
-    pub(super) fn is_busy(&self) -> bool {
-        self.inner.borrow().free.len() < ENTRIES as usize
+    pub(super) fn is_writing(&self) -> bool {
+        self.inner.borrow().writes > 0
     }
 
-    /// Wakes the tasks whose writes have ended. Returns whether any has.
+    /// Whether any write or read is in flight.
+    pub(super) fn is_busy(&self) -> bool {
+        self.inner.borrow().free.len() < SLOTS
+    }
+
+    /// Wakes the tasks whose transfers have ended. Returns whether any has.
     pub(super) fn reap(&self) -> bool {
         let mut any = false;
         loop {
@@ -215,10 +268,10 @@ impl Ring {
 }
 
 impl Drop for Ring {
-    /// Nobody waits any more, but the kernel reads from the buffers until it has answered.
+    /// Nobody waits any more, but the kernel uses the buffers until it has answered.
     fn drop(&mut self) {
         self.reap();
-        while self.inner.borrow().free.len() < ENTRIES as usize {
+        while self.is_busy() {
             self.enter(1);
             self.reap();
         }
@@ -236,9 +289,10 @@ impl Inner {
         let Ok(len) = u32::try_from(buf.as_bytes().len()) else {
             return Err(buf);
         };
-        let Some(slot) = self.free.pop() else {
+        if self.writes == WRITES_MAX {
             return Err(buf);
-        };
+        }
+        let slot = self.free.pop().expect("writes have slots of their own");
         let fd = types::Fd(file.as_raw_fd());
         let write = opcode::Write::new(fd, buf.as_bytes().as_ptr(), len).offset(pos);
         let data = slot as u64;
@@ -254,39 +308,60 @@ impl Inner {
                 flush.build().user_data(data | FLUSH),
             ]);
         }
-        self.writes[slot] = Some(Write {
+        self.writes += 1;
+        self.write_bytes += buf.len();
+        self.transfers[slot] = Some(Transfer {
             buf,
+            is_read: false,
             _file: Rc::clone(file),
-            written: None,
+            moved: None,
             flushed: forced.then_some(0),
             state: State::UnderWay(None),
         });
         Ok(slot)
     }
 
+    fn read(&mut self, file: &Rc<DmaFile>, pos: u64, len: usize) -> usize {
+        let slot = self.free.pop().expect("reads have slots of their own");
+        let mut buf = file.alloc_dma_buffer(len);
+        let (fd, into) = (types::Fd(file.as_raw_fd()), buf.as_bytes_mut().as_mut_ptr());
+        let read = opcode::Read::new(fd, into, len as u32).offset(pos);
+        self.push(&[read.build().user_data(slot as u64)]);
+        self.reads += 1;
+        self.transfers[slot] = Some(Transfer {
+            buf,
+            is_read: true,
+            _file: Rc::clone(file),
+            moved: None,
+            flushed: Some(0),
+            state: State::UnderWay(None),
+        });
+        slot
+    }
+
     fn push(&mut self, entries: &[squeue::Entry]) {
-        // SAFETY: `writes` keeps the buffer, which does not move its bytes, and the file until the kernel has answered;
+        // SAFETY: `transfers` keeps the buffer, which does not move its bytes, and the file until the kernel has answered;
         // the ring waits for that when it is dropped. If a detached task holds the ring that holds its waker, both
         // leak, and the buffer with them.
         let pushed = unsafe { self.ring.submission().push_multiple(entries) };
-        pushed.expect("there are two entries for each slot");
+        pushed.expect("room has been made");
         self.queued += entries.len();
     }
 
-    /// The next write that has ended: the waker of its task, if one waits.
+    /// The next transfer that has ended: the waker of its task, if one waits.
     fn next_ended(&mut self) -> Option<Option<Waker>> {
         loop {
             let answer = self.ring.completion().next()?;
             let slot = (answer.user_data() & !FLUSH) as usize;
-            let write = self.writes[slot].as_mut().expect("it is under way");
+            let transfer = self.transfers[slot].as_mut().expect("it is under way");
             match answer.user_data() & FLUSH {
-                0 => write.written = Some(answer.result()),
-                _ => write.flushed = Some(answer.result()),
+                0 => transfer.moved = Some(answer.result()),
+                _ => transfer.flushed = Some(answer.result()),
             }
-            let Some(result) = write.result() else {
+            let Some(result) = transfer.result() else {
                 continue;
             };
-            return match std::mem::replace(&mut write.state, State::Done(result)) {
+            return match std::mem::replace(&mut transfer.state, State::Done(result)) {
                 State::UnderWay(waker) => Some(waker),
                 State::Abandoned | State::Done(_) => {
                     self.vacate(slot);
@@ -297,41 +372,59 @@ impl Inner {
     }
 
     fn vacate(&mut self, slot: usize) {
-        self.writes[slot] = None;
+        let transfer = self.transfers[slot].take().expect("it is taken");
+        if transfer.is_read {
+            self.reads -= 1;
+        } else {
+            self.writes -= 1;
+            self.write_bytes -= transfer.buf.len();
+        }
         self.free.push(slot);
     }
 }
 
-impl Write {
-    /// The result of write and flush together, once both are known.
+impl Transfer {
+    /// The result of transfer and flush together, once both are known.
     fn result(&self) -> Option<i32> {
-        let (written, flushed) = (self.written?, self.flushed?);
+        let (moved, flushed) = (self.moved?, self.flushed?);
         // The flush of a write that failed or fell short was cancelled: that is no news.
-        let is_whole = usize::try_from(written) == Ok(self.buf.as_bytes().len());
+        let is_whole = usize::try_from(moved) == Ok(self.buf.as_bytes().len());
         Some(if is_whole && flushed < 0 {
             flushed
         } else {
-            written
+            moved
         })
     }
 }
 
-/// A write in flight; resolves to the bytes written.
-pub(super) struct Writing {
+/// A transfer in flight; resolves to the number of bytes moved.
+pub(super) struct Moving {
     ring: Rc<Ring>,
     slot: usize,
     look: Timer,
 }
 
-impl Future for Writing {
+impl Moving {
+    /// Waits for a read, and copies this part of what it has brought.
+    pub(super) async fn bytes(mut self, part: Range<usize>) -> io::Result<Vec<u8>> {
+        if (&mut self).await? < part.end {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let inner = self.ring.inner.borrow();
+        let transfer = inner.transfers[self.slot].as_ref().expect("it is ours");
+        Ok(transfer.buf.as_bytes()[part].to_vec())
+    }
+}
+
+impl Future for Moving {
     type Output = io::Result<usize>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
             {
                 let mut inner = self.ring.inner.borrow_mut();
-                let write = inner.writes[self.slot].as_mut();
-                match &mut write.expect("it is ours").state {
+                let transfer = inner.transfers[self.slot].as_mut();
+                match &mut transfer.expect("it is ours").state {
                     State::Done(result) => {
                         let result = *result;
                         return Poll::Ready(
@@ -347,19 +440,21 @@ impl Future for Writing {
                 return Poll::Pending;
             }
             self.look = Timer::new(LOOK_INTERVAL);
+            // Until the loop comes by again, nothing relies on it.
+            self.ring.attend(false);
             self.ring.submit();
             self.ring.reap();
         }
     }
 }
 
-impl Drop for Writing {
+impl Drop for Moving {
     fn drop(&mut self) {
         let mut inner = self.ring.inner.borrow_mut();
-        let write = inner.writes[self.slot].as_mut().expect("it is ours");
-        match write.state {
+        let transfer = inner.transfers[self.slot].as_mut().expect("it is ours");
+        match transfer.state {
             State::Done(_) => inner.vacate(self.slot),
-            _ => write.state = State::Abandoned,
+            _ => transfer.state = State::Abandoned,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Direct I/O through glommio or, for durable writes, through the ring beside it. Operations on paths run on the
-//! blocking thread.
+//! Direct I/O through glommio or, for durable writes and short reads, through the ring beside it. Operations on paths
+//! run on the blocking thread.
 //!
 //! Traps of glommio 0.9.0 kept out here: `DmaFile::create` opens write-only (its first read probe would fail),
 //! `read_at` returns stale bytes beyond the end of a file, `file_size` asks by path and is wrong after a rename,
@@ -40,13 +40,12 @@ pub(in crate::rt) struct File {
     len: Cell<u64>,
     /// Reads begin and end at multiples of this.
     sector: u64,
+    ring: Option<Rc<Ring>>,
     /// Set if writes must be durable when they return.
     durable: Option<Durable>,
 }
 
 struct Durable {
-    /// The ring for them, if any.
-    ring: Option<Rc<Ring>>,
     /// The disk needs no flush after them.
     forced: bool,
 }
@@ -79,13 +78,13 @@ impl File {
         let file = opened.map_err(|error| named("open", &path, &error))?;
         let facts = facts(&file)?;
         let durable = (mode == Mode::WriteDurable).then(|| Durable {
-            ring: ring.cloned(),
             forced: preflight::writes_through(facts.dev()),
         });
         Ok(File {
             sector: sector_bytes(&file),
             file: Rc::new(file),
             len: Cell::new(facts.len()),
+            ring: ring.cloned(),
             durable,
         })
     }
@@ -109,6 +108,10 @@ impl File {
         let first = pos - pos % self.sector;
         let head = usize::try_from(pos - first).expect("less than a page");
         let span = usize::try_from(end - first).map_err(|_| io::ErrorKind::UnexpectedEof)?;
+        let ring = self.ring.as_ref();
+        if let Some(reading) = ring.and_then(|ring| ring.begin_read(&self.file, first, span)) {
+            return reading.bytes(head..head + len).await;
+        }
         let _under_way = turn::queued();
         let pages = self
             .file
@@ -130,11 +133,8 @@ impl File {
 
     pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<()> {
         let len = buf.0.len();
-        let begun = match &self.durable {
-            Some(Durable {
-                ring: Some(ring),
-                forced,
-            }) => ring.begin(&self.file, buf.0, pos, *forced),
+        let begun = match (&self.durable, &self.ring) {
+            (Some(Durable { forced }), Some(ring)) => ring.begin(&self.file, buf.0, pos, *forced),
             _ => Err(buf.0),
         };
         let (count, flush) = match begun {

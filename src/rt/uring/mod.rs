@@ -83,7 +83,7 @@ struct Inner {
     heap: Heap,
     room: Room,
     visits: Visits,
-    /// For durable writes. The error: why the kernel gives no second ring; glommio's is used then.
+    /// For durable writes and short reads. The error: why the kernel gives no second ring; glommio's is used then.
     ring: io::Result<Rc<Ring>>,
     /// When the reactor last turned, as far as this core's loop has seen.
     turned: Cell<Instant>,
@@ -173,7 +173,7 @@ impl Core {
     pub(in crate::rt) async fn give_way(&self, crowd: bool) {
         turn::Pass::default().await;
         // Gives the CPU to kernel workers that write or flush: on a busy CPU they would wait for the next tick.
-        if turn::is_under_way() || self.ring().is_some_and(|ring| ring.is_busy()) {
+        if turn::is_under_way() || self.ring().is_some_and(|ring| ring.is_writing()) {
             std::thread::yield_now();
         }
         let now = self.now();

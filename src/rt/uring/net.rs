@@ -66,7 +66,7 @@ pub(in crate::rt) struct Net {
     /// Few sockets were ready at the last `poll` that found any: the core waits for single clients, not for a crowd.
     few: bool,
     waiting: Option<Waiting>,
-    /// The ring of durable writes is in the set.
+    /// The ring of `durable.rs` is in the set.
     watches_ring: bool,
     /// Descriptors from here on are for files and for waiting, not for clients.
     descriptors_high: RawFd,
@@ -417,7 +417,7 @@ impl Net {
             }
         }
         match dozed {
-            // By the end of a write, which the kernel finishes on this thread, or by its step to the flush.
+            // By the end of a transfer, which the kernel finishes on this thread, or by the step to the flush.
             Dozed::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => {
                 Dozed::Rung
             }

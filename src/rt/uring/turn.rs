@@ -99,7 +99,7 @@ impl Drop for UnderWay {
     }
 }
 
-/// Whether a disk operation of glommio is in flight; durable writes do not count (`durable.rs`).
+/// Whether a disk operation of glommio is in flight; those of the core's own ring do not count (`durable.rs`).
 pub(super) fn is_under_way() -> bool {
     UNDER_WAY.get() > 0
 }
