@@ -26,6 +26,8 @@ pub(crate) enum Metric {
     L0Files,
     Sstables,
     SstableBytes,
+    /// Deletions that tables and memtables hold.
+    Tombstones,
     /// Indexes and filters of tables, held in memory.
     IndexBytes,
     MemtableBytes,
@@ -214,6 +216,7 @@ impl Snapshot {
         self.add(Metric::L0Files, stats.l0_files);
         self.add(Metric::Sstables, stats.tables);
         self.add(Metric::SstableBytes, stats.table_bytes);
+        self.add(Metric::Tombstones, stats.tombstones);
         self.add(Metric::IndexBytes, stats.index_bytes);
         self.add(Metric::MemtableBytes, stats.memtable_bytes);
         self.add(Metric::FrozenMemtables, stats.frozen_memtables);

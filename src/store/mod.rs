@@ -274,6 +274,8 @@ pub struct Stats {
     pub l0_files: u64,
     pub tables: u64,
     pub table_bytes: u64,
+    /// Deletions that tables and memtables hold; a key may have one in each.
+    pub tombstones: u64,
     /// Indexes and filters held in memory.
     pub index_bytes: u64,
     pub memtable_bytes: u64,
@@ -401,6 +403,10 @@ impl Store {
         for (_, table) in state.levels.with_levels() {
             stats.tables += 1;
             stats.table_bytes += table.meta().bytes;
+            stats.tombstones += table.meta().tombstones;
+        }
+        for memtable in state.memtables() {
+            stats.tombstones += memtable.borrow().tombstones();
         }
         stats
     }

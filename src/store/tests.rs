@@ -323,9 +323,12 @@ fn tombstones_outlive_their_grace_only_while_something_lies_below() {
         shard.write(&[("a", Some("1")), ("b", Some("1"))]).await;
         shard.store.flush().await;
         shard.write(&[("a", None)]).await;
+        assert_eq!(shard.store.stats().tombstones, 1, "in the memtable");
         shard.store.flush().await;
+        assert_eq!(shard.store.stats().tombstones, 1, "in a table");
         rt.sleep(Duration::from_secs(1)).await;
         assert!(shard.store.stats().compactions > 0);
+        assert_eq!(shard.store.stats().tombstones, 0);
         assert_eq!(shard.get("a").await, None);
         let metas = shard.store.levels();
         let (entries, tombstones) =

@@ -87,6 +87,7 @@ fn metrics_begin_with_the_originals_nine_counters() {
         ("batches", 1),
         ("scans", 1),
         ("deletes", 1),
+        ("tombstones", 1),
         ("errors", 0),
     ] {
         assert_eq!(values[name], count, "{name}: {text}");

@@ -30,6 +30,7 @@ const NAMES: [&str; METRICS] = [
     "l0_files",
     "sstables",
     "sstable_bytes",
+    "tombstones",
     "index_bytes",
     "memtable_bytes",
     "frozen_memtables",
@@ -210,6 +211,11 @@ const FAMILIES: &[Family] = &[
         "kvstore_sstable_bytes",
         "Length of all tables.",
         &[("", Metric::SstableBytes)],
+    ),
+    (
+        "kvstore_tombstones",
+        "Deletions in tables and memtables, and rows that a compaction has found ended.",
+        &[("", Metric::Tombstones)],
     ),
     (
         "kvstore_backup_bytes",
