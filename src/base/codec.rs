@@ -69,7 +69,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// LEB128, at most ten bytes.
-    #[inline]
+    #[inline(always)]
     pub fn varint(&mut self) -> Result<u64, Short> {
         match self.rest {
             [byte @ ..0x80, rest @ ..] => {
@@ -86,6 +86,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    #[inline(never)]
     fn long_varint(&mut self) -> Result<u64, Short> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -103,7 +104,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips a varint without decoding it, so a malformed one may pass.
-    #[inline]
+    #[inline(always)]
     pub fn skip_varint(&mut self) -> Result<(), Short> {
         if let Some((_, len)) = self.varint_in_a_word() {
             self.rest = self.rest.get(len..).ok_or(Short)?;

@@ -14,6 +14,7 @@ pub mod level;
 pub mod limits;
 pub mod member;
 pub mod planted;
+pub(crate) mod prefetch;
 pub mod record;
 pub mod rows;
 pub mod sealed;

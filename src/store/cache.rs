@@ -31,7 +31,7 @@ pub(crate) struct Cache {
 }
 
 /// Blocks are cut at this size, most are a little smaller.
-const BLOCK_BYTES_TYPICAL: u64 = 4 << 10;
+pub(super) const BLOCK_BYTES_TYPICAL: u64 = 4 << 10;
 
 #[derive(Clone)]
 struct Bytes;

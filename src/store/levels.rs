@@ -6,11 +6,55 @@
 use std::rc::Rc;
 
 use super::format::edit::{LEVELS, TableMeta};
+use super::memtable::prefix;
 use super::table::Table;
+use crate::base::hash::KeyHash;
 
 /// One state of the tree. `levels[0]` newest first; deeper levels disjoint and in key order.
 pub(crate) struct Levels {
     levels: Vec<Vec<Rc<Table>>>,
+    /// One for each table.
+    bounds: [Vec<Bounds>; LEVELS],
+    /// Of all tables of each level.
+    entries: [u64; LEVELS],
+}
+
+/// A table of each level below level 0.
+type Lower<'a> = [Option<&'a Rc<Table>>; LEVELS - 1];
+
+/// How the smallest and the largest key of a table begin. They lie side by side, and nearly always decide without a look
+/// at the table.
+struct Bounds {
+    first: u128,
+    last: u128,
+}
+
+impl Bounds {
+    fn of(table: &Rc<Table>) -> Bounds {
+        Bounds {
+            first: number(&table.meta().smallest),
+            last: number(&table.meta().largest),
+        }
+    }
+
+    /// Whether the table begins after `key`, whose [`number`] is `head`.
+    #[inline]
+    fn is_above(&self, table: &Table, head: u128, key: &[u8]) -> bool {
+        self.first > head || self.first == head && &table.meta().smallest[..] > key
+    }
+
+    /// Whether it ends before it.
+    #[inline]
+    fn is_below(&self, table: &Table, head: u128, key: &[u8]) -> bool {
+        self.last < head || self.last == head && &table.meta().largest[..] < key
+    }
+}
+
+/// The beginning of a key. Ordered like the keys, except that ties say nothing.
+#[inline]
+fn number(key: &[u8]) -> u128 {
+    let [high, low] = prefix(key);
+    u128::from(high) << 64 | u128::from(low)
 }
 
 impl Levels {
@@ -32,7 +76,12 @@ impl Levels {
                 assert!(disjoint, "tables of level {level} overlap");
             }
         }
-        Levels { levels }
+        let entries = |table: &Rc<Table>| table.meta().entries;
+        Levels {
+            bounds: std::array::from_fn(|level| levels[level].iter().map(Bounds::of).collect()),
+            entries: std::array::from_fn(|level| levels[level].iter().map(entries).sum()),
+            levels,
+        }
     }
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
@@ -59,23 +108,65 @@ impl Levels {
             .flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
     }
 
-    /// Tables that may hold `key`, newest source first.
+    /// Tables whose range has `key`, newest source first.
     pub(crate) fn holding<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
-        self.levels
-            .iter()
-            .enumerate()
-            .flat_map(move |(level, tables)| {
-                let tables = if level == 0 {
-                    tables.as_slice()
-                } else {
-                    let at = tables.partition_point(|table| table.meta().largest.as_slice() < key);
-                    tables.get(at..=at).unwrap_or_default()
-                };
-                tables.iter().filter(move |table| {
-                    let meta = table.meta();
-                    meta.smallest.as_slice() <= key && key <= meta.largest.as_slice()
-                })
-            })
+        let (upper, lower) = self.around(key);
+        upper.chain(lower.into_iter().flatten())
+    }
+
+    /// Those of them whose filter lets the key pass.
+    pub(crate) fn admitting<'a>(
+        &'a self,
+        key: &'a [u8],
+        hash: KeyHash,
+    ) -> impl Iterator<Item = &'a Rc<Table>> {
+        let (upper, lower) = self.around(key);
+        // Each filter is a cache miss. They are asked before any answer is used, so the misses overlap.
+        let passes = lower.map(|table| table.is_some_and(|table| table.may_hold(hash)));
+        let lower = (0..lower.len()).filter_map(move |at| lower[at].filter(|_| passes[at]));
+        upper.filter(move |table| table.may_hold(hash)).chain(lower)
+    }
+
+    /// Tables whose range has `key`: those of level 0, and one of each level below at most.
+    #[inline]
+    fn around<'a>(&'a self, key: &'a [u8]) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
+        let head = number(key);
+        let has = move |(table, bounds): &(&Rc<Table>, &Bounds)| {
+            !bounds.is_above(table, head, key) && !bounds.is_below(table, head, key)
+        };
+        let upper = self.levels[0].iter().zip(&self.bounds[0]).filter(has);
+        let lower = std::array::from_fn(|at| {
+            let (level, at) = (at + 1, self.position(at + 1, head, key));
+            let table = self.levels[level].get(at)?;
+            (!self.bounds[level][at].is_above(table, head, key)).then_some(table)
+        });
+        (upper.map(|(table, _)| table), lower)
+    }
+
+    /// How many tables of a level below level 0 end before `key`.
+    pub(crate) fn ending_before(&self, level: usize, key: &[u8]) -> usize {
+        self.position(level, number(key), key)
+    }
+
+    #[inline]
+    fn position(&self, level: usize, head: u128, key: &[u8]) -> usize {
+        let bounds = &self.bounds[level];
+        let at = bounds.partition_point(|bounds| bounds.last < head);
+        if bounds.get(at).is_none_or(|bounds| bounds.last != head) {
+            return at;
+        }
+        at + self.levels[level][at..].partition_point(|table| &table.meta().largest[..] < key)
+    }
+
+    /// How many of `rows` rows in a row come from a table or level with so many entries, if keys are spread evenly.
+    pub(crate) fn share(&self, rows: usize, entries: u64) -> usize {
+        let all = self.entries.iter().sum::<u64>().max(1);
+        (rows as u64).saturating_mul(entries).div_ceil(all) as usize
+    }
+
+    /// Entries of all tables of one level.
+    pub(crate) fn entries(&self, level: usize) -> u64 {
+        self.entries[level]
     }
 
     /// Tables of one level, in that level's order.
@@ -89,5 +180,77 @@ impl Levels {
             .iter()
             .map(|tables| tables.iter().map(|table| table.meta()).collect())
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use fastrand::Rng;
+
+    use super::*;
+    use crate::rt::Rt;
+    use crate::rt::sim::World;
+    use crate::store::table_write::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
+
+    /// Each level has some of `rows`, cut into tables at random.
+    async fn random_levels(rt: &Rt, rng: &mut Rng, rows: &Rows) -> Levels {
+        let mut tables = Vec::new();
+        for level in 0..LEVELS as u8 {
+            let some: Vec<_> = rows.clone().into_iter().filter(|_| rng.bool()).collect();
+            for part in some.chunks(rng.usize(1..30)) {
+                let id = tables.len() as u64;
+                let (path, part) = (PathBuf::from(format!("/{id}")), part.iter().cloned());
+                let meta = write(rt, &path, id, SMALL_BLOCKS, &part.collect()).await;
+                let table = Table::open(rt, &path, 0, meta.unwrap()).await;
+                tables.push((level, table.unwrap()));
+            }
+        }
+        Levels::new(tables)
+    }
+
+    fn ids<'a>(tables: impl Iterator<Item = &'a Rc<Table>>) -> Vec<u64> {
+        tables.map(|table| table.meta().id).collect()
+    }
+
+    #[test]
+    fn the_beginnings_of_keys_find_the_tables_that_whole_keys_find() {
+        for seed in 0..20 {
+            let mut rng = Rng::with_seed(seed);
+            let world = World::new(seed);
+            let rt = world.boot(0, 1).remove(0);
+            let mut rows = random_rows(&mut rng, 60);
+            rows.append(&mut random_rows(&mut rng, 60));
+            let levels = world.run(&rt, random_levels(&rt, &mut rng, &rows));
+            for key in rows.keys().chain(random_rows(&mut rng, 60).keys()) {
+                let all = levels.with_levels().map(|(_, table)| table);
+                let has =
+                    |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
+                let (holding, hash): (Vec<_>, _) = (all.filter(has).collect(), KeyHash::of(key));
+                let admitting = holding.iter().copied().filter(|table| table.may_hold(hash));
+                assert_eq!(
+                    ids(levels.admitting(key, hash)),
+                    ids(admitting),
+                    "SEED={seed}"
+                );
+                assert_eq!(
+                    ids(levels.holding(key)),
+                    ids(holding.into_iter()),
+                    "SEED={seed}"
+                );
+                for level in 1..LEVELS {
+                    let before = levels
+                        .level(level)
+                        .iter()
+                        .filter(|it| it.meta().largest < *key);
+                    assert_eq!(
+                        levels.ending_before(level, key),
+                        before.count(),
+                        "SEED={seed}"
+                    );
+                }
+            }
+        }
     }
 }

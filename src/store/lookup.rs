@@ -82,15 +82,14 @@ impl Store {
                 _ => {}
             }
         }
-        for table in state.levels.holding(key) {
+        for table in state.levels.admitting(key, hash) {
             if best
                 .as_ref()
                 .is_some_and(|best| table.meta().max_version < best.version)
             {
                 continue;
             }
-            let block = match table.probe(self.shared.cache(), key, hash) {
-                Probe::No => continue,
+            let block = match table.probe(self.shared.cache(), key) {
                 Probe::Block(block) => block,
                 Probe::Load(handle) => {
                     let id = table.meta().id;

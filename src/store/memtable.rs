@@ -25,8 +25,6 @@
     reason = "spans into the arena; safe indices would cost a second lookup per comparison"
 )]
 
-#[cfg(target_arch = "x86_64")]
-use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -38,6 +36,7 @@ use std::rc::Rc;
 use super::format::block::Held;
 use super::format::edit::TableMeta;
 use crate::base::planted::{self, Bug};
+use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
@@ -190,8 +189,10 @@ impl MemtableCursor {
     #[inline]
     fn prefetch(&self, at: usize) {
         if let Some((key, slot)) = self.ahead.get(at) {
-            key.prefetch();
-            slot.value.prefetch();
+            for span in [*key, slot.value] {
+                // SAFETY: as in `head`.
+                prefetch(unsafe { span.bytes() }, PREFETCH_BYTES_MAX);
+            }
         }
     }
 
@@ -297,8 +298,7 @@ impl Slot {
 /// to keep track of them all.
 const ENTRIES_FETCHED: usize = 8;
 /// Bytes prefetched of one key or value. The rest is left to the processor, which recognises a copy in progress.
-const PREFETCH_BYTES_MAX: u32 = 256;
-const CACHE_LINE_BYTES: usize = 64;
+const PREFETCH_BYTES_MAX: usize = 256;
 
 /// Bytes somewhere in an arena (or, for a probe, in the caller's slice).
 #[derive(Clone, Copy)]
@@ -318,16 +318,6 @@ impl Span {
         Span {
             start: NonNull::from(bytes).cast(),
             len,
-        }
-    }
-
-    /// Prefetches the first bytes into the CPU cache. Does nothing except on x86-64.
-    #[inline]
-    fn prefetch(self) {
-        #[cfg(target_arch = "x86_64")]
-        for at in (0..self.len.min(PREFETCH_BYTES_MAX) as usize).step_by(CACHE_LINE_BYTES) {
-            // SAFETY: a prefetch only hints, whatever the address; and it lies in the span.
-            unsafe { _mm_prefetch::<_MM_HINT_T0>(self.start.as_ptr().add(at).cast()) };
         }
     }
 

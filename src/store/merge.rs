@@ -108,6 +108,8 @@ pub(crate) struct Merge {
     heads: Vec<Option<Head>>,
     /// Sources whose head is the current key; the winner is first.
     current: Vec<usize>,
+    /// No other source than the winner has a head below this. One level has most keys, and so wins many times in a row.
+    others: Prefix,
 }
 
 impl Merge {
@@ -117,6 +119,7 @@ impl Merge {
         let mut merge = Merge {
             heads: vec![None; sources.len()],
             current: Vec::with_capacity(sources.len()),
+            others: Prefix::default(),
             sources,
         };
         for at in 0..merge.sources.len() {
@@ -127,6 +130,7 @@ impl Merge {
     }
 
     /// The winning entry of the current key; `None` at the end.
+    #[inline]
     pub(crate) fn head(&self) -> Option<(&[u8], Held<'_>)> {
         self.sources.get(*self.current.first()?)?.head()
     }
@@ -159,6 +163,16 @@ impl Merge {
             }
             self.current.extend(source.key().map(|_| 0));
             return Ok(true);
+        }
+        if let [at] = self.current[..] {
+            if !self.sources[at].step()? {
+                return Ok(false);
+            }
+            self.note_head(at);
+            if self.heads[at].is_some_and(|head| head.prefix < self.others) {
+                return Ok(true);
+            }
+            self.current.clear();
         }
         while let Some(at) = self.current.pop() {
             if !self.sources[at].step()? {
@@ -209,6 +223,7 @@ impl Merge {
     /// Finds the smallest key among the heads, every source that has it, and the winner among those.
     fn choose(&mut self) {
         let mut best: Option<(usize, Head)> = None;
+        self.others = [u64::MAX; 2];
         for (at, mine) in self.heads.iter().enumerate() {
             let Some(mine) = *mine else {
                 continue;
@@ -219,6 +234,7 @@ impl Merge {
                 continue;
             };
             let (own, other) = (mine.prefix, held.prefix);
+            self.others = self.others.min(own.max(other));
             let by_key = order(own, mine.key_len, other, held.key_len, || {
                 self.order_of_keys(at, winner)
             });
@@ -325,7 +341,7 @@ impl Next {
             }
             Next::Of {
                 levels, level, at, ..
-            } => *at = levels.level(*level).partition_point(ends_before),
+            } => *at = levels.ending_before(*level, from),
         }
     }
 

@@ -170,21 +170,20 @@ impl Store {
         });
         let count = state.memtables().count() + tables.sum::<usize>();
         let refill = (rows_max / count + 1).clamp(REFILL_MIN, REFILL_MAX);
-        let mut sources: Vec<Source> = state
-            .memtables()
-            .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill)))
-            .collect();
+        let mut sources = Vec::with_capacity(count);
         sources.extend(
             state
-                .levels
-                .level(0)
-                .iter()
-                .filter(has)
-                .map(|table| Source::Table(table.cursor(cache.clone()).expecting(rows_max))),
+                .memtables()
+                .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill))),
         );
+        sources.extend(state.levels.level(0).iter().filter(has).map(|table| {
+            let rows = state.levels.share(rows_max, table.meta().entries);
+            Source::Table(table.cursor(cache.clone()).expecting(rows))
+        }));
         for level in 1..LEVELS {
             if !state.levels.level(level).is_empty() {
-                let reading = (rows_max, cache.clone());
+                let rows = state.levels.share(rows_max, state.levels.entries(level));
+                let reading = (rows, cache.clone());
                 let cursor = LevelCursor::of(&state.levels, level, wanted, reading);
                 sources.push(Source::Level(cursor));
             }

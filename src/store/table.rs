@@ -1,8 +1,8 @@
 //! An open table: finds the one block that may hold a key, and reads it.
 //!
 //! ```text
-//! probe(key) ─ outside smallest..largest? ─ filter says no? ─▶ No
-//!                └─ index: block n ─ in the cache? ─▶ Block      else ─▶ Load(n), the only step that waits
+//! may_hold(hash) ─ the filter says no ─▶ not here
+//! probe(key) ─ index: block n ─ in the cache? ─▶ Block      else ─▶ Load(n), the only step that waits
 //! ```
 //!
 //! Index and filter are pinned in memory from `open` on, so a lookup reads at most one block. The file must be the
@@ -48,8 +48,6 @@ fn file_of(shard: u16, table: u64) -> PathBuf {
 /// Where to look for a key.
 #[derive(Debug)]
 pub(crate) enum Probe {
-    /// Not in this table.
-    No,
     /// If at all, in this block.
     Block(Rc<Block>),
     /// If at all, in this block, which `Table::load` reads.
@@ -163,15 +161,14 @@ impl Table {
         &self.meta
     }
 
+    /// False: the key is certainly not in this table.
+    #[inline]
+    pub(crate) fn may_hold(&self, hash: KeyHash) -> bool {
+        self.filter.may_hold(hash)
+    }
+
     /// Where to look for `key`. No I/O, no allocation.
-    pub(crate) fn probe(&self, cache: &Cache, key: &[u8], hash: KeyHash) -> Probe {
-        let meta = &self.meta;
-        if key < meta.smallest.as_slice() || key > meta.largest.as_slice() {
-            return Probe::No;
-        }
-        if !self.filter.may_hold(hash) {
-            return Probe::No;
-        }
+    pub(crate) fn probe(&self, cache: &Cache, key: &[u8]) -> Probe {
         let handle = self.index.handle(self.index.find(key));
         let handle = handle.expect("every key has a block");
         match cache.get(self.block_id(handle.offset)) {
@@ -332,8 +329,10 @@ mod tests {
         cache: &Cache,
         key: &[u8],
     ) -> Result<Option<(OwnedEntry, bool)>, Unreadable> {
-        let block = match table.probe(cache, key, KeyHash::of(key)) {
-            Probe::No => return Ok(None),
+        if !table.may_hold(KeyHash::of(key)) {
+            return Ok(None);
+        }
+        let block = match table.probe(cache, key) {
             Probe::Block(block) => block,
             Probe::Load(handle) => table.load(cache, handle).await?,
         };
@@ -572,7 +571,7 @@ mod tests {
             assert_eq!(world.disk(0).ops(), reads);
             assert_eq!(cache.stats(), (1, 1));
             table.erase_from(&cache);
-            let probe = table.probe(&cache, key, KeyHash::of(key));
+            let probe = table.probe(&cache, key);
             assert!(matches!(probe, Probe::Load(_)));
         });
     }

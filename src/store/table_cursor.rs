@@ -13,7 +13,7 @@
 use std::rc::Rc;
 
 use super::begun::Begun;
-use super::cache::Cache;
+use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
 use super::format::Corrupt;
 use super::format::block::{Block, BlockCursor, Held};
 use super::format::table::BlockHandle;
@@ -48,6 +48,8 @@ struct Ahead {
     next_bytes: u64,
 }
 
+/// So few seldom reach into a second block.
+const FEW_BYTES: u64 = BLOCK_BYTES_TYPICAL / 8;
 const AHEAD_BYTES_MIN: u64 = 32 << 10;
 const AHEAD_BYTES_MAX: u64 = 256 << 10;
 
@@ -68,11 +70,16 @@ impl TableCursor {
         }
     }
 
-    /// Has the first read fetch the blocks of about so many rows, and not one block alone.
+    /// Has the first read fetch the blocks of about so many rows, wherever in the first block they begin: a second
+    /// read costs more than a longer one.
     pub(super) fn expecting(mut self, rows: usize) -> TableCursor {
         let meta = self.table.meta();
         let bytes = (meta.bytes / meta.entries.max(1)).saturating_mul(rows as u64);
-        self.first_bytes = bytes.min(AHEAD_BYTES_MIN);
+        if bytes > FEW_BYTES {
+            // The first block and the last are read whole.
+            let bytes = bytes.saturating_add(2 * BLOCK_BYTES_TYPICAL);
+            self.first_bytes = bytes.min(AHEAD_BYTES_MIN);
+        }
         self
     }
 
@@ -114,6 +121,7 @@ impl TableCursor {
     }
 
     /// Goes to the next entry if it is in the current block. False: nothing moved, `advance` is needed.
+    #[inline]
     pub(crate) fn advance_in_block(&mut self) -> Result<bool, Unreadable> {
         let Some(at) = &mut self.at else {
             return Ok(false);
@@ -122,6 +130,7 @@ impl TableCursor {
     }
 
     /// The current key and entry. `None` at the end.
+    #[inline]
     pub(crate) fn head(&self) -> Option<(&[u8], Held<'_>)> {
         self.at.as_ref()?.head()
     }
@@ -311,6 +320,36 @@ mod tests {
                 rt.sleep(std::time::Duration::from_secs(1)).await;
                 assert_eq!(world.disk(0).ops() - before, read);
                 cursor.advance().await.unwrap();
+            }
+        });
+    }
+
+    #[test]
+    fn expected_rows_take_one_read_wherever_they_begin() {
+        let world = World::new(7);
+        let rt = world.boot(0, 1).remove(0);
+        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
+        let state = State::Live { value, text: false };
+        let entry = Entry { version, state };
+        let rows: Rows = (0..1000u32)
+            .map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false)))
+            .collect();
+        let policy = TablePolicy {
+            block_bytes_max: BLOCK_BYTES_TYPICAL as _,
+            ..POLICY
+        };
+        let path = Path::new("/t.sst");
+        world.run(&rt, async {
+            let meta = write(&rt, path, 1, policy, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            for (from, count) in (0..80u32).flat_map(|from| [(from, 10), (from, 100)]) {
+                let before = world.disk(0).ops();
+                let mut cursor = table.cursor(None).expecting(count);
+                cursor.seek(&from.to_be_bytes()).await.unwrap();
+                for _ in 0..count {
+                    cursor.advance().await.unwrap();
+                }
+                assert_eq!(world.disk(0).ops() - before, 1, "{count} rows from {from}");
             }
         });
     }

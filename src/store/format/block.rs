@@ -16,7 +16,7 @@
 //!   0201000000000000 07000000   00 01 01 03 00 62 31   0c000000 01000000
 //! ```
 //!
-//! Invariants: keys strictly ascend; between restart points `shared` is as long as it can be ([`Block::get`] relies
+//! Invariants: keys strictly ascend; between restart points `shared` is as long as it can be (a search relies
 //! on it to skip entries without building their keys). The checksum has already been verified (format/table.rs), yet
 //! every length is checked again: a buggy writer must not cause a read out of bounds.
 
@@ -26,6 +26,7 @@ use std::rc::Rc;
 use super::Corrupt;
 use crate::base::codec::{Cursor, Short, put_varint, put_version};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
+use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
@@ -50,6 +51,9 @@ const RESTART_INTERVAL: usize = 16;
 const PROLOGUE_BYTES: usize = 12;
 /// Most bytes of an entry besides key and value, its share of a restart point included.
 const ENTRY_OVERHEAD_MAX: usize = 40;
+
+/// Prefetched where a search or a cursor begins: the entries from one restart point to the next, with values of 100 bytes.
+const PREFETCH_BYTES: usize = 2 << 10;
 
 const VALUE: u8 = 1;
 const TEXT: u8 = 2;
@@ -90,14 +94,24 @@ impl Block {
 
     /// Returns what the block holds for `key`, if anything.
     pub fn get(&self, key: &[u8]) -> Result<Option<Held<'_>>, Corrupt> {
-        let Some(restart) = self.restart_before(key)? else {
-            return Ok(None);
-        };
-        let mut cursor = Cursor::new(self.entries_from(self.restart(restart)));
+        match self.find(key)? {
+            Some(found) if found.is_equal => found.raw.found(self.base).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// The first entry whose key is at least `key`. What it shares with the key before it, it shares with `key`.
+    #[inline]
+    fn find(&self, key: &[u8]) -> Result<Option<Found<'_>>, Corrupt> {
+        let entries = self.entries_from(self.restart(self.restart_before(key)?.unwrap_or(0)));
+        // Each entry tells where the next begins: the processor would wait for one after the other.
+        prefetch(entries, PREFETCH_BYTES);
+        let mut cursor = Cursor::new(entries);
         // The entry before is smaller than `key` and has this many leading bytes in common with it.
         let mut matched = 0;
         let mut key_before_len = 0;
         while !cursor.is_empty() {
+            let left = cursor.rest().len();
             let raw = Raw::read(&mut cursor)?;
             if raw.shared > key_before_len {
                 return Err(Corrupt("an entry shares more than the key before it has"));
@@ -106,17 +120,20 @@ impl Block {
             if raw.shared > matched {
                 continue; // it differs from `key` where the entry before did: still smaller
             }
-            if raw.shared < matched {
-                return Ok(None); // it grew at a byte the entry before had in common with `key`
+            // If it shares less, it grew at a byte that the entry before had in common with `key`.
+            let mut is_equal = false;
+            if raw.shared == matched {
+                let wanted = key.get(matched..).unwrap_or_default();
+                let common = common_prefix(raw.suffix, wanted);
+                let (have, want) = (raw.suffix.get(common), wanted.get(common));
+                if have < want {
+                    matched += common;
+                    continue;
+                }
+                is_equal = have == want;
             }
-            let wanted = key.get(matched..).unwrap_or_default();
-            let common = common_prefix(raw.suffix, wanted);
-            match (raw.suffix.get(common), wanted.get(common)) {
-                (None, None) => return raw.found(self.base).map(Some),
-                (Some(have), Some(want)) if have > want => return Ok(None),
-                (Some(_), None) => return Ok(None),
-                _ => matched += common,
-            }
+            let at = self.entries_end() - left;
+            return Ok(Some(Found { at, raw, is_equal }));
         }
         Ok(None)
     }
@@ -168,6 +185,15 @@ pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
+/// Where a search has ended.
+struct Found<'a> {
+    /// Offset of the entry.
+    at: usize,
+    raw: Raw<'a>,
+    /// It has the very key.
+    is_equal: bool,
+}
+
 /// An entry as it lies in the block.
 struct Raw<'a> {
     shared: usize,
@@ -179,7 +205,7 @@ struct Raw<'a> {
 }
 
 impl<'a> Raw<'a> {
-    #[inline]
+    #[inline(always)]
     fn read(cursor: &mut Cursor<'a>) -> Result<Raw<'a>, Corrupt> {
         let shared = small(cursor)?;
         let unshared = small(cursor)?;
@@ -202,7 +228,7 @@ impl<'a> Raw<'a> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn found(&self, base: Version) -> Result<Held<'a>, Corrupt> {
         let state = match self.meta & (VALUE | TEXT) {
             0 if self.value.is_empty() => State::Deleted,
@@ -233,7 +259,7 @@ impl<'a> Raw<'a> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn small(cursor: &mut Cursor<'_>) -> Result<usize, Corrupt> {
     usize::try_from(cursor.varint()?).map_err(|_| Corrupt("a length beyond memory"))
 }
@@ -271,21 +297,20 @@ impl BlockCursor {
 
     /// Starts over before the first entry of another block.
     pub fn enter(&mut self, block: Rc<Block>) {
+        prefetch(&block.payload, PREFETCH_BYTES);
         self.block = block;
         self.rewind(PROLOGUE_BYTES);
     }
 
     /// Goes to the first entry whose key is at least `key`. False: there is none, the cursor is at the end.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool, Corrupt> {
-        let restart = self.block.restart_before(key)?.unwrap_or(0);
-        self.rewind(self.block.restart(restart));
-        while self.step()? {
-            if self.key.as_slice() >= key {
-                return Ok(true);
-            }
-        }
-        self.here = None;
-        Ok(false)
+        let found = self.block.find(key)?.map(|it| (it.at, it.raw.shared));
+        let (at, shared) = found.unwrap_or((self.block.entries_end(), 0));
+        self.rewind(at);
+        self.key.reserve(key.len());
+        self.key
+            .extend_from_slice(key.get(..shared).unwrap_or_default());
+        self.step()
     }
 
     /// Goes to the next entry. False: there is none and nothing moved.
@@ -318,6 +343,7 @@ impl BlockCursor {
 
     /// The current key and entry.
     #[must_use]
+    #[inline]
     pub fn head(&self) -> Option<(&[u8], Held<'_>)> {
         let here = self.here.as_ref()?;
         let state = match here.value.clone() {

@@ -89,6 +89,7 @@ impl Filter {
 
     /// False: the key is certainly not in the table.
     #[must_use]
+    #[inline]
     pub fn may_hold(&self, hash: KeyHash) -> bool {
         let hash = hash.bloom();
         let Some(Line(words)) = self.lines.get(line_of(hash, self.lines.len())) else {

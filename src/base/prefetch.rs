@@ -1,0 +1,27 @@
+//! Asks the processor for memory before it is needed, so that it waits for many cache lines at once.
+
+#![cfg_attr(
+    target_arch = "x86_64",
+    expect(unsafe_code, reason = "the instruction has no safe wrapper")
+)]
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Prefetches the beginning of `bytes`, `most` of them. Does nothing except on x86-64.
+#[inline]
+pub(crate) fn prefetch(bytes: &[u8], most: usize) {
+    for at in (0..bytes.len().min(most)).step_by(CACHE_LINE_BYTES) {
+        line(&bytes[at]);
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+#[inline]
+fn line(byte: &u8) {
+    use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+    // SAFETY: a prefetch only hints, whatever the address, and every x86-64 has the instruction.
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) };
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn line(_: &u8) {}
