@@ -301,6 +301,19 @@ three() { # row
     esac
 }
 
+# A write whose condition holds, and a plain one of the same keys in turn.
+conditional() { # row "pids" port w
+    wanted "$1" || return 0
+    local put=(-c 64 -keys 100000 -m PUT -d "$value") url="http://127.0.0.1:$3/kv/{{key}}?w=$4"
+    "$kvstore" bench -quiet -load -n 1 -workload get -consistency all "127.0.0.1:$3" >/dev/null
+    for round in $(seq "$rounds"); do
+        rest $2
+        http "$1" kvstore "$2" "${put[@]}" "$url&if=present"
+        rest $2
+        http "$1" plain "$2" "${put[@]}" "$url"
+    done
+}
+
 # Both with the same certificate, TLS 1.3 and AES-256-GCM. The client resumes no session.
 encrypted() {
     { wanted tls64 || wanted tlsnew; } && have openssl || return 0
@@ -365,6 +378,7 @@ if [ -n "${etcd-}" ]; then
     stop "$etcd"
     unset etcd
 fi
+conditional if1 "$kv" 28081 1
 stop "$kv"
 pin=
 if wanted any1 || wanted any2; then
@@ -372,7 +386,7 @@ if wanted any1 || wanted any2; then
     for round in $(seq "$rounds"); do hops; done
     stop "${spread[@]}"
 fi
-if wanted put3 || wanted get3; then
+if wanted put3 || wanted get3 || wanted if3; then
     # Three nodes do not fit on one core beside the client: everything runs on all cores.
     kvstore_trio
     etcd_trio
@@ -386,6 +400,7 @@ if wanted put3 || wanted get3; then
         three put3
         three get3
     done
+    conditional if3 "${trio[*]}" 28181 2
 fi
 
 # --- The table. ---
@@ -428,11 +443,12 @@ awk -F'\t' '
               "put1 durable_PUT,_1_connection|put1a the_same,_client_always_awake|batch batch_of_100,_16_connections|scan scan_of_100_rows_from_anywhere,_16_connections|scan1 the_same_100_rows_each_time|" \
               "put64e durable_PUT,_64_connections,_beside_etcd|put1e durable_PUT,_1_connection,_beside_etcd|" \
               "any1 GET_of_any_key,_64_connections,_one_core|any2 the_same,_two_cores:_half_of_the_requests_hop|" \
-              "put3 three_nodes,_PUT_w=2,_64_connections|get3 three_nodes,_GET_r=2,_64_connections", rows, "|")
+              "put3 three_nodes,_PUT_w=2,_64_connections|get3 three_nodes,_GET_r=2,_64_connections|" \
+              "if1 conditional_PUT,_64_connections|if3 three_nodes,_conditional_PUT,_64_connections", rows, "|")
         # row, what is judged, beside whom, the target
-        count = split("get64 cpu nginx 0.92|get512 cpu nginx 0.85|get16x us - 1.0|hey50 rate nginx 1|hey500 rate nginx 1|" \
-              "put64 cpu nginx 1.5|put64 rate redis 1.2|put512 cpu nginx 1.5|put512 rate redis 1|put1a p50 fio 1.3|batch us - 100|" \
-              "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30", targets, "|")
+        count = split("get64 cpu nginx 0.85|get512 cpu nginx 0.85|get16x us - 1.0|hey50 rate nginx 1|hey500 rate nginx 1|" \
+              "put64 cpu nginx 1.1|put64 rate redis 1.2|put512 cpu nginx 1.1|put512 rate redis 1|put1a p50 fio 1.3|batch us - 100|" \
+              "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4", targets, "|")
         print "| Work | requests/s | p50 µs | p99 µs | p99.9 µs | CPU µs | CPU / nginx | / redis | / etcd | Target |"
         print "|---|---:|---:|---:|---:|---:|---:|---:|---:|---|"
     }

@@ -1,7 +1,7 @@
 //! The storage engine with more data than memory: what loading, reading and scanning cost below HTTP, on the real disk.
 //!
 //! ```text
-//! cargo bench --bench engine                                        1 million keys in target/tmp, all phases: a minute
+//! cargo bench --bench engine                                        1 million keys in target/tmp, all phases
 //! cargo bench --bench engine -- /data/bench keys=10000000 load settle cold
 //! cargo bench --bench engine -- compression=lz4
 //! cargo bench --bench engine -- value=65536 keys=16000 load settle
@@ -24,10 +24,18 @@
     clippy::print_stdout,
     reason = "a benchmark reads counters of the system and prints"
 )]
+#![expect(
+    clippy::disallowed_types,
+    reason = "a waker must be fit for other threads"
+)]
 
 use std::future::poll_fn;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
@@ -49,7 +57,7 @@ const PHASES: [&str; 9] = [
     "load", "settle", "cold", "absent", "scan10", "scan100", "hot", "hot10", "hot100",
 ];
 /// How long each phase of reads takes.
-const ROUND: Duration = Duration::from_secs(5);
+const ROUND: Duration = Duration::from_secs(2);
 
 struct Wanted {
     dir: PathBuf,
@@ -113,13 +121,48 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         &dir,
         &Stop::default(),
         vec![wanted],
-        |rt, wanted| async move {
-            measure(&rt, &wanted).await;
-            std::io::Result::Ok(())
-        },
+        |rt, wanted| async move { in_a_loop(&rt, measure(&rt, &wanted)).await },
     )
     .map_err(|error| error.to_string())?;
     Ok(())
+}
+
+/// Runs `work` as a node runs its requests: whenever it can go on, the core's loop looks at its sockets first, and in
+/// between it waits for them and for the disk.
+async fn in_a_loop(rt: &Rt, work: impl Future<Output = ()>) -> std::io::Result<()> {
+    let mut net = rt.net(&[])?;
+    let mut work = pin!(work);
+    let mailbox = Arc::new(Mailbox::default());
+    let waker = Waker::from(Arc::clone(&mailbox));
+    loop {
+        net.poll(&mut Vec::new())?;
+        mailbox.has_news.store(false, Ordering::Relaxed);
+        let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
+        if polled.is_ready() {
+            return Ok(());
+        }
+        let ready = &mut |cx: &mut Context<'_>| {
+            *mailbox.waiter.lock().expect("nobody panics") = Some(cx.waker().clone());
+            mailbox.has_news.load(Ordering::Relaxed)
+        };
+        net.park(None, ready).await?;
+    }
+}
+
+/// Tells the loop that the work can go on.
+#[derive(Default)]
+struct Mailbox {
+    has_news: AtomicBool,
+    waiter: Mutex<Option<Waker>>,
+}
+
+impl Wake for Mailbox {
+    fn wake(self: Arc<Self>) {
+        self.has_news.store(true, Ordering::Relaxed);
+        if let Some(waiter) = self.waiter.lock().expect("nobody panics").take() {
+            waiter.wake();
+        }
+    }
 }
 
 async fn measure(rt: &Rt, wanted: &Wanted) {
@@ -287,6 +330,7 @@ impl Bench<'_> {
                     }
                 });
                 meter.add(self.rt.now().since(begun));
+                self.breathe(meter.0.len()).await;
             }
         };
         if keys < self.keys {
@@ -309,6 +353,7 @@ impl Bench<'_> {
                 let page = self.store.scan(&range, rows, 1 << 20).await;
                 page.expect("readable");
                 meter.add(self.rt.now().since(begun));
+                self.breathe(meter.0.len()).await;
             }
         };
         if keys < self.keys {
@@ -324,7 +369,15 @@ impl Bench<'_> {
                 let key = key(n, b'0');
                 let entry = self.store.get_from_disk(&key, KeyHash::of(&key)).await;
                 entry.expect("readable");
+                self.breathe(n).await;
             }
+        }
+    }
+
+    /// Yields now and then: what finds everything in memory never waits, and the watchdog would end the process.
+    async fn breathe(&self, steps: u64) {
+        if steps.is_multiple_of(4096) {
+            self.rt.yield_now().await;
         }
     }
 

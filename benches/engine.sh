@@ -6,7 +6,8 @@
 #   apt-get install rocksdb-tools
 #   benches/engine.sh [-keys 3000000] [-rounds 3]
 #
-# CPU is that of the whole process divided by its operations, so RocksDB's includes opening the database.
+# CPU is that of the whole process divided by its operations, without what it takes to open the database. Both finish
+# their compactions before they are read.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,20 +25,26 @@ ours=$(cargo bench --no-run --bench engine 2>&1 | sed -n 's/.*Executable.*(\(.*\
 dir=$(mktemp -d "$PWD/target/engine.XXXXXX")
 trap 'rm -rf "$dir"' EXIT
 
+timed() { # benchmark [arguments] -> seconds of CPU
+    local benchmark=$1 TIMEFORMAT='%U %S'
+    shift
+    { time taskset -c 0 db_bench --db="$dir/rocksdb" --benchmarks="$benchmark" --num="$keys" --key_size=16 \
+        --value_size=100 --write_buffer_size=8388608 --cache_size=33554432 --bloom_bits=10 --compression_type=none \
+        --use_direct_reads --use_direct_io_for_flush_and_compaction --histogram "$@" >"$dir/out" 2>"$dir/err"; } 2>&1 |
+        awk '{ print $1 + $2 }'
+}
+
+opening=0
 rocksdb() { # phase benchmark operations [arguments]
     local phase=$1 benchmark=$2 operations=$3 cpu
     shift 3
-    TIMEFORMAT='%U %S'
-    cpu=$({ time taskset -c 0 db_bench --db="$dir/rocksdb" --benchmarks="$benchmark" --num="$keys" --key_size=16 \
-        --value_size=100 --write_buffer_size=8388608 --cache_size=33554432 --bloom_bits=10 --compression_type=none \
-        --use_direct_reads --use_direct_io_for_flush_and_compaction --histogram "$@" >"$dir/out" 2>"$dir/err"; } 2>&1)
-    awk -v phase="$phase" -v cpu="$cpu" -v n="$operations" '
+    cpu=$(timed "$benchmark" "$@")
+    awk -v phase="$phase" -v cpu="$cpu" -v opening="$opening" -v n="$operations" '
         /ops\/sec/ { for (i = 1; i < NF; i++) if ($(i + 1) ~ /^ops\/sec/) rate = $i }
         /^Min:/ { longest = $NF }
         /^Percentiles:/ { p50 = $3; p99 = $7; p999 = $9 }
         END {
-            split(cpu, used, " ")
-            printf "%-8s%10.0f%8.2f%8.1f%9.1f%9.1f%9.0f\n", phase, rate, (used[1] + used[2]) * 1e6 / n, p50, p99, p999, longest
+            printf "%-8s%10.0f%8.2f%8.1f%9.1f%9.1f%9.0f\n", phase, rate, (cpu - opening) * 1e6 / n, p50, p99, p999, longest
         }' "$dir/out"
 }
 
@@ -49,7 +56,11 @@ for round in $(seq "$rounds"); do
     echo "== round $round: kvstore with lz4"
     taskset -c 0 "$ours" "$dir/lz4/" keys="$keys" compression=lz4 "${phases[@]::${#phases[@]}-3}"
     echo "== round $round: RocksDB"
-    [ "$round" -gt 1 ] || rocksdb load fillrandom "$keys" --batch_size=1000 --sync
+    if [ "$round" = 1 ]; then
+        rocksdb load fillrandom "$keys" --batch_size=1000 --sync
+        timed waitforcompaction --use_existing_db >/dev/null
+    fi
+    opening=$(timed readrandom --use_existing_db --reads=1)
     rocksdb cold readrandom 50000 --use_existing_db --reads=50000
     rocksdb absent readmissing 200000 --use_existing_db --reads=200000
     rocksdb scan10 seekrandom 20000 --use_existing_db --reads=20000 --seek_nexts=10
