@@ -68,6 +68,11 @@ fn failover() {
 }
 
 #[test]
+fn scaling() {
+    passes("test_scaling.sh", &[("SECONDS_OF_LOAD", "12")]);
+}
+
+#[test]
 fn recovery() {
     passes(
         "test_recovery.sh",

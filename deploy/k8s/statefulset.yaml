@@ -31,7 +31,7 @@ spec:
           labelSelector: { matchLabels: { app: kvstore } }
       containers:
         - name: kvstore
-          image: kvstore:0.6.0
+          image: kvstore:0.7.0
           ports: [{ name: http, containerPort: 8081 }]
           env:
             - name: POD_NAME
@@ -56,8 +56,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          # The node is ready once it has read its log: half an hour is enough for any.
-          startupProbe: { httpGet: { path: /ready, port: http }, periodSeconds: 2, failureThreshold: 900 }
+          # No startupProbe: a pod is not ready for as long as it waits to be added.
           readinessProbe: { httpGet: { path: /ready, port: http }, periodSeconds: 5, failureThreshold: 2 }
           # A node that stops answers for one more second: the Service must have heard of it before.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }

@@ -160,6 +160,10 @@ pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 pub const CLOCK_SKEW_TOLD: Duration = Duration::from_millis(100);
 /// What a member says of itself for `GET /cluster`. Longer: the message is malformed.
 pub const VITALS_BYTES_MAX: usize = 16 << 10;
+/// Longest body of `POST /cluster`: it may name the most members several times. Longer: 413.
+pub const ORDER_BYTES_MAX: usize = 256 << 10;
+/// Longest question about epochs, or answer: two epochs of two lists of the most members fit.
+pub const QUESTION_BYTES_MAX: usize = 2 << 20;
 /// Members of one cluster.
 pub const MEMBERS_MAX: usize = 256;
 /// Longest ring name: a host name of 253 bytes, a colon and a port. Longer: the node does not start.

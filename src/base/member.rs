@@ -1,9 +1,9 @@
-//! Pure. The name of a member inside one process: its place in the sorted member list.
+//! Pure. The name of a member inside one process.
 
 use std::fmt;
 
-/// A member of the cluster: index in the member list, which every member sorts alike. It means nothing outside the
-/// topology it was taken from; anything stored for longer names members by their ring name.
+/// A member of the cluster: its index in the sorted list of the flags or, if it came later, behind those. It means
+/// nothing outside this process; anything stored for longer names members by their ring name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u16);
 

@@ -85,6 +85,29 @@ pub enum Bug {
     ShardUnwatched,
     /// A row that has ended is dropped without a tombstone: an older value comes back.
     EndedDropped,
+    /// Requests that were planned in an earlier epoch are served for ever.
+    DoorOpen,
+    /// A leaver begins to hand over while it still takes writes that only the old list gets.
+    PassBeforeDoor,
+    /// While rows move, a write counts in the old list alone; a read does; what a read shows is held there alone.
+    OneListWrites,
+    OneListReads,
+    OneListHolds,
+    /// A quorum is counted among the replicas of both lists together.
+    UnionQuorum,
+    /// A comer is filled by some replica, not by the one whose place it takes; a lost one's comer by only one.
+    AnySource,
+    LostOneSource,
+    /// A member removes the rows that it has given up while it still answers for them.
+    EmptyAnswers,
+    /// A vote on the next epoch is not on the disk.
+    VoteForgotten,
+    /// A start takes the list in the flags, whatever was decided since.
+    FlagsWin,
+    /// A new member stamps versions with the number of another.
+    NumberReused,
+    /// A leaver hands over although it has promised more than it holds.
+    PromisesLeft,
 }
 
 /// Bugs that show on a single node.

@@ -13,6 +13,9 @@ use std::fmt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+/// The newest format of `NODE`: that of a directory which must have an `EPOCH`.
+pub(crate) const NODE_FORMAT: u32 = 2;
+
 /// Why such a file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bad {

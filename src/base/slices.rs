@@ -85,6 +85,13 @@ impl Slices {
         }
     }
 
+    /// Removes every slice that `other` lacks.
+    pub fn intersect(&mut self, other: &Slices) {
+        for (mine, theirs) in self.0.iter_mut().zip(other.0) {
+            *mine &= theirs;
+        }
+    }
+
     /// Whether the two have a slice in common.
     #[must_use]
     pub fn meets(&self, other: &Slices) -> bool {
@@ -115,6 +122,33 @@ impl Slices {
             *place = u64::from_le_bytes(*word);
         }
         slices
+    }
+}
+
+impl Default for Slices {
+    fn default() -> Slices {
+        Slices::NONE
+    }
+}
+
+/// In JSON: its bytes in hex, or an empty text for none.
+impl serde::Serialize for Slices {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let bytes = self.to_bytes().into_iter().filter(|_| !self.is_empty());
+        to.serialize_str(&bytes.map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Slices {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Slices, D::Error> {
+        let text = String::deserialize(from)?;
+        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
+        match bytes.and_then(|bytes| bytes.try_into().ok()) {
+            _ if text.is_empty() => Ok(Slices::NONE),
+            Some(bytes) if text.len() == 2 * SLICES_BYTES => Ok(Slices::from_bytes(&bytes)),
+            _ => Err(serde::de::Error::custom("no set of slices")),
+        }
     }
 }
 
@@ -151,6 +185,20 @@ mod tests {
         other.subtract(&set);
         assert!(!other.meets(&set));
         assert_eq!(other.iter().collect::<Vec<_>>(), [Slice(7)]);
+    }
+
+    #[test]
+    fn a_set_goes_through_json() {
+        for set in [Slices::NONE, Slices::ALL, [Slice(7)].into_iter().collect()] {
+            let text = serde_json::to_string(&set).unwrap();
+            assert_eq!(serde_json::from_str::<Slices>(&text).unwrap(), set);
+        }
+        for nonsense in ["0", "zz", "00"] {
+            assert!(
+                serde_json::from_value::<Slices>(nonsense.into()).is_err(),
+                "{nonsense}"
+            );
+        }
     }
 
     #[test]

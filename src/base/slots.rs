@@ -69,6 +69,16 @@ impl<T> Slots<T> {
             .flatten()
     }
 
+    /// The tickets of the entries for which `which` holds.
+    pub(crate) fn tickets(&self, which: impl Fn(&T) -> bool) -> Vec<u64> {
+        let entries = (0..)
+            .zip(&self.entries)
+            .filter(|(_, entry)| entry.value.as_ref().is_some_and(&which));
+        entries
+            .map(|(index, entry)| u64::from(entry.generation) << 32 | index)
+            .collect()
+    }
+
     /// Frees every entry for which `stays` returns false.
     pub(crate) fn retain(&mut self, mut stays: impl FnMut(&T) -> bool) {
         for (index, entry) in self.entries.iter_mut().enumerate() {

@@ -139,6 +139,19 @@ pub fn show_size(bytes: u64) -> String {
     }
 }
 
+/// A size for people, rounded: `13.8 GB`. The units are those of [`parse_size`].
+#[must_use]
+pub fn show_bytes(bytes: u64) -> String {
+    match (bytes.max(1).ilog2() / 10).min(4) as usize {
+        0 => format!("{bytes} B"),
+        unit => format!(
+            "{:.1} {}",
+            bytes as f64 / (1u64 << (10 * unit)) as f64,
+            ["KB", "MB", "GB", "TB"][unit - 1]
+        ),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

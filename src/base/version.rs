@@ -122,6 +122,11 @@ impl Clock {
         Clock { last: 0, origin }
     }
 
+    /// For a member that has been given another number.
+    pub fn set_origin(&mut self, origin: u32) {
+        self.origin = origin;
+    }
+
     /// The next version: the wall clock where it has advanced, else one more than the last stamp.
     pub fn stamp(&mut self, wall_ms: u64) -> Version {
         self.last = (wall_ms << COUNTER_BITS).max(self.last + 1);

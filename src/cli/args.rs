@@ -107,6 +107,7 @@ pub fn help() -> String {
          kvstore export > FILE        (prints all rows: kvstore export -help)\n       \
          kvstore import < FILE        (stores them: kvstore import -help)\n       \
          kvstore backup NAME [URL...] (copies nodes while they serve: kvstore backup -help)\n       \
+         kvstore cluster [add ..]     (shows and changes the members: kvstore cluster -help)\n       \
          kvstore bench [flags] URL... (loads a server: kvstore bench -help)\n       \
          kvstore status [URL...]      (how nodes are: kvstore status -help)\n       \
          kvstore verify URL...        (watches a cluster keep its promises)\n       \
@@ -155,7 +156,7 @@ pub fn help() -> String {
 
 /// Whether the flag needs no value; one given after `=` counts, as in Go.
 fn is_switch(flag: &str) -> bool {
-    flag == "insecure-no-auth"
+    ["insecure-no-auth", "join", "reform"].contains(&flag)
 }
 
 fn command() -> Command {

@@ -5,7 +5,7 @@
 use super::VERSION;
 use super::cluster::{Replication, is_guarded};
 use super::log::escape;
-use super::settings::Settings;
+use super::settings::{Join, Settings};
 use super::units::{show_duration, show_size};
 use crate::node::Started;
 use crate::rt::tls::Mode;
@@ -51,7 +51,9 @@ pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
     if members > 1 {
         text.push_str(&format!("{:<18}{members} members\n", "Cluster:"));
     }
-    if replication.copies < settings.replication_factor {
+    // A node that waits has the N of the cluster that takes it in.
+    let may_wait = members == 1 && settings.join != Join::No;
+    if replication.copies < settings.replication_factor && !may_wait {
         let nodes = if members == 1 { "node" } else { "nodes" };
         text.push_str(&format!(
             "{:<18}{members} {nodes}, so N is {} instead of {}\n",

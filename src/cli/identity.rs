@@ -24,13 +24,14 @@ use serde::{Deserialize, Serialize};
 use super::StartError;
 use super::settings::Source;
 use crate::base::limits::SHARDS_MAX;
-use crate::base::sealed;
+use crate::base::sealed::{self, NODE_FORMAT};
 use crate::node::backups::{LABEL, Label};
+use crate::node::peer::epoch_file;
 use crate::rt::early;
 use crate::rt::uring::{random_u64, remedy};
 use crate::store::format::{CURRENT, TMP_SUFFIX, newborn};
 
-/// Newest layout of a data directory this program reads and writes.
+/// The layout of a new data directory. It gets `NODE_FORMAT` with its first vote on members.
 const FORMAT: u32 = 1;
 
 /// Identity of a data directory.
@@ -143,6 +144,21 @@ pub(super) fn look(dir: &Path) -> Result<Copies, StartError> {
     })
 }
 
+/// Whether the directory has taken part in a change of members.
+pub(super) fn has_voted(dir: &Path) -> bool {
+    let node = early::read_small(&dir.join("NODE"))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let is_marked =
+        sealed::decode(&node, NODE_FORMAT).is_ok_and(|line: Line| line.format == NODE_FORMAT);
+    is_marked
+        || early::list(dir)
+            .unwrap_or_default()
+            .iter()
+            .any(|name| name == epoch_file::FILE)
+}
+
 /// What a directory that began as a backup says about that.
 pub(super) fn origin(dir: &Path) -> Option<String> {
     let label = Label::decode(&early::read_small(&dir.join(LABEL)).ok()??).ok()?;
@@ -235,9 +251,7 @@ fn none_is_good(paths: &[PathBuf; 2], one: &Bad, two: &Bad) -> StartError {
             "use a newer kvstore for this directory; it is left as it is"
         }
         (Bad::Unreadable(kind, _), _) | (_, Bad::Unreadable(kind, _)) => remedy(*kind),
-        _ => {
-            "restore NODE or NODE.bak of this directory from a backup; they are written once and never change"
-        }
+        _ => "restore NODE or NODE.bak of this directory from a backup",
     };
     StartError::new(error, hint)
 }
@@ -300,7 +314,7 @@ fn encode(identity: Identity, created_ms: u64) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Result<Identity, Bad> {
-    let line: Line = sealed::decode(bytes, FORMAT).map_err(Bad::Useless)?;
+    let line: Line = sealed::decode(bytes, NODE_FORMAT).map_err(Bad::Useless)?;
     let damaged = |why: String| Bad::Useless(sealed::Bad::Damaged(why));
     if line.shards == 0 || line.shards > SHARDS_MAX {
         return Err(damaged(format!("{} shards are impossible", line.shards)));
@@ -382,10 +396,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let copies = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
         let sealed = |line: &str| format!("{line}crc32:{:08x}\n", crc32fast::hash(line.as_bytes()));
-        let newer = sealed("{\"format\":2,\"name\":\"x\"}\n");
+        let newer = sealed("{\"format\":3,\"name\":\"x\"}\n");
         for (one, two, error, hint) in [
             ("{}\n", "", "checksum does not match", "from a backup"),
-            (&newer, &newer, "written in format 2", "a newer kvstore"),
+            (&newer, &newer, "written in format 3", "a newer kvstore"),
         ] {
             for (path, text) in copies.iter().zip([one, two]) {
                 std::fs::write(path, text).unwrap();

@@ -14,6 +14,7 @@
 //!                      `salvage` ─▶ salvage: a copy of what is left of them
 //!     `get`, `put`, `del`, `scan` ─▶ client: reads and writes through a node that runs
 //!    `export`, `import`, `backup` ─▶ client too: all of the data at once
+//!                      `cluster` ─▶ client too: its members
 //!                   `completion` ─▶ completion: a script for the shell
 //! ```
 //!

@@ -23,6 +23,7 @@ use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::node::client::hosts::{Door, Origin};
 use crate::node::peer::cluster::Cluster;
+use crate::node::peer::{epoch_file, members_file};
 use crate::node::{self, Config, Credentials, NodeError};
 use crate::rt::notify::{News, notify};
 use crate::rt::plain::wall_ms;
@@ -53,7 +54,8 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
 /// Serves until asked to stop.
 pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
-    let judged = cluster::judge(settings)?;
+    let has_voted = identity::has_voted(Path::new(&settings.dir));
+    let judged = cluster::judge_member(settings, has_voted)?;
     let reloader = Reloader::new(settings, judged.cluster.as_ref().map(Cluster::own_name))?;
     uring::preflight()?;
     let member = judged.cluster.as_ref().map_or(0, |it| it.me.index());
@@ -413,6 +415,16 @@ fn explain(core: usize, error: &NodeError) -> StartError {
             1,
             format!("shard {shard} cannot be opened: {why}"),
             open_hint(*kind),
+        ),
+        NodeError::File { why, .. } if why.starts_with(members_file::OTHER_MEMBERS) => (
+            1,
+            why.clone(),
+            "start it with -peers naming those; or with -reform, to do without the keys of who is left out",
+        ),
+        NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => (
+            1,
+            why.clone(),
+            "start this node with an empty -dir, then: kvstore cluster replace with its name",
         ),
         NodeError::File { why, kind } => (1, why.clone(), file_hint(*kind)),
         NodeError::Listen(why) => (

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::places::{addresses, host_names, origins, peers, zones};
 use super::tls::{self, TlsSettings};
-use super::values::{compression, duration, path, size, token, truth, whole};
+use super::values::{compression, duration, join, path, size, token, truth, whole};
 use crate::base::limits::SHARDS_MAX;
 use crate::store::format::compress::Compression;
 
@@ -28,6 +28,11 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// Members that are accepted with any data directory.
     pub accept_member: Vec<String>,
+    pub join: Join,
+    /// The flags count for this start, whatever the cluster has decided.
+    pub reform: bool,
+    /// Bytes a second.
+    pub move_rate: u64,
     pub cluster_secret: Option<String>,
     /// What clients must show to read and write.
     pub token: TokenSource,
@@ -76,6 +81,17 @@ pub struct Settings {
     pub bloom_l1: u64,
     /// Where each setting came from, by environment name. Settings that are absent have their default.
     pub sources: BTreeMap<&'static str, Source>,
+}
+
+/// What a node does that `peers` does not name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Join {
+    /// It counts itself in.
+    #[default]
+    No,
+    Waits,
+    /// It waits, and asks those to take it in.
+    Asks,
 }
 
 /// Where the tokens of one kind come from: two settings, of which only one may be used.
@@ -168,6 +184,27 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         help: "a member that comes with a new data directory and is to be sent all it lacks, host:port as in -peers; for one start",
         set: |s, v| put(&mut s.accept_member, peers(v)),
+    },
+    Setting {
+        env: "KVSTORE_JOIN",
+        flag: Some("join"),
+        default: "false",
+        help: "true: a node that -peers does not name waits for kvstore cluster add; auto: it asks those members to add it",
+        set: |s, v| put(&mut s.join, join(v)),
+    },
+    Setting {
+        env: "KVSTORE_REFORM",
+        flag: Some("reform"),
+        default: "false",
+        help: "most members are gone for good: those in -peers go on by themselves; for one start of each",
+        set: |s, v| put(&mut s.reform, truth(v)),
+    },
+    Setting {
+        env: "MOVE_RATE",
+        flag: None,
+        default: "64MB",
+        help: "the most that a node hands over in a second while members change",
+        set: |s, v| put(&mut s.move_rate, size(v, 1 << 10, 1 << 40)),
     },
     Setting {
         env: "CLUSTER_SECRET",

@@ -18,7 +18,7 @@ use crate::store::unreadable::Unreadable;
 pub(super) const UNREADABLE: u8 = 3;
 
 /// Newest format of the small files that this program reads.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// A directory that no node uses while this lives.
 pub(super) struct Stopped {
@@ -63,7 +63,7 @@ impl Stopped {
         for (path, why) in wrong {
             stopped.note(&path, why);
         }
-        for name in ["MEMBERS", "CLOCK"] {
+        for name in ["MEMBERS", "CLOCK", "EPOCH"] {
             let path = dir.join(name);
             match early::read_small(&path) {
                 Ok(None) => {}

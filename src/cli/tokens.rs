@@ -51,13 +51,25 @@ pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
 /// The `Authorization` a command sends. Its token is read like a node's, but from the environment only, and it is the
 /// first one if there are several in a file.
 pub(super) fn of_client() -> Result<Option<String>, StartError> {
-    let names = ["CLIENT_TOKEN", "CLIENT_TOKEN_FILE"];
+    shown("CLIENT_TOKEN", |settings| &settings.token)
+}
+
+/// The same for a command that changes the cluster.
+pub(super) fn of_admin() -> Result<Option<String>, StartError> {
+    shown("ADMIN_TOKEN", |settings| &settings.admin_token)
+}
+
+fn shown(
+    setting: &str,
+    source: fn(&Settings) -> &TokenSource,
+) -> Result<Option<String>, StartError> {
+    let names = [setting, &format!("{setting}_FILE")];
     let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|it| name == it));
     let mut settings = Settings::defaults();
     let found = settings
         .apply_environment(variables)
         .map_err(refused)
-        .and_then(|_| listed(&settings, &settings.token, "CLIENT_TOKEN"));
+        .and_then(|_| listed(&settings, source(&settings), setting));
     match found {
         Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {token}"))),
         // These commands use 1 for a verdict.

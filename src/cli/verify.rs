@@ -52,6 +52,13 @@ struct Wanted {
     authorities: Vec<String>,
 }
 
+/// The cluster at the end of a run.
+#[derive(Clone, Copy)]
+struct Members {
+    count: usize,
+    have_changed: bool,
+}
+
 /// Runs `kvstore verify` with the arguments after that word.
 pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
@@ -62,7 +69,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     tls::trust(&wanted.authorities)?;
     let clock = Clock::start();
     let nodes = reachable(&wanted)?;
-    let (members, copies) = size(&nodes, authorization.as_deref(), clock)?;
+    let (first_count, copies) = size(&nodes, authorization.as_deref(), clock)?;
     let plan = plan(&wanted, authorization, copies)?;
     if let Some((one, other)) = live::strangers(&plan, &nodes, clock).map_err(machine)? {
         let (one, other) = (&nodes[one].host, &nodes[other].host);
@@ -91,9 +98,19 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
             plan.prefix
         ),
     );
+    let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
     let mut watched = match wanted.conditions {
         true => live::work_with_conditions(&plan, &nodes, clock, &stop),
         false => live::work(&plan, &nodes, clock, &stop),
+    };
+    // Members may have come and gone meanwhile.
+    let (last_epoch, nodes) = live::present(&nodes, plan.authorization.as_deref());
+    let members = nodes
+        .iter()
+        .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
+    let members = Members {
+        count: members.unwrap_or(first_count),
+        have_changed: last_epoch != epoch,
     };
     let settled = live::settle(&plan, &nodes, clock, &stop, wanted.settle, &mut watched);
     let settled = settled.map_err(machine)?;
@@ -266,7 +283,7 @@ fn plan(wanted: &Wanted, authorization: Option<String>, copies: u16) -> Result<P
 fn tell(
     plan: &Plan,
     nodes: &[Node],
-    members: usize,
+    members: Members,
     watched: &Watched,
     settled: &Settled,
     out: &mut dyn Write,
@@ -295,7 +312,8 @@ fn tell(
             &format!("a wrong answer: {}\n", super::log::escape(what)),
         );
     }
-    if let Err(unexplained) = judge_calls(plan, watched, out).and(plan.judge(&watched.history)) {
+    let judged = plan.judge_across(&watched.history, members.have_changed);
+    if let Err(unexplained) = judge_calls(plan, watched, out).and(judged) {
         kept = false;
         let (key, text) = (unexplained.key, unexplained.text);
         say(
@@ -306,7 +324,7 @@ fn tell(
             ),
         );
     }
-    tell_copies(members, nodes, settled, out);
+    tell_copies(members.count, nodes, settled, out);
     if let Some(why) = &watched.refused {
         say(out, &format!("{}\n", super::log::escape(why)));
     }

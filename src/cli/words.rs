@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// The commands, each with other words that people try for it.
-const COMMANDS: [(&str, &[&str]); 17] = [
+const COMMANDS: [(&str, &[&str]); 18] = [
     ("get", &["read", "fetch", "show", "cat"]),
     ("put", &["set", "write", "store", "add", "insert"]),
     ("del", &["delete", "remove", "rm", "unset", "erase"]),
@@ -12,6 +12,7 @@ const COMMANDS: [(&str, &[&str]); 17] = [
     ("export", &["dump"]),
     ("import", &["restore"]),
     ("backup", &["snapshot"]),
+    ("cluster", &["members", "nodes", "ring"]),
     ("completion", &["complete"]),
     ("status", &["state", "health", "ping"]),
     ("bench", &["benchmark", "load"]),

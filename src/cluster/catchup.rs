@@ -73,6 +73,13 @@ impl CatchUp {
         self.fresh && self.debts.contains(&Debt::Unheard)
     }
 
+    /// Stops waiting for a member that has left, or has come without anything for this copy.
+    pub fn release(&mut self, node: NodeId) {
+        self.debts
+            .resize(self.debts.len().max(node.index() + 1), Debt::Clear);
+        self.on(node, false);
+    }
+
     /// Takes over what an earlier process knew of a member.
     pub fn restore(&mut self, node: NodeId, debt: Debt) {
         self.debts[node.index()] = debt;

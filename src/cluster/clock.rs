@@ -55,6 +55,8 @@ pub enum News {
 pub struct Clocks {
     /// By [`NodeId`]; our own entry stays empty.
     seen: Vec<Option<Seen>>,
+    /// How many of those are members, this node included.
+    members: usize,
     /// Members whose offset has been reported.
     apart: Vec<bool>,
     /// Our wall clock minus our monotonic clock, as last judged.
@@ -82,6 +84,7 @@ impl Clocks {
     pub fn new(members: usize) -> Clocks {
         Clocks {
             seen: vec![None; members],
+            members,
             apart: vec![false; members],
             ours_ms: 0,
             offset_ms: 0,
@@ -89,6 +92,16 @@ impl Clocks {
             fenced: false,
             confirmed: false,
             news: Vec::new(),
+        }
+    }
+
+    /// From now on these are the other members; none has an id as high as `ids`.
+    pub fn regroup(&mut self, others: &[NodeId], ids: usize) {
+        self.seen.resize(ids, None);
+        self.apart.resize(ids, false);
+        self.members = others.len() + 1;
+        for (node, seen) in (0..).map(NodeId).zip(&mut self.seen) {
+            *seen = seen.filter(|_| others.contains(&node));
         }
     }
 
@@ -146,8 +159,8 @@ impl Clocks {
         let close = offsets
             .iter()
             .filter(|offset| offset.unsigned_abs() <= limit);
-        self.confirmed = 2 * close.count() > self.seen.len();
-        self.offset_ms = match (2 * offsets.len() > self.seen.len(), self.fenced) {
+        self.confirmed = 2 * close.count() > self.members;
+        self.offset_ms = match (2 * offsets.len() > self.members, self.fenced) {
             (true, fenced) => median(&mut offsets, fenced),
             (false, true) => self.most_ms.saturating_sub(ours),
             (false, false) => 0,

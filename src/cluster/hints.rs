@@ -220,6 +220,11 @@ impl Handoff {
         }
     }
 
+    /// Forgets the marks of all slices but these, which alone the target and this node still share.
+    pub fn confine(&mut self, shared: &Slices) {
+        self.dirty.intersect(shared);
+    }
+
     /// Notes that the log is lost. If it held any hints, the target may lack something in all of these slices.
     pub fn lose_log(&mut self, slices: &Slices) {
         if !self.drained {

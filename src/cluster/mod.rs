@@ -29,24 +29,33 @@
 //! tombstone        a deletion as a version of its own: it wins and is repaired like any value
 //! ballot           the version under which a conditional write is tried; replicas promise it first
 //! digest           version and checksum of what a replica holds for a key, instead of the value
+//! epoch            a number, and the list of members that was decided under it; two lists while rows move
+//! stayer           a replica of a slice by both lists; a leaver is one by the old list alone, a comer by the new one
+//! door             the oldest epoch whose requests a member still serves
 //! ```
 //!
 //! What it does not do: touch sockets, frames or clocks. Liveness ([`PeerState`]) never changes ownership, it only
 //! decides which replicas are asked.
 
 pub mod catchup;
+pub mod change;
 pub mod clock;
 pub mod cover;
 pub mod decide;
 pub mod digest;
+pub mod epoch;
 pub mod health;
 pub mod hints;
+pub mod layout;
 pub mod merge;
 pub mod moves;
+pub mod quorum;
 pub mod read;
 pub mod repair;
+pub mod report;
 pub mod ring;
 pub mod tally;
+pub mod vote;
 pub mod write;
 
 use crate::base::member::NodeId;

@@ -37,6 +37,7 @@
 //! (`store::lookup`), so the next read would reach the damaged block again, fail, and send the entry again.
 
 pub use super::digest::Digest;
+use super::quorum::{Need, Places, Quorum, places};
 use super::{PeerState, REPLICAS_MAX, Target};
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
@@ -47,8 +48,7 @@ use crate::base::version::Version;
 #[derive(Debug)]
 pub struct Read {
     replicas: [Option<Replica>; REPLICAS_MAX],
-    needed: u16,
-    copies: u16,
+    quorum: Quorum,
     after: Version,
     /// This node, if it is a replica.
     own: Option<NodeId>,
@@ -178,10 +178,18 @@ impl Read {
             "N is capped at start-up"
         );
         assert!(plan.needed >= 1, "R is at least 1");
+        let need = Need {
+            count: plan.needed,
+            of: plan.copies,
+        };
+        Read::of(plan, Quorum::calm(plan.targets.len(), need), out)
+    }
+
+    /// The same for any quorum of the targets, in place of the plan's R and N.
+    pub fn of(plan: &Plan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
         let mut read = Read {
             replicas: [None; REPLICAS_MAX],
-            needed: plan.needed,
-            copies: plan.copies,
+            quorum: quorum.unless(Bug::OneListReads),
             after: plan.after,
             own: plan.own,
             partial: plan.partial,
@@ -308,9 +316,9 @@ impl Read {
     /// The outcome when time is over. If only a silent peer was waited for, in case it has what another one lacks, the
     /// absence that the other one told is the answer.
     fn overdue(&self) -> Outcome {
-        let (answered, needed) = (self.answers(), self.needed);
+        let (answered, needed) = self.quorum.worst(self.answers());
         let absent = self.newest.is_none() && self.rival().is_none() && self.after == Version::ZERO;
-        match needed == 1 && answered > 0 && absent {
+        match self.quorum.is_one() && answered > 0 && absent {
             true => Outcome::Found,
             false => Outcome::TimedOut { answered, needed },
         }
@@ -342,29 +350,30 @@ impl Read {
             return None;
         }
         if !gathered {
-            let alone = self.needed == 1 && self.newest.is_some();
+            let alone = self.quorum.is_one() && !self.quorum.is_joint() && self.newest.is_some();
             return Some(match alone && self.digest.version >= self.after {
                 true => Outcome::Found,
                 false => self.unavailable(),
             });
         }
-        if self.answers() < self.needed || self.fetch(out) {
+        if !self.quorum.is_met(self.answers()) || self.fetch(out) {
             return None;
         }
         if self.digest.version < self.after {
             while self.ask(Form::Full, out) {}
             // What the client has seen was a deletion, and all replicas have forgotten it since.
-            let forgotten = self.digest.version == Version::ZERO && self.answers() == self.copies;
+            let all = self.quorum.with(|copies| copies);
+            let forgotten = self.digest.version == Version::ZERO && all.is_met(self.answers());
             return match (self.any(Replica::is_reading), forgotten) {
                 (true, _) => None,
                 (false, true) => Some(Outcome::Found),
                 (false, false) => Some(Outcome::Stale),
             };
         }
-        if self.needed == 1 && self.newest.is_none() && self.may_be_shown() {
+        if self.quorum.is_one() && self.newest.is_none() && self.may_be_shown() {
             return None;
         }
-        if 2 * u32::from(self.needed) <= u32::from(self.copies) || self.forsakes() {
+        if !self.quorum.is_majority() || self.forsakes() {
             return Some(Outcome::Found);
         }
         self.hold(out)
@@ -382,11 +391,11 @@ impl Read {
         let coming = |r: &Replica| {
             !self.is_partial(r) && (r.has_answered() || matches!(r.reply, Reply::Asked(_)))
         };
-        let expected = self.count(coming);
-        if expected + self.count(Replica::is_fresh) < self.needed {
+        let mut expected = self.those(coming);
+        if !self.quorum.is_met(expected | self.those(Replica::is_fresh)) {
             return false;
         }
-        for _ in expected..self.needed {
+        while let helping @ 1.. = self.quorum.helping(expected) {
             let full = |r: &Replica| {
                 let shows = matches!(
                     r.reply,
@@ -398,7 +407,7 @@ impl Read {
                 true => Form::Digest,
                 false => Form::Full,
             };
-            self.ask(form, out);
+            expected |= self.ask_among(helping, form, out);
         }
         true
     }
@@ -424,10 +433,10 @@ impl Read {
             return false;
         };
         let nothing_shown = !self.any(|r| r.reply == Reply::Shown);
-        let on_their_way = self.count(|r| {
+        let on_their_way = self.those(|r| {
             r.reply == Reply::Fetching || (nothing_shown && r.reply == Reply::Asked(Form::Full))
         });
-        if on_their_way < 1 + u16::from(self.hedged) {
+        if on_their_way.count_ones() < 1 + u32::from(self.hedged) {
             let digest = self.digest;
             let holder = self.replicas.iter_mut().flatten().find(|replica| {
                 let is_rival = |holds: Digest| holds.version == version && holds != digest;
@@ -443,14 +452,17 @@ impl Read {
 
     /// Returns `Found` once enough replicas hold the newest version; until then brings it to more of them.
     fn hold(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let wanted = self.copies.div_ceil(2);
+        let half = self
+            .quorum
+            .with(|copies| copies.div_ceil(2))
+            .unless(Bug::OneListHolds);
         let newest = Some(self.digest);
-        if self.count(|r| r.holds == newest) >= wanted {
+        if half.is_met(self.those(|r| r.holds == newest)) {
             return Some(Outcome::Found);
         }
         self.repair_stale(out);
         let likely = |r: &Replica| r.holds == newest || matches!(r.repair, Repair::Sent(_));
-        while self.count(likely) < wanted {
+        while !half.is_met(self.those(likely)) {
             // A replica that has not been asked yet makes up for a failed repair: one sick disk must not fail the read.
             if !self.repair(|r| r.is_fresh() && r.repair == Repair::Idle, out) {
                 break;
@@ -458,7 +470,7 @@ impl Read {
         }
         // A replica that could not take the repair may hold the newest version anyway (a full disk can still be read).
         let possible = |r: &Replica| likely(r) || r.is_reading();
-        while self.count(possible) < wanted {
+        while !half.is_met(self.those(possible)) {
             if !self.ask(Form::Digest, out) {
                 return Some(self.unavailable());
             }
@@ -495,33 +507,38 @@ impl Read {
 
     /// Asks the best replica that has not been asked; `false`: there is none.
     fn ask(&mut self, form: Form, out: &mut Vec<Action>) -> bool {
-        let fresh = self.replicas.iter_mut().flatten().filter(|r| r.is_fresh());
+        self.ask_among(Places::MAX, form, out) != 0
+    }
+
+    /// The same at some places. Returns the one that is asked.
+    fn ask_among(&mut self, among: Places, form: Form, out: &mut Vec<Action>) -> Places {
+        let all = self.replicas.iter_mut().flatten().enumerate();
+        let fresh = all.filter(|(at, r)| among >> at & 1 == 1 && r.is_fresh());
         // The first of equals: `min_by_key` keeps the order of preference.
-        let Some(replica) = fresh.min_by_key(|replica| replica.state == PeerState::Suspect) else {
-            return false;
+        let Some((at, replica)) = fresh.min_by_key(|(_, r)| r.state == PeerState::Suspect) else {
+            return 0;
         };
         replica.reply = Reply::Asked(form);
         out.push(match form {
             Form::Full => Action::Full(replica.node),
             Form::Digest => Action::Digest(replica.node),
         });
-        true
+        1 << at
     }
 
     fn unavailable(&self) -> Outcome {
         let alive = |r: &Replica| {
             !self.is_partial(r) && (r.has_answered() || r.is_reading() || r.is_fresh())
         };
-        Outcome::Unavailable {
-            alive: self.count(alive),
-            needed: self.needed,
-        }
+        let (alive, needed) = self.quorum.worst(self.those(alive));
+        Outcome::Unavailable { alive, needed }
     }
 
-    /// The number of answers that count towards `needed`. One is not enough while this node's own copy is being read.
-    fn answers(&self) -> u16 {
-        let early = self.needed == 1 && self.any(|r| self.own == Some(r.node) && r.is_reading());
-        self.count(|replica| !early && replica.has_answered() && !self.is_partial(replica))
+    /// Those whose answers count towards `needed`. One is not enough while this node's own copy is being read.
+    fn answers(&self) -> Places {
+        let early =
+            self.quorum.is_one() && self.any(|r| self.own == Some(r.node) && r.is_reading());
+        self.those(|replica| !early && replica.has_answered() && !self.is_partial(replica))
     }
 
     fn is_partial(&self, replica: &Replica) -> bool {
@@ -540,10 +557,8 @@ impl Read {
         self.replicas().any(which)
     }
 
-    fn count(&self, which: impl Fn(&Replica) -> bool) -> u16 {
-        self.replicas()
-            .map(|replica| u16::from(which(replica)))
-            .sum()
+    fn those(&self, which: impl Fn(&Replica) -> bool) -> Places {
+        places(self.replicas(), which)
     }
 }
 

@@ -20,9 +20,10 @@
 //! The order within a list of replicas is only a tie-break: there is no primary. Placing whole slices instead of exact
 //! token ranges costs no balance: the random distances between tokens are far coarser than a slice.
 //!
-//! What it does not do: change while the process runs, or know who is alive. Liveness never moves ownership.
+//! What it does not do: change (each epoch has its own), or know who is alive. Liveness never moves ownership.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -54,6 +55,8 @@ pub struct Member {
 pub struct Topology {
     /// Sorted by name, without duplicates; the index is the [`NodeId`].
     members: Vec<Member>,
+    /// For each member, the name whose tokens it has: its own, unless it took the place of another.
+    places: Vec<String>,
     copies: usize,
     virtual_nodes: u32,
 }
@@ -62,10 +65,25 @@ impl Topology {
     /// Sorts the members, and refuses what no ring can be made of, with an error for people to read. Copies are capped
     /// at the number of members, so that a lone node serves with one.
     pub fn new(
-        mut members: Vec<Member>,
+        members: Vec<Member>,
         copies: usize,
         virtual_nodes: u32,
     ) -> Result<Topology, String> {
+        let placed = members.into_iter().map(|member| {
+            let place = member.name.clone();
+            (member, place)
+        });
+        Topology::placed(placed.collect(), copies, virtual_nodes)
+    }
+
+    /// The same for members that have the tokens of these names.
+    pub fn placed(
+        mut members: Vec<(Member, String)>,
+        copies: usize,
+        virtual_nodes: u32,
+    ) -> Result<Topology, String> {
+        members.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        let (members, places): (Vec<Member>, Vec<String>) = members.into_iter().unzip();
         if members.is_empty() || members.len() > MEMBERS_MAX {
             return Err(format!(
                 "a cluster has 1 to {MEMBERS_MAX} members, not {}",
@@ -87,13 +105,16 @@ impl Topology {
                 return Err("a member has an empty name".to_string());
             }
         }
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        places
+            .iter()
+            .try_for_each(|place| check_word("place", place))?;
         if let Some(pair) = members.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(format!("member {} is listed twice", pair[0].name));
         }
         let topology = Topology {
             copies: copies.min(members.len()),
             members,
+            places,
             virtual_nodes,
         };
         let bytes = topology.fields().len();
@@ -145,27 +166,52 @@ impl Topology {
         let mut part = |name: &str| parts.next()?.strip_prefix(name)?.strip_prefix('=');
         let (names, zones) = (part("members")?, part("zones")?);
         let (copies, virtual_nodes) = (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
+        let places = part("places")
+            .unwrap_or(names)
+            .split(',')
+            .map(str::to_owned);
         let members = names.split(',').zip(zones.split(','));
         let members = members.map(|(name, zone)| Member {
             name: name.to_owned(),
             zone: zone.to_owned(),
         });
-        let topology = Topology::new(members.collect(), copies, virtual_nodes).ok()?;
+        let topology =
+            Topology::placed(members.zip(places).collect(), copies, virtual_nodes).ok()?;
         (topology.fields() == fields).then_some(topology)
     }
 
     /// What the digest covers, for people: `members=a,b;zones=east,;n=2;vnodes=10`, zones in the order of the members.
+    /// Then `;places=a,c`, if a member has the tokens of another name.
     #[must_use]
     pub fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
         let zones: Vec<&str> = self.members.iter().map(|m| m.zone.as_str()).collect();
+        let places = match self.places == names {
+            true => String::new(),
+            false => format!(";places={}", self.places.join(",")),
+        };
         format!(
-            "members={};zones={};n={};vnodes={}",
+            "members={};zones={};n={};vnodes={}{places}",
             names.join(","),
             zones.join(","),
             self.copies,
             self.virtual_nodes
         )
+    }
+}
+
+/// `host:port` as all members must spell it: lower case, and `localhost` for every loopback address.
+#[must_use]
+pub fn ring_name(peer: &str) -> String {
+    let peer = peer.to_ascii_lowercase();
+    let Some((host, port)) = peer.rsplit_once(':') else {
+        return peer;
+    };
+    let port = port.trim_start_matches('0');
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    match bare.parse::<IpAddr>() {
+        Ok(address) if address.is_loopback() => format!("localhost:{port}"),
+        _ => format!("{host}:{port}"),
     }
 }
 
@@ -187,7 +233,7 @@ fn node(index: usize) -> NodeId {
     NodeId(u16::try_from(index).expect("a topology holds at most MEMBERS_MAX members"))
 }
 
-/// The replicas of every slice: 4096 lists of `copies` members, 24 KiB for three copies. Computed once at the start;
+/// The replicas of every slice: 4096 lists of `copies` members, 24 KiB for three copies. Computed once an epoch;
 /// each core has its own and only reads it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
@@ -227,8 +273,14 @@ impl Ring {
             copies: topology.copies,
         };
         let mut replicas = Vec::with_capacity(SLICES * topology.copies);
+        let mut before = None;
         for slice in Slice::all() {
             let first = tokens.partition_point(|(token, _)| *token < slice.first_token());
+            // Slices between the same two tokens have the same replicas.
+            if before.replace(first) == Some(first) {
+                replicas.extend_from_within(replicas.len() - topology.copies..);
+                continue;
+            }
             let clockwise = tokens[first..].iter().chain(&tokens[..first]);
             replicas.extend(walk.choose(clockwise.map(|(_, node)| *node)));
         }
@@ -242,6 +294,24 @@ impl Ring {
             copies: topology.copies,
             members: topology.members.len(),
         }
+    }
+
+    /// The same with other ids for its members, all below `ids`.
+    #[must_use]
+    pub fn renumbered(mut self, nodes: &[NodeId], ids: usize) -> Ring {
+        self.replicas
+            .iter_mut()
+            .for_each(|node| *node = nodes[node.index()]);
+        Ring {
+            members: ids,
+            ..self
+        }
+    }
+
+    /// Of each slice.
+    #[must_use]
+    pub fn copies(&self) -> u16 {
+        self.copies as u16
     }
 
     /// The members that keep a slice, all different. Their order is only a tie-break.
@@ -274,9 +344,9 @@ impl Ring {
 /// Every member's tokens, unsorted.
 fn tokens(topology: &Topology) -> Vec<(u64, NodeId)> {
     let mut tokens = Vec::with_capacity(topology.members.len() * topology.virtual_nodes as usize);
-    for (index, member) in topology.members.iter().enumerate() {
+    for (index, place) in topology.places.iter().enumerate() {
         for i in 0..topology.virtual_nodes {
-            tokens.push((token(&member.name, i), node(index)));
+            tokens.push((token(place, i), node(index)));
         }
     }
     tokens

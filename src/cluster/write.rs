@@ -24,7 +24,8 @@
 
 use std::fmt;
 
-use super::{PeerState, REPLICAS_MAX, Target};
+use super::quorum::{Need, Places, Quorum, places};
+use super::{PeerState, REPLICAS_MAX, Target, majority};
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 
@@ -33,7 +34,7 @@ use crate::base::planted::{self, Bug};
 #[derive(Debug)]
 pub struct Write {
     replicas: [Option<Replica>; REPLICAS_MAX],
-    needed: u16,
+    quorum: Quorum,
     /// The coordinator's own replica.
     own: Option<NodeId>,
     answered: bool,
@@ -132,9 +133,23 @@ impl Write {
     ) -> Write {
         assert!(targets.len() <= REPLICAS_MAX, "N is capped at start-up");
         assert!(needed >= 1, "W is at least 1");
+        let need = Need {
+            count: needed,
+            of: targets.len() as u16,
+        };
+        Write::to(targets, Quorum::calm(targets.len(), need), own, out)
+    }
+
+    /// The same for any quorum of the targets.
+    pub fn to(
+        targets: &[Target],
+        quorum: Quorum,
+        own: Option<NodeId>,
+        out: &mut Vec<Action>,
+    ) -> Write {
         let mut write = Write {
             replicas: [None; REPLICAS_MAX],
-            needed,
+            quorum: quorum.unless(Bug::OneListWrites),
             own,
             answered: false,
             finished: false,
@@ -149,7 +164,7 @@ impl Write {
                 hinted: false,
             });
         }
-        let alive = write.count(Standing::Sent);
+        let (alive, needed) = write.quorum.worst(write.those(Standing::Sent));
         if alive < needed {
             let why = NotApplied::Unavailable { alive, needed };
             write.answered = true;
@@ -184,7 +199,7 @@ impl Write {
         }
         self.answer(out);
         self.hint(out);
-        if self.count(Standing::Sent) == 0 {
+        if self.those(Standing::Sent) == 0 {
             self.finished = true;
             out.push(Action::Finished);
         }
@@ -214,23 +229,24 @@ impl Write {
 
     /// Returns the outcome as soon as it is certain.
     fn outcome(&self) -> Option<Outcome> {
-        let mut acks = self.count(Standing::Applied);
+        let mut acks = self.those(Standing::Applied);
         if planted::is(Bug::HintAcknowledges) {
-            acks += self.count(Standing::Down) + self.count(Standing::Lost);
+            acks |= self.those(Standing::Down) | self.those(Standing::Lost);
         }
-        let open = self.count(Standing::Sent);
-        if acks >= self.needed && !self.waits_for_own() {
+        let open = self.those(Standing::Sent);
+        let (held, (acks, _)) = (acks, self.quorum.worst(acks));
+        if self.quorum.is_met(held) && !self.waits_for_own() {
             return Some(Outcome::Stored { acks });
         }
-        if acks + open >= self.needed {
+        if self.quorum.is_met(held | open) {
             return None;
         }
         // It will not be stored. Whether it is applied anywhere is another question: as long as no replica has applied
         // it, or may have, that depends on those that are still silent.
-        if acks + self.count(Standing::Lost) > 0 {
+        if held | self.those(Standing::Lost) != 0 {
             return Some(Outcome::Unknown { acks });
         }
-        if open > 0 {
+        if open != 0 {
             return None;
         }
         let mut replicas = self.replicas.iter().flatten();
@@ -248,7 +264,7 @@ impl Write {
 
     /// Once some replica holds the write, hints every other that has missed it, or may have.
     fn hint(&mut self, out: &mut Vec<Action>) {
-        if self.count(Standing::Applied) == 0 {
+        if self.those(Standing::Applied) == 0 {
             return;
         }
         for replica in self.replicas.iter_mut().flatten() {
@@ -263,9 +279,17 @@ impl Write {
         }
     }
 
-    fn count(&self, standing: Standing) -> u16 {
-        let replicas = self.replicas.iter().flatten();
-        replicas.map(|r| u16::from(r.standing == standing)).sum()
+    /// Whether a majority has applied it without these.
+    #[must_use]
+    pub fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
+        let counts = |r: &Replica| r.standing == Standing::Applied && !nodes.contains(&r.node);
+        self.quorum
+            .with(majority)
+            .is_met(places(self.replicas.iter().flatten(), counts))
+    }
+
+    fn those(&self, standing: Standing) -> Places {
+        places(self.replicas.iter().flatten(), |r| r.standing == standing)
     }
 }
 

@@ -5,6 +5,7 @@
 #[repr(u16)]
 pub enum Status {
     Ok = 200,
+    Accepted = 202,
     NoContent = 204,
     NotModified = 304,
     BadRequest = 400,
@@ -39,6 +40,7 @@ impl Status {
     pub(crate) fn line(self) -> &'static str {
         match self {
             Status::Ok => "HTTP/1.1 200 OK\r\n",
+            Status::Accepted => "HTTP/1.1 202 Accepted\r\n",
             Status::NoContent => "HTTP/1.1 204 No Content\r\n",
             Status::NotModified => "HTTP/1.1 304 Not Modified\r\n",
             Status::BadRequest => "HTTP/1.1 400 Bad Request\r\n",

@@ -201,6 +201,7 @@ mod tests {
             history.extend(records.expect("an answer of our server"));
         }
         let rules = Rules {
+            moves: false,
             copies: 3,
             ordered: false,
             deletions_told: true,

@@ -357,6 +357,7 @@ impl<'h> Register<'h> {
                     false => copies + 1 - earlier.quorum,
                 }
             }
+            Act::Read { .. } if self.rules.moves => return false,
             Act::Read { .. } => 1,
         };
         match later.act {

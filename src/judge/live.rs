@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use self::caller::Caller;
 pub use self::copies::{Settled, clear_up, settle};
-pub use self::members::{copies_of, members_of, strangers};
+pub use self::members::{copies_of, members_of, present, strangers};
 pub use self::plan::Plan;
 pub use self::summary::{is_telling, summary};
 use super::answer::Reply;

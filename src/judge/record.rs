@@ -71,6 +71,8 @@ pub struct Rules {
     pub ordered: bool,
     /// A `get` that finds a deletion tells its version.
     pub deletions_told: bool,
+    /// Members change: what only a read of a minority or a scan has seen may be on a copy that is given up.
+    pub moves: bool,
 }
 
 /// A key whose history no register explains.

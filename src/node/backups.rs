@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tar;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
-use crate::base::sealed;
+use crate::base::sealed::{self, NODE_FORMAT};
 use crate::rt::Rt;
 use crate::rt::file::Mode;
 use crate::store::format::shard_dir;
@@ -256,7 +256,7 @@ pub(crate) async fn conclude(rt: &Rt, data: &Path, plan: &Plan) -> Report {
     };
     rt.replace(&dir.join(LABEL), &sealed::encode(&label))
         .await?;
-    // All else that the node's own file says holds for the copy too, its format above all.
+    // All else that the node's own file says holds for the copy too, but for the format that stands for votes.
     let own = data.join(IDENTITY[0]);
     let read = sealed::decode(&rt.read_whole(&own).await?, u32::MAX);
     let mut identity: serde_json::Map<_, _> = read.map_err(|bad| damaged(&own, &bad))?;
@@ -264,6 +264,9 @@ pub(crate) async fn conclude(rt: &Rt, data: &Path, plan: &Plan) -> Report {
         "node_uuid".to_owned(),
         format!("{:032x}", plan.node_uuid).into(),
     );
+    if identity.get("format") == Some(&NODE_FORMAT.into()) {
+        identity.insert("format".to_owned(), 1.into());
+    }
     for name in IDENTITY {
         rt.replace(&dir.join(name), &sealed::encode(&identity))
             .await?;

@@ -258,6 +258,7 @@ impl<'r> Core<'r> {
         self.events = events;
         worked |= self.router.take_heard();
         worked |= self.take_arrivals();
+        worked |= self.run_errands();
         self.look_at_clock()?;
         self.hand_out();
         if self.rt.stop().is_raised() {
@@ -299,15 +300,8 @@ impl<'r> Core<'r> {
                         }
                     }
                 }
-                Kind::Met(name, node) => {
-                    if let Some(cluster) = &mut self.router.cluster {
-                        cluster.members.met(&name, node);
-                    }
-                }
-                Kind::Saw(view) => {
-                    if let Some(cluster) = &mut self.router.cluster {
-                        cluster.members.saw(from, view);
-                    }
+                kind @ (Kind::Met(..) | Kind::Saw(_) | Kind::Changing(_)) => {
+                    self.on_news_of_members(from, kind)
                 }
                 // Both belong to the start, which is over.
                 Kind::Opened(..) | Kind::Listen => {}

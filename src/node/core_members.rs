@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use super::changing::{Changing, Parts};
 use super::core::Core;
 use super::mailbox::Asker;
 use super::mesh::{Guest, HandOver, Kind, Msg};
@@ -28,7 +29,11 @@ impl Core<'_> {
         }
         if self.served.contains_key(&token) {
             self.serve_peer(token, readable);
-        } else if let Some(cluster) = &mut self.router.cluster {
+        } else if let Some(cluster) = &mut self.router.cluster
+            && !cluster
+                .changing
+                .on_ready(&mut self.net, &cluster.members, token, &mut self.input)
+        {
             let (peers, ready) = (&mut cluster.members.peers, (readable, writable));
             peers.on_ready(&mut self.net, token, &mut self.input, ready);
         }
@@ -61,8 +66,10 @@ impl Core<'_> {
         let Some((served, cluster)) = served.zip(cluster.as_ref()) else {
             return;
         };
-        let (mut motions, mut inquiries) = (Vec::new(), Vec::new());
+        let (mut motions, mut inquiries, mut questions) = (Vec::new(), Vec::new(), Vec::new());
         let mut context = Context {
+            questions: &mut questions,
+            door: cluster.changing.lowest_epoch(),
             motions: &mut motions,
             inquiries: &mut inquiries,
             net: &mut self.net,
@@ -70,7 +77,13 @@ impl Core<'_> {
             members: &cluster.members,
             refuses: self.refuses_members,
         };
-        if let Err(ended) = serve(served, &mut context, &mut self.input) {
+        let served = serve(served, &mut context, &mut self.input);
+        for (job, question) in questions {
+            cluster
+                .changing
+                .answer(&self.router.shards, Asker::Peer(job), question);
+        }
+        if let Err(ended) = served {
             self.end_served(token, &ended);
         }
         for job in inquiries {
@@ -150,10 +163,16 @@ impl Core<'_> {
         healing.look_at_repair(shards, members);
         healing.look_at_gaps(shards, members);
         healing.look_at_closed(shards, members);
-        if members.peers.wake_at() > self.now {
+        let is_due = members.peers.wake_at() <= self.now;
+        if is_due {
+            members.peers.tick(&mut self.net);
+        }
+        if is_due || cluster.changing.wake_at().is_some_and(|at| at <= self.now) {
+            self.look_at_changes();
+        }
+        if !is_due {
             return;
         }
-        members.peers.tick(&mut self.net);
         self.router.sweep_promises();
         self.share_view();
         self.look_at_handoffs();
@@ -162,6 +181,79 @@ impl Core<'_> {
         let gone: Vec<Token> = gone.map(|(token, _)| *token).collect();
         for token in gone {
             self.end_served(token, &Ended::Gone);
+        }
+    }
+
+    /// Lends the core to its part in changes of members.
+    fn with_changing<R>(
+        &mut self,
+        work: impl FnOnce(&mut Changing, &mut Parts<'_>) -> R,
+    ) -> Option<R> {
+        let Cluster {
+            members,
+            healing,
+            changing,
+            ..
+        } = &mut **self.router.cluster.as_mut()?;
+        Some(work(
+            changing,
+            &mut Parts {
+                net: &mut self.net,
+                shards: &mut self.router.shards,
+                members,
+                healing,
+            },
+        ))
+    }
+
+    /// True if there were any.
+    pub(super) fn run_errands(&mut self) -> bool {
+        self.with_changing(Changing::run_errands).unwrap_or(false)
+    }
+
+    /// Takes in what another core says about the members.
+    pub(super) fn on_news_of_members(&mut self, from: usize, kind: Kind) {
+        self.with_changing(|changing, parts| match kind {
+            Kind::Met(name, node) => parts.members.met(&name, node),
+            Kind::Saw(view) => parts.members.saw(from, view),
+            Kind::Changing(word) => changing.on_word(parts, from, *word),
+            _ => {}
+        });
+    }
+
+    fn look_at_changes(&mut self) {
+        let Some(cluster) = &self.router.cluster else {
+            return;
+        };
+        let (roster, door) = (
+            &cluster.members.peers.roster,
+            cluster.changing.lowest_epoch(),
+        );
+        let links = || self.served.iter().filter(|(_, served)| served.is_link());
+        let heard = links()
+            .map(|(_, link)| link.epochs.0)
+            .min()
+            .unwrap_or(u64::MAX);
+        let ahead = links().filter(|(_, link)| link.epochs.1 > roster.epoch.number);
+        let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
+        // Whoever has left without hearing of it dials again, and is told.
+        let has_left = |link: &Served| {
+            roster
+                .own_seat()
+                .and(roster.epoch.seat(link.name()))
+                .is_none()
+        };
+        let is_over =
+            |link: &Served| door == roster.epoch.number && link.epochs.1 <= door && has_left(link);
+        let gone: Vec<Token> = links()
+            .filter(|(_, link)| is_over(link))
+            .map(|(token, _)| *token)
+            .collect();
+        gone.into_iter()
+            .for_each(|token| self.end_served(token, &Ended::Gone));
+        if self.with_changing(|changing, parts| changing.look(parts, heard, ahead)) == Some(true) {
+            self.router.choose_watch_sources_anew();
+            self.share_view();
         }
     }
 

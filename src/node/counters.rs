@@ -78,6 +78,11 @@ pub(crate) enum Metric {
     /// What waits to be sent now: bytes of hints, and slices that must be repaired.
     HintBytes,
     DirtySlices,
+    /// The latest epoch; bytes handed over in it, and about how many are left; tables with rows that were given up.
+    Epoch,
+    MovedBytes,
+    MovingBytes,
+    CleaningBytes,
     /// Rows sent to replicas that a comparison has found to lack them.
     RowsRepaired,
     /// Passes in which a core compared its shards with all other replicas; passes in which it could not compare them

@@ -27,6 +27,8 @@ pub(crate) enum Asker {
     Decision(u64),
     /// A plain write that has met a promise, for one of its rows.
     Appeal(u64),
+    /// A write whose rows have come to lie on different replicas, for some of them.
+    Split(u64),
     /// Work that this node has given itself.
     Nobody,
     /// A request to several shards of this node, for one of them.

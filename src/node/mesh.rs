@@ -15,6 +15,7 @@ use super::backups::{Order, Report};
 use super::counters::Snapshot;
 use super::outgoing::Outgoing;
 use super::sight::{Reach, View};
+use super::stage::Word;
 use crate::base::condition::Proposal;
 use crate::base::follow::{Follow, Followed};
 use crate::base::hash::KeyHash;
@@ -22,6 +23,8 @@ use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::version::Version;
+use crate::cluster::change;
+use crate::cluster::quorum::Need;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
@@ -56,6 +59,7 @@ pub(crate) enum Kind {
     Met(String, u128),
     /// How the sender sees the cluster now.
     Saw(View),
+    Changing(Box<Word>),
     /// The sender has no request left and will ask for nothing more. Its clock has reached this version.
     Drained(Version),
 }
@@ -66,7 +70,7 @@ pub(crate) enum Ask {
     Get {
         key: Box<[u8]>,
         hash: KeyHash,
-        needed: u16,
+        needed: Need,
         after: Version,
     },
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owner
@@ -74,7 +78,7 @@ pub(crate) enum Ask {
     Write {
         shard: u16,
         rows: Vec<OwnedRow>,
-        needed: u16,
+        needed: Need,
     },
     /// Carry out a conditional write.
     Decide(Box<Motion>),
@@ -84,6 +88,8 @@ pub(crate) enum Ask {
     Snapshot,
     /// Of core 0: describe the cluster.
     Census,
+    /// Of core 0: change the members; `None`: cancel the change under way.
+    Change(Option<Box<change::Order>>),
     Backup(Box<Order>),
 }
 
@@ -184,10 +190,16 @@ pub(crate) enum Reply {
     Snapshot(Box<Snapshot>),
     /// About this node for a member, or about the cluster for a client.
     Json(String),
+    /// For a node that has called; `None`: it gets no answer.
+    Report(Option<Vec<u8>>),
+    Changed(Box<Changed>),
     Backup(Box<Report>),
     /// For a large request; `None`: there was none in time.
     Room(Option<Grant>),
 }
+
+/// What has come of an order: whether an epoch was decided, and the plan as JSON.
+pub(crate) type Changed = Result<(bool, String), change::Declined>;
 
 /// Why a request for data failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,6 +327,8 @@ pub(crate) struct Guest {
     pub core: Option<u16>,
     /// Its program would misread rows with fields.
     pub is_old: bool,
+    /// It has one question, and need not be a member.
+    pub is_call: bool,
     pub ends: Ends,
     /// The 101, as far as it has not left yet; later answers are appended.
     pub unsent: Outgoing,

@@ -9,10 +9,11 @@
 //! | shards  | leaves                     |      | this node's own data, on whichever core it lies
 //! | peer    | leaves                     |      | the other members: links, identities, what each lacks
 //! | healing | leaves shards peer         |      | brings replicas what they lack
+//! | changing | leaves shards peer healing |     | members come and go: epochs, votes, hand-over
 //! | replica | leaves shards peer         |      | the door for other members: answers them
-//! | router  | leaves shards peer healing |      | the requests of clients, over shards and replicas
+//! | router  | leaves shards peer healing changing | | the requests of clients, over shards and replicas
 //! | client  | leaves peer router         |      | the door for clients: HTTP
-//! | core    | leaves shards peer healing replica router client | | start, the loop of one core, stop
+//! | core    | leaves shards peer healing changing replica router client | | start, the loop of one core, stop
 //! ```
 //!
 //! ```text
@@ -43,6 +44,7 @@
 //! TLS lies below, in `rt::Net`. Replication is decided in `crate::cluster`, and described in docs/architecture.md.
 
 pub(crate) mod backups;
+mod changing;
 pub mod client;
 mod core;
 mod core_credentials;
@@ -60,6 +62,7 @@ mod replica;
 mod router;
 mod shards;
 mod sight;
+mod stage;
 mod start;
 mod tar;
 
@@ -170,7 +173,7 @@ pub async fn run(
             node_uuid: config.store.node_uuid,
             cores: port.cores() as u16,
             shards: config.shards,
-            digest: cluster.topology.digest(),
+
             fields: cluster.topology.fields(),
         };
         let cluster = Rc::new(cluster.clone());
@@ -222,6 +225,7 @@ async fn serve(
         return Err(start::nothing_open(&router.shards));
     }
     if rt.core() == 0 {
+        start::record(router).await?;
         ceiling::wait_for_wall(rt, floor).await;
         tell_others(rt, &mut router.shards.port, || Kind::Listen);
     }

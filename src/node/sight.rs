@@ -5,11 +5,15 @@ use crate::base::member::NodeId;
 /// What one core sees, or all of them together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
-    /// By [`NodeId`]; my own entry is `Up`. Empty: that core has not looked yet.
+    /// By [`NodeId`]; my own entry is `Gone`. Empty: that core has not looked yet.
     pub peers: Vec<Sight>,
     /// It is not known yet whether this node may answer clients.
     pub joining: bool,
-    /// Some member knows this node with another data directory: no request for data is carried out.
+    /// This node is no member; it will soon be none.
+    pub outside: bool,
+    pub leaving: bool,
+    /// Some member knows this node with another data directory, or most have another list: no request for data is
+    /// carried out.
     pub refused: bool,
     /// Clients' writes are refused because this node's clock is wrong.
     pub skewed: bool,
@@ -37,6 +41,8 @@ pub(crate) enum Reach {
 /// The state of a peer, from good to bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sight {
+    /// It is no other member.
+    Gone,
     #[default]
     Up,
     Suspect,
@@ -52,6 +58,8 @@ impl View {
             *mine = (*mine).max(*theirs);
         }
         self.joining |= other.joining;
+        self.outside |= other.outside;
+        self.leaving |= other.leaving;
         self.refused |= other.refused;
         self.skewed |= other.skewed;
         self.users.extend(&other.users);
@@ -64,11 +72,12 @@ impl View {
     pub(crate) fn status(&self) -> &'static str {
         let worst = self.peers.iter().max().copied().unwrap_or_default();
         match worst {
+            _ if self.outside => "not_member",
             Sight::Mismatch => "mismatch",
             _ if self.joining => "joining",
             _ if self.skewed => "clock_skew",
             Sight::Down => "degraded",
-            Sight::Up | Sight::Suspect => "ok",
+            Sight::Gone | Sight::Up | Sight::Suspect => "ok",
         }
     }
 
@@ -77,9 +86,14 @@ impl View {
     /// with most of the others is itself the one that is wrong.
     pub(crate) fn reasons_against(&self) -> Vec<&'static str> {
         let mismatched = self.peers.iter().filter(|&&peer| peer == Sight::Mismatch);
-        // All entries but this node's own.
-        let others = self.peers.len().saturating_sub(1);
+        let others = self
+            .peers
+            .iter()
+            .filter(|&&peer| peer != Sight::Gone)
+            .count();
         let reasons = [
+            ("not_member", self.outside),
+            ("leaving", self.leaving),
             ("mismatch", self.refused || 2 * mismatched.count() > others),
             ("joining", self.joining),
             ("clock_skew", self.skewed),
@@ -99,7 +113,7 @@ impl Sight {
         match self {
             Sight::Up => "up",
             Sight::Suspect => "suspect",
-            Sight::Down => "down",
+            Sight::Gone | Sight::Down => "down",
             Sight::Mismatch => "mismatch",
         }
     }

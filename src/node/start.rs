@@ -18,6 +18,7 @@ use super::healing::handoff::ShardHints;
 use super::healing::hint_log::HintLog;
 use super::mesh::{Kind, Msg, Started, tell_others};
 use super::peer::ceiling;
+use super::peer::epoch_file::Kept;
 use super::peer::members_file::Recalled;
 use super::router::{Cluster, Router};
 use super::shards::Shards;
@@ -43,9 +44,28 @@ pub(super) async fn recall(rt: &Rt, router: &mut Router) -> Result<Version, Node
     let floor = Version::at_ms(ceiling::read(rt, &members.dir).await?);
     router.shards.clock.observe(floor);
     let recalled = Recalled::open(rt, &members.dir).await?;
-    let (ring, accepted) = (&members.ring, &members.config.accept);
-    members.moved = members.peers.recall(recalled, ring, accepted);
+    if !members.config.changes.reforms {
+        recalled.check_backup(&members.config.topology)?;
+    }
+    let kept = members.recall(recalled, Kept::open(rt, &members.dir).await?);
+    cluster.changing.begin(&mut router.shards, members, kept);
     Ok(floor)
+}
+
+/// Records a `-reform`, on core 0 and once all shards have marked what they owe. `EPOCH` comes last, so that a start that
+/// is interrupted is repeated in full.
+pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
+    let Some(cluster) = &mut router.cluster else {
+        return Ok(());
+    };
+    let failed = |why| NodeError::File {
+        why,
+        kind: Some(std::io::ErrorKind::Other),
+    };
+    if cluster.members.config.changes.reforms {
+        cluster.members.record().await.map_err(failed)?;
+    }
+    cluster.changing.record_start().await.map_err(failed)
 }
 
 /// Opens the shards of this core, one after the other: recovery is bound by the disk. A damaged one stays closed.
@@ -128,11 +148,10 @@ async fn open_hints(
     (shard, rows): (u16, bool),
 ) -> Result<(), NodeError> {
     let members = &cluster.members;
-    let all = members.config.topology.members().iter();
-    let names: Vec<String> = all.map(|member| member.name.clone()).collect();
+    let names = members.peers.roster.names();
     let (dir, node) = (&options.dir, options.node_uuid);
     let log = shards.logger.warnings();
-    let opened = HintLog::open(&shards.rt, dir, shard, node, &names, log).await;
+    let opened = HintLog::open(&shards.rt, dir, shard, node, names, log).await;
     let (hints, mut pending) = opened.map_err(|error| cannot_open(shard, error))?;
     hints.divide_disk(shards.owners.shards());
     for (at, pending) in pending.iter_mut().enumerate() {
@@ -154,7 +173,8 @@ async fn open_hints(
             kind: None,
         })?;
     }
-    let hints = ShardHints::new(hints, &pending, shards.owners.shards());
+    let mut hints = ShardHints::new(hints, &pending, shards.owners.shards());
+    hints.confine(members);
     cluster.healing.hints.push(hints);
     Ok(())
 }

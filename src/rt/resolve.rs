@@ -14,13 +14,12 @@
 
 #![expect(
     clippy::disallowed_types,
-    clippy::disallowed_methods,
     reason = "one of the places where cores share memory, and its thread"
 )]
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::early;
@@ -28,14 +27,16 @@ use super::early;
 /// Pause between two rounds of lookups.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The addresses of a fixed list of names. Clones are handles on one book.
+/// The addresses of a list of names, which may grow. Clones are handles on one book.
 #[derive(Clone, Debug)]
-pub struct Book(Arc<Mutex<Vec<Entry>>>);
+pub struct Book(Arc<(Mutex<Vec<Entry>>, Condvar)>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
     addresses: Vec<SocketAddr>,
     doubted: bool,
+    /// Of one that was entered later; the others are named at the [`start`].
+    name: Option<String>,
 }
 
 impl FromIterator<Vec<SocketAddr>> for Book {
@@ -43,9 +44,12 @@ impl FromIterator<Vec<SocketAddr>> for Book {
     fn from_iter<T: IntoIterator<Item = Vec<SocketAddr>>>(lists: T) -> Book {
         let entry = |addresses| Entry {
             addresses,
-            doubted: false,
+            ..Entry::default()
         };
-        Book(Arc::new(Mutex::new(lists.into_iter().map(entry).collect())))
+        Book(Arc::new((
+            Mutex::new(lists.into_iter().map(entry).collect()),
+            Condvar::new(),
+        )))
     }
 }
 
@@ -56,6 +60,23 @@ impl Book {
         let entries = self.locked();
         let addresses = &entries.get(name)?.addresses;
         addresses.get(tried % addresses.len().max(1)).copied()
+    }
+
+    /// Returns the place of a further name. If it is new, it is looked up at once.
+    #[must_use]
+    pub fn enter(&self, name: &str) -> usize {
+        let mut entries = self.locked();
+        entries
+            .iter()
+            .position(|entry| entry.name.as_deref() == Some(name))
+            .unwrap_or_else(|| {
+                entries.push(Entry {
+                    name: Some(name.to_owned()),
+                    ..Entry::default()
+                });
+                self.0.1.notify_one();
+                entries.len() - 1
+            })
     }
 
     /// Asks for another lookup: the addresses do not work.
@@ -93,7 +114,7 @@ impl Book {
     }
 
     fn locked(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -101,16 +122,24 @@ impl Book {
 /// process: it may be blocked in the resolver, and has nothing to finish.
 pub fn start(
     book: &Book,
-    names: Vec<Option<String>>,
+    mut names: Vec<Option<String>>,
     tell: impl Fn(&str) + Send + 'static,
 ) -> io::Result<()> {
     let book = book.clone();
     let thread = std::thread::Builder::new().name("resolve".to_string());
     let started = thread.spawn(move || {
-        let mut troubles = vec![String::new(); names.len()];
+        let mut troubles = Vec::new();
         loop {
+            names.extend(
+                book.locked()
+                    .iter()
+                    .skip(names.len())
+                    .map(|entry| entry.name.clone()),
+            );
+            troubles.resize(names.len(), String::new());
             look_up(&book, &names, &mut troubles, early::resolve, &tell);
-            std::thread::sleep(PAUSE);
+            let is_same = |entries: &mut Vec<Entry>| entries.len() <= names.len();
+            drop(book.0.1.wait_timeout_while(book.locked(), PAUSE, is_same));
         }
     });
     started.map(drop)

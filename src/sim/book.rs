@@ -3,6 +3,7 @@
 use std::cell::{Cell, Ref, RefCell};
 
 use super::Violation;
+use super::plan::Plan;
 use crate::base::time::Instant;
 use crate::judge::history::{Outcome, Record};
 use crate::judge::register::{Call, Told};
@@ -39,6 +40,9 @@ pub struct Report {
     /// Nodes that came back with a new disk.
     pub new_disks: u64,
     pub flips: u64,
+    /// Changes of members that were completed, and cancelled.
+    pub changes: u64,
+    pub cancelled: u64,
     /// Nodes that were restarted in their turn, as an orchestrator does it.
     pub rolled: u64,
     /// Answers 507: the disk was full.
@@ -73,6 +77,8 @@ impl Report {
         self.skews += other.skews;
         self.new_disks += other.new_disks;
         self.flips += other.flips;
+        self.changes += other.changes;
+        self.cancelled += other.cancelled;
         self.rolled += other.rolled;
         self.full += other.full;
         self.failures += other.failures;
@@ -100,6 +106,8 @@ pub(super) struct Book {
     pub(super) busy: Cell<usize>,
     /// Nodes are restarted one after the other; clients go on until this is over.
     pub(super) rolling: Cell<bool>,
+    /// While members change: those that are members before and after.
+    pub(super) stayers: RefCell<Vec<u16>>,
 }
 
 impl Book {
@@ -156,6 +164,17 @@ impl Book {
     /// Notes a promise that was broken before the checker has even looked; only the first is reported.
     pub(super) fn broken(&self, text: String) {
         self.broken.borrow_mut().get_or_insert(Violation(text));
+    }
+
+    /// The node that a client asks in place of `node`. Where no request may fail, that is a member which stays one.
+    pub(super) fn asked(&self, plan: &Plan, node: u16) -> u16 {
+        let stayers = self.stayers.borrow();
+        match stayers.len() {
+            count @ 1.. if plan.faults.are_none() && !stayers.contains(&node) => {
+                stayers[usize::from(node) % count]
+            }
+            _ => plan.asked(node),
+        }
     }
 
     pub(super) fn verdict(&self) -> Result<(), Violation> {

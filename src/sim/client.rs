@@ -58,9 +58,9 @@ impl Client {
     pub(super) async fn work(mut self) {
         for _ in 0..self.plan.bursts {
             if self.mind.rng.u8(..4) == 0 {
-                let node = self.mind.rng.u16(1..=self.plan.nodes);
-                self.node = self.plan.asked(node);
+                self.node = self.mind.rng.u16(1..=self.plan.nodes);
             }
+            self.node = self.book.asked(&self.plan, self.node);
             let count = self.mind.rng.usize(1..=self.plan.burst_max);
             let burst: Vec<Asking> = (0..count).map(|_| self.draw()).collect();
             if !self.carry_out(self.node, &burst).await {

@@ -67,7 +67,9 @@ impl Contender {
 
     async fn work(mut self) {
         for _ in 0..self.plan.bursts {
-            let node = self.plan.asked(self.mind.rng.u16(1..=self.plan.nodes));
+            let node = self
+                .book
+                .asked(&self.plan, self.mind.rng.u16(1..=self.plan.nodes));
             // Mostly the first, or they would seldom meet.
             let key = self.mind.rng.u16(KEYS).min(self.mind.rng.u16(KEYS));
             for _ in 0..BIDS_PER_BURST {

@@ -114,7 +114,9 @@ impl Line {
             }
         }
         self.hang_up();
-        self.rt.sleep(deadline - self.rt.now()).await;
+        if self.rt.now() < deadline {
+            self.rt.sleep(deadline - self.rt.now()).await;
+        }
         lines
     }
 

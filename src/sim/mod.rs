@@ -4,7 +4,7 @@
 //! Plan(seed) ─▶ town: N nodes of C cores        clients ── HTTP over the simulated net ──▶ nodes
 //!                 ▲                                │ every answer
 //!               nemesis: cut, kill, crash, ..      ▼
-//!                                                 book ─▶ history::check
+//!               operator: add, remove, ..          book ─▶ history::check
 //!
 //! clients and nemesis ─▶ heal ─▶ wait ─▶ read every key at every node, once and, after a read of all, again
 //!                                  ─▶ in some worlds, restart node by node under load: `rolling`
@@ -21,6 +21,7 @@ mod client;
 mod contender;
 mod line;
 mod nemesis;
+mod operator;
 pub mod plan;
 mod rolling;
 mod shortage;
@@ -35,6 +36,7 @@ use self::book::Book;
 pub use self::book::Report;
 use self::client::{Client, machine};
 use self::nemesis::Nemesis;
+use self::operator::Operator;
 use self::plan::Plan;
 use self::town::{Machine, Town};
 use crate::base::level::Level;
@@ -56,6 +58,8 @@ const MEET_WITHIN: Duration = Duration::from_secs(5);
 const WORKS_WITHIN: Duration = Duration::from_secs(600);
 /// How long hints may take to reach their targets, and replicas to be compared, after all is healed.
 const HEALS_WITHIN: Duration = Duration::from_secs(30);
+/// How long all changes of members may take that are left to do after that.
+const RESTS_WITHIN: Duration = Duration::from_secs(120);
 /// How long a repair that nobody waits for may take.
 const REPAIRS_WITHIN: Duration = Duration::from_secs(2);
 /// A damaged table is put right, and its rows come from the others, within this time.
@@ -89,6 +93,7 @@ pub fn run(plan: &Plan) -> Result<Report, Violation> {
 fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violation> {
     until_whole(town)?;
     pass(town, MEET_WITHIN)?;
+    book.stayers.replace((1..=plan.founders()).collect());
     for id in 0..plan.clients {
         let rt = town.world.boot(machine(id), 1).remove(0);
         rt.spawn(Client::new(&rt, id, plan, book).work());
@@ -97,8 +102,24 @@ fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violati
     contender::start(town, plan, book);
     let watcher = watcher::start(town, plan, book);
     let mut nemesis = Nemesis::new(plan);
-    until_idle(town, book, |town| nemesis.act(town, book))?;
+    let mut operator = Operator::new(town, plan, book);
+    until_idle(town, book, |town| {
+        nemesis.act(town, book);
+        operator.iter_mut().for_each(|operator| operator.act(town));
+    })?;
     town.heal();
+    let until = town.world.now() + RESTS_WITHIN;
+    while operator
+        .as_mut()
+        .is_some_and(|operator| !operator.conclude(town))
+    {
+        if town.world.now() > until {
+            return Err(Violation("the members do not come to rest".to_owned()));
+        }
+        pass(town, TICK)?;
+        book.verdict()?;
+    }
+    book.stayers.take();
     pass(town, HEALS_WITHIN)?;
     until_whole(town)?;
     let rt = town.world.boot(machine(plan.clients), 1).remove(0);

@@ -24,6 +24,7 @@ pub(super) struct Nemesis {
     clients: u16,
     /// The only node that ends or has a sick disk; `None`: any may.
     victim: Option<u16>,
+    has_operator: bool,
     pause_ms: u64,
     next_at: Instant,
 }
@@ -87,6 +88,7 @@ impl Nemesis {
             clients: plan.clients,
             victim: plan.victim,
             pause_ms: plan.fault_ms,
+            has_operator: plan.changes.is_some(),
             next_at: Instant::default(),
         }
     }
@@ -194,7 +196,10 @@ impl Nemesis {
             Act::LoseDisk => {
                 // Losing a second disk could take what only these two nodes had.
                 self.allowed.retain(|act| *act != Act::LoseDisk);
-                town.lose_disk(node);
+                match self.has_operator && self.rng.u8(..3) == 0 {
+                    true => town.doom(node),
+                    false => town.lose_disk(node),
+                }
                 book.count(|sums| sums.new_disks += 1);
             }
             Act::Flip => {

@@ -56,11 +56,25 @@ pub struct Plan {
     pub fault_ms: u64,
     /// In the end the nodes are restarted one after the other, and no client may notice.
     pub rolling: bool,
+    pub changes: Option<Changes>,
     /// Block cache of each core.
     pub cache_bytes: u64,
     /// Of nodes with one core, so that some restarts change it.
     pub compression: Compression,
     pub options: Options,
+}
+
+/// How members change while clients work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// So many nodes are members at first; the others wait.
+    pub founders: u16,
+    /// N changes too, and there may be fewer members than that.
+    pub varies_copies: bool,
+    /// Longest pause between two orders.
+    pub pause_ms: u64,
+    /// Bytes a second that a node hands over.
+    pub move_rate: u64,
 }
 
 /// Which faults there are.
@@ -142,6 +156,7 @@ impl Plan {
             victim: None,
             fault_ms: [50, 400, 2_000][rng.usize(..3)],
             rolling: false,
+            changes: None,
             cache_bytes: 1 << 20,
             compression: Compression::Off,
             options: options(&mut rng, nodes),
@@ -150,6 +165,52 @@ impl Plan {
             .with_disturbance(&mut rng)
             .with_rolling()
             .with_compression()
+            .with_changes()
+    }
+
+    /// Has the members change in a third of the clusters without a victim, by a generator of its own.
+    fn with_changes(self) -> Plan {
+        let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6d6f_7665);
+        match self.nodes > 1 && self.victim.is_none() && rng.u8(..3) == 0 {
+            true => self.changing(&mut rng),
+            false => self,
+        }
+    }
+
+    /// The same cluster with members that change.
+    #[must_use]
+    pub fn changing(mut self, rng: &mut fastrand::Rng) -> Plan {
+        self.nodes = self.nodes.max(NODES_MAX.min(self.copies + rng.u16(1..=2)));
+        let varies_copies = rng.u8(..3) == 0;
+        let mut changes = Changes {
+            founders: self.nodes,
+            varies_copies,
+            pause_ms: [20, 200, 1_000][rng.usize(..3)],
+            move_rate: [2 << 10, 64 << 20][rng.usize(..2)],
+        };
+        self.changes = Some(changes);
+        changes.founders = rng.u16(self.copies_min()..=self.nodes);
+        self.changes = Some(changes);
+        if varies_copies {
+            // A number of copies means something else for each N.
+            self.odds.explicit = 0;
+        }
+        // Long enough for several changes.
+        self.think_ms_max = self.think_ms_max.max(200);
+        self
+    }
+
+    /// The fewest copies, and members, that there ever are.
+    pub(super) fn copies_min(&self) -> u16 {
+        let is_safe = !self.faults.new_disk && !self.faults.flip;
+        match self.changes.is_some_and(|it| it.varies_copies) && is_safe {
+            true => self.write_quorum.max(self.read_quorum),
+            false => self.copies,
+        }
+    }
+
+    pub(super) fn founders(&self) -> u16 {
+        self.changes.map_or(self.nodes, |it| it.founders)
     }
 
     /// Has a third of all clusters compress tables. It draws from a generator of its own too.
@@ -244,10 +305,10 @@ impl Plan {
         self.seed % 100 == 99
     }
 
-    /// Whether no hint is lost: a hint is lost with the node that keeps it, and a victim keeps none.
+    /// Whether no hint is lost: a hint is lost with the node that keeps it or leaves, and a victim keeps none.
     #[must_use]
     pub fn keeps_all_hints(&self) -> bool {
-        self.victim.is_some() || !self.faults.end_nodes()
+        self.victim.is_some() || !self.faults.end_nodes() && self.changes.is_none()
     }
 
     /// The node that is asked in place of `node`.
@@ -288,6 +349,7 @@ impl Plan {
             copies: self.copies,
             ordered: true,
             deletions_told: self.nodes > 1,
+            moves: self.changes.is_some(),
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn live(plan: &Plan, book: &Rc<Book>) -> Result<(), Violation> {
     let mut plan = plan.clone();
     plan.shards = plan.shards.min(2);
     // A comparison every moment would read the whole disk as often.
-    plan.repair_every = None;
+    (plan.repair_every, plan.changes) = (None, None);
     // The disk makes them smaller, as it does with the defaults.
     plan.options.memtable_bytes = 1 << 20;
     plan.options.wal_segment_bytes = 256 << 10;

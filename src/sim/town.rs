@@ -7,6 +7,8 @@
 //!                                                                  end when it should, has broken a promise
 //! ```
 
+mod seats;
+
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -19,9 +21,9 @@ use super::plan::Plan;
 use super::{TICK, Violation};
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::time::Instant;
-use crate::cluster::ring::{Member, Topology};
+
 use crate::node::client::hosts::Door;
-use crate::node::peer::cluster::{Cluster, Comparing};
+
 use crate::node::{self, Config, Started};
 use crate::rt::mesh::mesh;
 use crate::rt::room::Room;
@@ -30,7 +32,6 @@ use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::format::compress::Compression;
 use crate::store::format::{RESERVE, newborn};
 use crate::store::options::Options;
-use crate::wire::proof::Secret;
 
 const PORT: u16 = 8081;
 /// A node that still runs this long after `SHUTDOWN_GRACE` is over hangs.
@@ -68,6 +69,8 @@ pub(super) struct Town {
     book: Rc<Book>,
     rng: fastrand::Rng,
     nodes: Vec<Node>,
+    /// The node, and the disk of it, that is given up for lost.
+    pub(super) doomed: Option<(u16, u128)>,
 }
 
 struct Node {
@@ -92,6 +95,7 @@ struct Node {
     accepts: Option<u16>,
     /// A bit of its disk is to change once it has stopped in order.
     flips: bool,
+    waits: bool,
 }
 
 /// One entry for each core that has returned.
@@ -104,7 +108,8 @@ pub(super) fn address(node: u16) -> SocketAddr {
 
 impl Town {
     pub(super) fn new(plan: &Rc<Plan>, machine: Machine, book: &Rc<Book>) -> Town {
-        let fresh = || Node {
+        let fresh = |node| Node {
+            waits: node > plan.founders(),
             cores: 1,
             room: Room::default(),
             down_until: None,
@@ -124,7 +129,8 @@ impl Town {
             machine,
             book: Rc::clone(book),
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x746f_776e),
-            nodes: (0..plan.nodes).map(|_| fresh()).collect(),
+            nodes: (1..=plan.nodes).map(fresh).collect(),
+            doomed: None,
         };
         for node in town.names() {
             town.furnish(node);
@@ -141,8 +147,8 @@ impl Town {
         }
     }
 
-    /// Ends a node, which comes back with a new disk; all others are started again to accept it.
-    pub(super) fn lose_disk(&mut self, node: u16) {
+    /// Ends a node, which comes back with a new disk.
+    fn wipe(&mut self, node: u16) {
         self.end(node, false);
         let disk = self.disk(node);
         for (path, _) in disk.files() {
@@ -150,7 +156,13 @@ impl Town {
         }
         self.furnish(node);
         self.node_mut(node).disks_lost += 1;
-        for other in self.names().filter(|other| *other != node) {
+    }
+
+    /// The same; all others are started again to accept it, unless there is an operator to replace it.
+    pub(super) fn lose_disk(&mut self, node: u16) {
+        self.wipe(node);
+        let is_replaced = self.plan.changes.is_some();
+        for other in self.names().filter(|other| *other != node && !is_replaced) {
             self.node_mut(other).accepts = Some(node);
             if self.is_running(other) {
                 self.end(other, false);
@@ -158,7 +170,7 @@ impl Town {
         }
     }
 
-    fn uuid(&self, node: u16) -> u128 {
+    pub(super) fn uuid(&self, node: u16) -> u128 {
         u128::from(self.plan.seed) << 32
             | u128::from(self.node(node).disks_lost) << 16
             | u128::from(node)
@@ -272,48 +284,6 @@ impl Town {
             credentials: None,
             door: Door::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster(node)),
-        }
-    }
-
-    fn cluster(&self, node: u16) -> Cluster {
-        let plan = &self.plan;
-        let digits = plan.nodes.to_string().len();
-        let name = |node: u16| format!("node{node:0digits$}:{PORT}");
-        let member = |node: u16| Member {
-            name: name(node),
-            zone: match plan.zones {
-                true => ["east", "west"][usize::from(node % 2)].to_owned(),
-                false => String::new(),
-            },
-        };
-        let members = self.names().map(member).collect();
-        let topology = Topology::new(members, usize::from(plan.copies), plan.virtual_nodes)
-            .expect("plans are possible");
-        // Names have the same length, so that they sort like numbers.
-        let addresses = self.names().map(|other| match other == node {
-            true => Vec::new(),
-            false => vec![address(other)],
-        });
-        let accepted = self.node(node).accepts;
-        let accepted = accepted.and_then(|node| topology.find(&name(node)));
-        Cluster {
-            me: topology.find(&name(node)).expect("it is a member"),
-            topology,
-            addresses: addresses.collect(),
-            write_quorum: plan.write_quorum,
-            read_quorum: plan.read_quorum,
-            timeout: plan.timeout,
-            comparing: Comparing {
-                every: plan.repair_every,
-                age_min: Duration::from_secs(1),
-                rows: 3,
-                heads_max: 4,
-            },
-            gc_grace: plan.options.gc_grace,
-            secret: plan
-                .secret
-                .then(|| Secret::new(b"known to all members").expect("long enough")),
-            accept: accepted.into_iter().collect(),
         }
     }
 
@@ -538,6 +508,7 @@ impl Town {
     pub(super) fn heal(&mut self) {
         self.step("all is healed");
         self.world.heal();
+        self.doomed = None;
         for node in self.names() {
             self.resume(node);
             self.world.set_skew_ms(node, 0);

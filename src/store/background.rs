@@ -151,7 +151,10 @@ impl Store {
         if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
             return Some((f64::INFINITY, Work::Mend(table.meta().id)));
         }
-        let (score, job) = self.next_compaction(&state)?;
+        let cleaning = self.next_cleaning(&state, &self.policy(&state));
+        let (score, job) = self
+            .next_compaction(&state)
+            .or(cleaning.map(|job| (0.0, job)))?;
         Some((score, Work::Compact(job)))
     }
 

@@ -31,8 +31,10 @@ use super::pick::Job;
 use super::room::Room;
 use super::table::Table;
 use super::table_write::TableWriter;
+use crate::base::hash::KeyHash;
 use crate::base::planted::{self, Bug};
 use crate::base::record::{Entry, OwnedEntry};
+use crate::base::slices::Slice;
 use crate::base::version::Version;
 
 impl Store {
@@ -108,6 +110,7 @@ impl Store {
             passed: 0,
             overlap_bytes: 0,
         };
+        let given_up = self.given_up();
         let (purge_before, ended_ms) = (self.purge_before(), self.ended_ms());
         let mut lower = Lower::new(&self.tables_of(&job.lower));
         // Whether steps are allowed: no tombstone has gone that upper tables still need.
@@ -115,6 +118,11 @@ impl Store {
         let is_short = self.promise_room(job);
         let mut merge = Merge::seek(self.inputs(job), b"").await?;
         let mut steps = 0u32;
+        let is_given_up = |key: &[u8]| {
+            given_up
+                .as_ref()
+                .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
+        };
         while let Some((key, held)) = merge.head() {
             let has_little = is_short || self.room.get() > Room::Ample;
             if in_steps && has_little && outputs.is_worth_a_step() && lower.is_between(key) {
@@ -130,7 +138,7 @@ impl Store {
             let needed = purges && merge.has_older_in(job.upper.len());
             if purges && !(needed && has_little) {
                 in_steps &= !needed;
-            } else {
+            } else if !is_given_up(key) {
                 outputs.add(key, entry, held.late).await?;
             }
             if !merge.step()? {

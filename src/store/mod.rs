@@ -28,6 +28,7 @@ mod backlog;
 mod begin;
 mod begun;
 mod cache;
+mod clean;
 mod compact;
 pub mod completions;
 mod ends;
@@ -126,6 +127,8 @@ pub struct Store {
     state: RefCell<State>,
     /// `None` while nobody watches.
     feed: RefCell<Option<Feed>>,
+    /// `None` while no rows are to be removed.
+    cleaning: RefCell<Option<clean::Cleaning>>,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// The number of background jobs running.

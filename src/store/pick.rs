@@ -203,9 +203,19 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
 
 /// The first compaction from the top that drops enough values which have ended.
 fn for_ends(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
-    let is_thin = |table: &&&TableMeta| table.thins_ms.is_some_and(|ms| ms <= policy.ended_ms);
+    rewrite(levels, policy, |table| {
+        table.thins_ms.is_some_and(|ms| ms <= policy.ended_ms)
+    })
+}
+
+/// The first compaction from the top that writes such a table again, or clears the way for that.
+pub(crate) fn rewrite(
+    levels: &[Vec<&TableMeta>],
+    policy: &Policy,
+    is_due: impl Fn(&TableMeta) -> bool,
+) -> Option<Job> {
     (0..).zip(levels).find_map(|(level, tables)| {
-        let table = tables.iter().find(is_thin)?;
+        let table = tables.iter().find(|table| is_due(table))?;
         match level {
             0 => oldest_of_level_0(levels, policy),
             _ => Some(in_place(level, table)),

@@ -54,8 +54,7 @@ impl Store {
             shard: options.shard,
         };
         let began = rt.now();
-        let reserve = shared.reserve_bytes(&options, disk);
-        let reserve = Rc::new(Reserve::find(rt, &dir, reserve).await);
+        let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = Found::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.by_kind();
         let tables = open_tables(rt, &dir, &options, &listed).await?;
@@ -89,6 +88,7 @@ impl Store {
             dir,
             shared: Rc::clone(shared),
             state: RefCell::new(state),
+            cleaning: RefCell::default(),
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             jobs: Cell::new(0),

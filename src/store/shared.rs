@@ -16,6 +16,7 @@ use super::pace::Pace;
 use super::{Store, room};
 use crate::base::bell::Bell;
 use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
+use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
@@ -168,6 +169,15 @@ impl Shared {
 
     pub(crate) fn clock_is_right(&self) -> bool {
         self.clock_is_right.get()
+    }
+
+    /// Has all open shards remove the rows of these slices, which nobody reads or writes here any more.
+    pub fn give_up(&self, slices: &Slices) {
+        let stores = self.stores.borrow().clone();
+        stores
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|store| store.give_up(slices));
     }
 
     /// The log that the operator reads.

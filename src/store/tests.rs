@@ -16,6 +16,7 @@ use crate::rt::Rt;
 use crate::rt::sim::World;
 
 mod backlog_tests;
+mod cleaning_tests;
 mod compression_tests;
 mod deletion_tests;
 mod field_tests;

@@ -61,6 +61,12 @@ impl Store {
         self.promises(Promises::sweep)
     }
 
+    /// The keys for which more may have been promised than is here, each with its ballot.
+    #[must_use]
+    pub fn promises_open(&self) -> Vec<(Box<[u8]>, Version)> {
+        self.promises(|it| it.listed())
+    }
+
     /// What the manifest must list before the log is let go.
     pub(super) fn open_promises(&self) -> Option<OpenPromises> {
         self.has_fields

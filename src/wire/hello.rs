@@ -14,7 +14,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      its core that dials         X-KV-Replaced: yes   the dialler had another data directory
-//! X-KV-Speaks: 3       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 4       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The digest decides whether two nodes agree on who owns what; the fields that it covers are sent so that a refusal
@@ -39,8 +39,15 @@ pub const PATH: &str = "/internal/peer";
 pub const PROTOCOL: &str = "kvpeer/1";
 /// What members speak that know fields and the messages of `order`.
 pub const SPEAKS_ORDER: u16 = 2;
-/// What this version speaks: the messages that came with 0.6.0 as well.
-pub const SPEAKS_CURRENT: u16 = 3;
+/// Those of `observe` as well.
+pub const SPEAKS_OBSERVE: u16 = 3;
+/// What this version speaks: those of `epochs` too.
+pub const SPEAKS_CURRENT: u16 = 4;
+
+/// How the text of a [`Mismatch`] in the topology begins.
+pub const DIFFERS: &str = "topology differs in";
+/// Ends such a refusal if more than half of the members have been met with the refuser's list.
+pub const BACKED: &str = "; most members have had this list";
 
 /// What an end says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +79,7 @@ pub fn put_dialler(request_head: &mut Vec<u8>, core: u16) {
 /// Which core of the dialler a request comes from; `None`: version 0.1.0 does not say.
 #[must_use]
 pub fn dialler<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
-    number(fields, DIALLER)
+    field(fields, DIALLER)
 }
 
 /// Adds to an answer that the dialler came with another data directory once, and was accepted with this one.
@@ -95,17 +102,20 @@ pub fn put_speaks(head: &mut Vec<u8>) {
 /// What the sender of a head speaks; 1: it is of a version before 0.5.0, which does not say.
 #[must_use]
 pub fn speaks<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
-    number(fields, SPEAKS).unwrap_or(1)
+    field(fields, SPEAKS).unwrap_or(1)
 }
 
-fn number<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>, of: &str) -> Option<u16> {
+pub(super) fn field<'a, T: std::str::FromStr>(
+    fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    of: &str,
+) -> Option<T> {
     let mut fields = fields.into_iter();
     let (_, text) = fields.find(|(name, _)| name.eq_ignore_ascii_case(of))?;
     str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
 /// Adds a field to a whole head.
-fn put_last(head: &mut Vec<u8>, name: &str, value: impl Display) {
+pub(super) fn put_last(head: &mut Vec<u8>, name: &str, value: impl Display) {
     let end = head.len() - 2;
     let line = format!("{name}: {value}\r\n");
     head.splice(end..end, line.bytes());
@@ -565,7 +575,7 @@ impl Display for Mismatch {
             Field::Secret => write!(f, "cluster secret: {me} has {mine}, {peer} has {theirs}"),
             Field::Topology(name) => write!(
                 f,
-                "topology differs in {name}: {me} has {}, {peer} has {}",
+                "{DIFFERS} {name}: {me} has {}, {peer} has {}",
                 or_nothing(mine),
                 or_nothing(theirs)
             ),

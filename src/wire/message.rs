@@ -11,6 +11,7 @@
 //! 06 Compare                                  87 Same, 88 Heads: see `compare`
 //! 10 to 14                                    90 to 92: see `order`
 //! 18 to 1f                                    98 to 9f: see `observe`
+//! 20, 21                                      a1: see `epochs`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state
@@ -37,6 +38,7 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 use crate::wire::compare::{self, Compare, Head};
+use crate::wire::epochs::Epochs;
 use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 use crate::wire::proof::Mac;
@@ -91,6 +93,8 @@ pub enum Message<'a> {
     Order(Order<'a>),
     /// One by which a member observes another.
     Observe(Observe<'a>),
+    /// One about changes of members.
+    Epochs(Epochs<'a>),
 
     /// A kind that this version does not know, whatever its body. If it is a request, answer `Refused { Unsupported }`;
     /// if it is an answer, the request failed.
@@ -131,6 +135,8 @@ pub enum Why {
     Partial = 7,
     /// Too many want to write this key under a condition; nothing was done.
     Contended = 8,
+    /// It was planned in an epoch that is over here; nothing was done.
+    Outdated = 9,
 }
 
 impl Why {
@@ -144,6 +150,7 @@ impl Why {
             6 => Why::Unsupported,
             7 => Why::Partial,
             8 => Why::Contended,
+            9 => Why::Outdated,
             _ => Why::Unknown,
         }
     }
@@ -244,6 +251,7 @@ impl<'a> Message<'a> {
             Message::Heads { .. } => HEADS,
             Message::Order(order) => order.kind(),
             Message::Observe(observe) => observe.kind(),
+            Message::Epochs(it) => it.kind(),
             Message::Unknown(kind) => *kind,
         }
     }
@@ -270,6 +278,7 @@ impl<'a> Message<'a> {
             Message::Scan(scan) => scan.put(out),
             Message::Order(order) => order.put(out),
             Message::Observe(observe) => observe.put(out),
+            Message::Epochs(it) => it.put(out),
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
             Message::Compare(compare) => compare.put(out),
@@ -334,6 +343,10 @@ impl<'a> Message<'a> {
             }
             0x18..=0x1f | 0x98..=0x9f => match Observe::read(kind, cursor)? {
                 Some(observe) => Message::Observe(observe),
+                None => return Ok(Message::Unknown(kind)),
+            },
+            0x20..=0x27 | 0xa0..=0xa7 => match Epochs::read(kind, cursor)? {
+                Some(it) => Message::Epochs(it),
                 None => return Ok(Message::Unknown(kind)),
             },
             _ => match Order::read(kind, cursor)? {

@@ -9,8 +9,8 @@
 //!    | <---- Pong Written Got Digest Page Same .., in any order     |  frame::put
 //! ```
 //!
-//! Reading order: `message` (what is said; `compare`, `order` and `observe` are parts of it), `frame` (the envelope),
-//! `hello` and `proof` (who may say it).
+//! Reading order: `message` (what is said; `compare`, `order`, `observe` and `epochs` are parts of it), `frame` (the
+//! envelope), `hello` and `proof` (who may say it).
 //!
 //! Invariants
 //! - Requests flow only from the dialler to the answerer, and answers only the other way; an answer repeats the id of
@@ -24,6 +24,7 @@
 //! Without that, anyone who can alter bytes on the way can alter frames (a checksum is no signature).
 
 pub mod compare;
+pub mod epochs;
 pub mod frame;
 pub mod hello;
 pub mod message;

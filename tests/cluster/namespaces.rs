@@ -9,7 +9,7 @@
 //! Needs root, `ip`, `nft` and `curl`; without them the test is skipped and says why.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 
 use tempfile::TempDir;
 
@@ -246,6 +246,48 @@ fn partitions() {
     one_node_is_cut_off(&networks);
     frames_are_lost_one_way(&networks);
     conditions_hold_with_two_leaders(&networks);
+    members_change_across_a_cut(&networks);
+}
+
+/// Only the side with a majority decides, and a move waits for a leaver that is cut off. Clients are beside node 3.
+fn members_change_across_a_cut(networks: &Networks) {
+    let run = |at: usize, words: &str| {
+        let mut program = networks.inside(at, env!("CARGO_BIN_EXE_kvstore"));
+        program
+            .args(words.split(' '))
+            .current_dir(networks.dir.path());
+        program.env("KVSTORE_URL", format!("10.77.0.{at}:{PORT}"));
+        program
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("ip runs")
+    };
+    let says = |running: Child, wanted: &str| {
+        let ended = running.wait_with_output().expect("it ends");
+        let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+        assert!(text.contains(wanted), "{text}");
+    };
+    let verify = run(
+        3,
+        &format!(
+            "verify -conditions -duration 12s 10.77.0.3:{PORT} 10.77.0.2:{PORT} 10.77.0.1:{PORT}"
+        ),
+    );
+    says(run(2, "cluster set n=2 -detach"), "epoch 1: moving");
+    networks.cut(&[(1, 2), (2, 1), (1, 3), (3, 1)]);
+    networks.is(1, "degraded", &[2, 3]);
+    says(run(1, "cluster cancel"), "error: ");
+    networks.heal();
+    for at in 1..=3 {
+        until("calm", || {
+            let (_, text) = networks.ask(at, "/metrics", None);
+            text.contains("\"epoch\":2").then_some(()).ok_or(text)
+        });
+    }
+    says(verify, "all promises kept");
+    assert_eq!(networks.ask(1, "/get?key=k", None), (200, "new".to_owned()));
+    assert_eq!(networks.ask(1, "/get?key=d", None).0, 404);
 }
 
 /// Nodes 1 and 2 do not hear each other, so both lead the same keys. The clients are beside node 3 and reach all.
@@ -259,7 +301,7 @@ fn conditions_hold_with_two_leaders(networks: &Networks) {
         .args([3, 2, 1].map(|at| format!("10.77.0.{at}:{PORT}")));
     let running = verify
         .current_dir(networks.dir.path())
-        .stdout(std::process::Stdio::piped())
+        .stdout(Stdio::piped())
         .spawn();
     let mut running = running.expect("ip runs");
     until("at work", || {

@@ -219,6 +219,41 @@ fn a_released_cluster_is_upgraded_node_by_node_and_back() {
 }
 
 #[test]
+fn members_change_from_the_last_upgrade_on_and_that_ends_the_way_back() {
+    let program = match released(RELEASED[0]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = Mixed::start(&program);
+    put(&mixed.nodes[0], "/put?w=3", "k", "v");
+    let order = |node: &Node| {
+        let answer = node.connect().post("/cluster", br#"{"set":{"n":2}}"#);
+        let answer = answer.expect("an answer");
+        (answer.status, answer.text())
+    };
+    for at in [2, 1] {
+        mixed.restart(at, None);
+        let (status, text) = order(&mixed.nodes[2]);
+        let old = format!("localhost:{} must run kvstore 0.7.0", mixed.ports[0]);
+        assert!(status == 409 && (at == 2 || text.contains(&old)), "{text}");
+    }
+    mixed.restart(0, None);
+    assert_eq!(order(&mixed.nodes[2]).0, 202);
+    for node in &mixed.nodes {
+        until("calm", || {
+            (metric(node, &["epoch"]) == 2)
+                .then_some(())
+                .ok_or(get(node, "/cluster").1)
+        });
+        assert_eq!(get(node, "/kv/k"), (200, "v".to_owned()));
+    }
+    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
+    let refused = mixed.try_member(0, Some(&program)).err();
+    let refused = refused.expect("it does not start");
+    assert!(refused.contains("newer kvstore"), "{refused}");
+}
+
+#[test]
 fn conditions_begin_with_the_last_upgrade_and_end_the_way_back() {
     let program = match released(RELEASED[0]) {
         Ok(program) => program,

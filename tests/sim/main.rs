@@ -284,6 +284,7 @@ fn cluster() {
         );
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
+        assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
     }
 }
 
@@ -308,6 +309,20 @@ fn planted_bugs_in_the_order_of_writes_are_caught() {
 fn planted_bugs_are_caught_by_watchers() {
     clients_catch(planted::WATCH_BUGS);
 }
+
+/// The others need a moment that clients seldom meet. Tests beside `src/cluster/layout.rs` and
+/// `src/node/cluster_tests/doors_tests.rs` bring it about.
+#[test]
+fn planted_bugs_in_changes_of_members_are_caught() {
+    clients_catch(MEMBER_BUGS);
+}
+
+const MEMBER_BUGS: [Bug; 4] = [
+    Bug::FlagsWin,
+    Bug::NumberReused,
+    Bug::OneListWrites,
+    Bug::UnionQuorum,
+];
 
 fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
@@ -358,13 +373,18 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if planted::WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
+        Bug::FlagsWin => plan.changes.is_some() && plan.faults.kills,
+        _ if MEMBER_BUGS.contains(&bug) => {
+            plan.changes.is_some() && plan.write_quorum + plan.read_quorum > plan.copies
+        }
         _ if ORDER_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
     }
 }
 
 /// The same plan, changed so that the bug shows soon.
-fn provoking(bug: Bug, plan: sim::plan::Plan) -> sim::plan::Plan {
+fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
+    plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
     match bug {
         // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much is
         // written before a disk is lost and read soon after.
@@ -387,6 +407,29 @@ fn provoking(bug: Bug, plan: sim::plan::Plan) -> sim::plan::Plan {
                 new_disk: true,
                 pauses: true,
                 resets: true,
+                ..Faults::default()
+            },
+            ..plan
+        },
+        // Many short moves, in which replicas miss writes that are read soon after.
+        Bug::OneListWrites | Bug::UnionQuorum => sim::plan::Plan {
+            clients: 8,
+            contenders: 0,
+            bursts: 100,
+            keys: 8,
+            think_ms_max: 50,
+            fault_ms: 20,
+            rolling: false,
+            repair_every: None,
+            value_bytes_max: 0,
+            changes: plan.changes.map(|it| sim::plan::Changes {
+                pause_ms: 20,
+                move_rate: 64 << 20,
+                ..it
+            }),
+            faults: Faults {
+                resets: true,
+                cuts: true,
                 ..Faults::default()
             },
             ..plan

@@ -106,13 +106,19 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
 
 /// The size of the cluster that a directory belongs to.
 fn members(dir: &Path) -> Option<usize> {
-    let bytes = early::read_small(&dir.join("MEMBERS")).ok()??;
-    let file: serde_json::Value = sealed::decode(&bytes, u32::MAX).ok()?;
-    Some(
-        Topology::of_fields(file["topology"].as_str()?)?
-            .members()
-            .len(),
-    )
+    let read = |name| {
+        sealed::decode::<serde_json::Value>(&early::read_small(&dir.join(name)).ok()??, u32::MAX)
+            .ok()
+    };
+    let decided =
+        read("EPOCH").and_then(|file| Some(file["epoch"]["list"]["seats"].as_array()?.len()));
+    decided.or_else(|| {
+        Some(
+            Topology::of_fields(read("MEMBERS")?["topology"].as_str()?)?
+                .members()
+                .len(),
+        )
+    })
 }
 
 async fn from_trees(

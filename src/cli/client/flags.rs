@@ -1,5 +1,7 @@
 //! Pure. The command lines of the client commands.
 
+mod orders;
+
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -11,6 +13,7 @@ use super::Command;
 use super::backup::Backup;
 use super::export::Export;
 use super::import::Import;
+use super::members::Members;
 use super::watch::Watch;
 use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -61,6 +64,7 @@ pub(super) enum Act {
     Export(Export),
     Import(Import),
     Backup(Backup),
+    Members(Members),
 }
 
 /// What a write of one key may say besides.
@@ -109,6 +113,10 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
         Command::Export => (&[], &["prefix", "start", "end", "dir", "continue"]),
         Command::Import => (&["partial"], &["skip", "if"]),
         Command::Backup => (&["rm", "list"], &[]),
+        Command::Cluster => (
+            &["json", "dry-run", "lost", "yes", "force", "detach"],
+            &["at"],
+        ),
     };
     let words = Arg::new(WORDS)
         .num_args(0..)
@@ -127,7 +135,7 @@ pub(super) fn parse(command: Command, argv: &[OsString]) -> Result<Asked, StartE
                 .value_parser(bytes.clone())
         }));
     let dash = match command {
-        Command::Export | Command::Import | Command::Backup => "",
+        Command::Export | Command::Import | Command::Backup | Command::Cluster => "",
         _ => "; a KEY or VALUE that begins with a dash follows --",
     };
     let hint = format!("kvstore {} -help{dash}", command.name());
@@ -255,6 +263,7 @@ fn act(command: Command, given: &Given<'_>) -> Result<Act, StartError> {
                 })?
                 .is_some(),
         })),
+        (Command::Cluster, _) => orders::members(given).map(Act::Members),
         (Command::Backup, words) => backup(words.first(), given).map(Act::Backup),
     }
 }
@@ -364,6 +373,7 @@ fn how(act: &Act, given: &Given<'_>) -> Result<How, StartError> {
     let (first, usual) = match act {
         Act::Export(_) | Act::Import(_) | Act::Backup(Backup::List) => (0, BULK_PATIENCE),
         Act::Backup(_) => (1, BULK_PATIENCE),
+        Act::Members(_) => (usize::MAX, BULK_PATIENCE),
         _ => (usize::MAX, PATIENCE),
     };
     let urls: Vec<_> = given
@@ -371,6 +381,11 @@ fn how(act: &Act, given: &Given<'_>) -> Result<How, StartError> {
         .into_iter()
         .skip(first)
         .chain(given.bytes("url"))
+        .chain(
+            matches!(act, Act::Members(_))
+                .then(|| given.bytes("at"))
+                .flatten(),
+        )
         .collect();
     Ok(How {
         nodes: match urls.is_empty() {

@@ -1,5 +1,5 @@
 //! `kvstore get`, `put`, `del` and `scan`: reads and writes through a node that runs, for people and for scripts.
-//! `export`, `import` and `backup` do the same with all of the data, and `watch` prints changes.
+//! `export`, `import` and `backup` do the same with all of the data, `watch` prints changes, and `cluster` changes members.
 //!
 //! ```text
 //!  flags ─▶ what to do, and whom to ask ─▶ nodes: one request after the other ─▶ answer: good, or which exit code
@@ -15,6 +15,7 @@ mod export;
 mod flags;
 mod import;
 mod lines;
+mod members;
 mod nodes;
 mod pages;
 mod progress;
@@ -50,10 +51,12 @@ pub(super) enum Command {
     Export,
     Import,
     Backup,
+    Cluster,
 }
 
 impl Command {
-    const ALL: [Command; 8] = [
+    const ALL: [Command; 9] = [
+        Command::Cluster,
         Command::Get,
         Command::Put,
         Command::Del,
@@ -74,6 +77,7 @@ impl Command {
             Command::Export => "export",
             Command::Import => "import",
             Command::Backup => "backup",
+            Command::Cluster => "cluster",
         }
     }
 
@@ -140,6 +144,7 @@ fn perform(act: Act, how: How) -> Result<u8, StartError> {
         Act::Watch(watch) => watch::watch(watch, &mut Nodes::new(how)?, quiet)?,
         Act::Export(export) => export::export(export, how)?,
         Act::Import(import) => import::import(&import, &how)?,
+        Act::Members(act) => members::members(act, how)?,
         Act::Backup(backup) => backup::backup(&backup, how)?,
     }
     Ok(DONE)
@@ -258,7 +263,11 @@ fn delete_prefix(
         1 => "1 key".to_owned(),
         many => format!("{many} keys"),
     };
-    if !yes && !keys.is_empty() && std::io::stdin().is_terminal() && !agrees(&count) {
+    if !yes
+        && !keys.is_empty()
+        && std::io::stdin().is_terminal()
+        && !agrees(&format!("delete {count}"))
+    {
         return Err(not_done(StartError::new(
             "nothing was deleted",
             "y deletes them, and with -yes there is no question",
@@ -275,8 +284,8 @@ fn delete_prefix(
     }
 }
 
-fn agrees(count: &str) -> bool {
-    say(&mut std::io::stderr(), &format!("delete {count}? [y/N] "));
+fn agrees(question: &str) -> bool {
+    say(&mut std::io::stderr(), &format!("{question}? [y/N] "));
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
     let answer = answer.trim().to_ascii_lowercase();

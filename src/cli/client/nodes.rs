@@ -74,6 +74,51 @@ impl Nodes {
         }
     }
 
+    /// Shows the token that changes the cluster, if there is one.
+    pub(super) fn for_admin(self) -> Result<Nodes, StartError> {
+        let authorization = tokens::of_admin()?.or(self.authorization);
+        Ok(Nodes {
+            authorization,
+            ..self
+        })
+    }
+
+    /// Has these asked if the nodes so far do not answer. `turns`: and the next one from now on.
+    pub(super) fn know(&mut self, names: impl Iterator<Item = String>, turns: bool) {
+        for name in names {
+            if !self.how.nodes.contains(&name) {
+                self.how.nodes.push(name);
+            }
+        }
+        if turns {
+            self.turn_to_next();
+        }
+    }
+
+    /// A pause that fails is a short one.
+    pub(super) fn rest(&mut self, pause: Duration) {
+        self.line.rest(pause).unwrap_or_default();
+    }
+
+    /// Returns the answer whatever it says, and who gave it.
+    pub(super) fn ask_once(&mut self, request: Request) -> Result<(&str, Answered), StartError> {
+        let kind = if request.method == Method::Get {
+            Kind::Read
+        } else {
+            Kind::Write
+        };
+        let answered = self
+            .hear(&self.completed(request), kind, &mut false)
+            .map_err(|failure| match failure.exit {
+                UNKNOWN => StartError::new(
+                    failure.error,
+                    "not known yet: look again with kvstore cluster",
+                ),
+                _ => failure,
+            })?;
+        Ok((&self.how.nodes[self.at], answered))
+    }
+
     /// Sends a read. `target`: path and query, encoded.
     pub(super) fn read(
         &mut self,
@@ -174,8 +219,7 @@ impl Nodes {
             if is_refused {
                 self.turn_to_next();
             }
-            // A pause that fails is a short one.
-            self.line.rest(pause).unwrap_or_default();
+            self.rest(pause);
             pause = PAUSE_MAX.min(pause * 2);
         }
     }
@@ -193,7 +237,7 @@ impl Nodes {
         loop {
             if insists {
                 self.line.hang_up();
-                self.line.rest(pause).unwrap_or_default();
+                self.rest(pause);
                 pause = PAUSE_MAX.min(pause * 2);
             }
             match self.hear(&request, Kind::Read, &mut false) {

@@ -7,6 +7,7 @@ pub(super) fn usage(command: Command) -> String {
     let common = match command {
         Command::Export | Command::Import | Command::Backup => BULK,
         Command::Watch => ENDLESS,
+        Command::Cluster => "",
         _ => COMMON,
     };
     format!("Usage: {}\n{common}", own(command))
@@ -49,6 +50,7 @@ fn own(command: Command) -> &'static str {
         Command::Export => EXPORT,
         Command::Import => IMPORT,
         Command::Backup => BACKUP,
+        Command::Cluster => CLUSTER,
     }
 }
 
@@ -87,6 +89,26 @@ const BACKUP: &str = "kvstore backup [flags] NAME [URL..]\n\n\
     of a cluster. The copy is a data directory: take it to another disk.\n\n\
     \x20 -rm           remove it instead; exit code 1 if there is none\n\
     \x20 -list         without NAME: list the backups\n";
+
+const CLUSTER: &str = "kvstore cluster [flags]\n       \
+     kvstore cluster [flags] add NAME..           take in nodes that were started with -join\n       \
+     kvstore cluster [flags] remove NAME..        they hand over their rows first\n       \
+     kvstore cluster [flags] replace NAME [NEW]   it has an empty disk; or NEW takes its place\n       \
+     kvstore cluster [flags] set NAME=VALUE..     n=5, virtual-nodes=128, zone:HOST:PORT=east\n       \
+     kvstore cluster [flags] cancel               end the change under way\n\n\
+     Shows the members, or changes them while the cluster serves: prints a plan, then follows the move to its end.\n\
+     A NAME is host:port, as in -peers.\n\n\
+     \x20 -json         print all that is known, as JSON\n\
+     \x20 -dry-run      stop after the plan\n\
+     \x20 -lost         the disks of those that are removed or replaced are gone for good; asks first on a terminal\n\
+     \x20 -yes          do not ask\n\
+     \x20 -force        go on although room is short, or keys have no other copy\n\
+     \x20 -detach       end once the change is decided; the move goes on, as it does after Ctrl-C\n\
+     \x20 -at U[,U]     nodes to ask, also as -url [KVSTORE_URL, or the node that a start here would run]\n\
+     \x20 -timeout 60s  longest wait for an answer\n\
+     \x20 -q            no progress, errors and hints: the exit code tells\n\n\
+     The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or their _FILE.\n\n\
+     Exit codes: 0 done, 1 refused or not done, 2 usage, 3 nobody reached";
 
 const BULK: &str = "\
     \x20 -url U[,U]    the same as URL.. [KVSTORE_URL, or the node that a start here would run]\n\

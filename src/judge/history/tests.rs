@@ -3,11 +3,13 @@
 use super::*;
 
 const THREE: Rules = Rules {
+    moves: false,
     copies: 3,
     ordered: false,
     deletions_told: true,
 };
 const ALONE: Rules = Rules {
+    moves: false,
     copies: 1,
     ordered: true,
     deletions_told: false,

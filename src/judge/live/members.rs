@@ -2,6 +2,8 @@
 
 use std::io;
 
+use serde_json::Value;
+
 use super::caller::{Caller, PATIENCE};
 use super::{Node, Plan};
 use crate::base::level::Level;
@@ -48,10 +50,46 @@ pub fn strangers(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option
 #[must_use]
 pub fn members_of(node: &Node, authorization: Option<&str>) -> Option<usize> {
     let (_, body) = once::get(node, "/health", authorization, PATIENCE).ok()?;
-    let health: serde_json::Value = serde_json::from_slice(&body).ok()?;
+    let health: Value = serde_json::from_slice(&body).ok()?;
     health["status"].as_str()?;
     // A node alone has no list of peers.
     Some(1 + health["peers"].as_array().map_or(0, Vec::len))
+}
+
+/// The latest epoch that any of the nodes knows, and those of them that are members in it or may be.
+#[must_use]
+pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) {
+    let told = |node| -> Option<Value> {
+        serde_json::from_slice(&once::get(node, "/cluster", authorization, PATIENCE).ok()?.1).ok()
+    };
+    let told: Vec<Value> = nodes
+        .iter()
+        .map(|node| told(node).unwrap_or_default())
+        .collect();
+    let latest = told
+        .iter()
+        .max_by_key(|it| it["epoch"].as_u64())
+        .cloned()
+        .unwrap_or_default();
+    let (epoch, members) = (
+        latest["epoch"].as_u64().unwrap_or(0),
+        latest["members"].as_array().cloned().unwrap_or_default(),
+    );
+    let has_answered = |member: &Value| told.iter().any(|it| it["me"] == member["name"]);
+    // A silent node may be a member as long as some member has not answered.
+    let is_present = |told: &Value| match told["me"].is_string() {
+        true => !told["not_member"].is_string(),
+        false => epoch == 0 || !members.iter().all(has_answered),
+    };
+    (
+        epoch,
+        nodes
+            .iter()
+            .zip(&told)
+            .filter(|(_, told)| is_present(told))
+            .map(|(node, _)| node.clone())
+            .collect(),
+    )
 }
 
 /// How many replicas a node keeps of each key (N), found by reading from more until it refuses. `None`: unknown.

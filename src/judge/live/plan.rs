@@ -118,13 +118,24 @@ impl Plan {
             true => self.write_quorum,
             false => self.read_quorum,
         };
-        let level = Level::Exactly(quorum);
+        // A majority stays one when N changes.
+        let level = if quorum == self.copies / 2 + 1 {
+            Level::Quorum
+        } else {
+            Level::Exactly(quorum)
+        };
         Asking { ask, level }
     }
 
     /// Checks whether the promises were kept.
     pub fn judge(&self, history: &[Record]) -> Result<(), Unexplained> {
+        self.judge_across(history, false)
+    }
+
+    /// The same. `moves`: members have changed meanwhile.
+    pub fn judge_across(&self, history: &[Record], moves: bool) -> Result<(), Unexplained> {
         let rules = Rules {
+            moves,
             copies: self.copies,
             // Members before 0.5.0 do not promise it. Of later ones `judge_calls` demands it.
             ordered: false,
@@ -159,7 +170,7 @@ mod tests {
         let asking = plan(1, Duration::ZERO).asking(Ask::Batch { items });
         let items = vec![(1, 12), (2, 11)];
         assert_eq!(asking.ask, Ask::Batch { items });
-        assert_eq!(asking.level, Level::Exactly(2));
+        assert_eq!(asking.level, Level::Quorum);
     }
 
     #[test]

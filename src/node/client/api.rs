@@ -18,9 +18,11 @@ use super::ui;
 use super::watch::Wanted;
 use crate::base::level::Level;
 use crate::base::limits::{
-    BATCH_BODY_BYTES_MAX, KEY_BYTES_MAX, PUT_BODY_BYTES_MAX, VALUE_BYTES_MAX,
+    BATCH_BODY_BYTES_MAX, KEY_BYTES_MAX, ORDER_BYTES_MAX, PUT_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
+use crate::base::text;
 use crate::base::version::Version;
+use crate::cluster::change::{self, Declined};
 use crate::http::parser::UNWANTED_BODY_BYTES_MAX;
 use crate::http::query::{self, BadQuery};
 use crate::http::request::{Method, Request};
@@ -81,6 +83,8 @@ pub(crate) enum Op<'a> {
     },
     /// The members, and how each is.
     Cluster,
+    /// Of members; `None`: to cancel the one under way.
+    Change(Option<Box<change::Order>>),
     Health,
     Ready,
     /// The state in a word. `endpoints`: and what else can be asked for.
@@ -105,6 +109,7 @@ enum Asked<'a> {
     Batch(Terms),
     /// The key is in the body.
     Delete(Terms),
+    Change,
 }
 
 /// Bodies up to this length are allowed after any head: what [`judge`] returns is not less.
@@ -115,6 +120,7 @@ pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
 pub(crate) fn judge(request: &Request<'_>, admission: &Admission, guarded: bool) -> Option<usize> {
     match decode_head(request, admission, guarded).ok()? {
         Asked::Whole(_) | Asked::Delete(_) => Some(UNWANTED_BODY_BYTES_MAX),
+        Asked::Change => Some(ORDER_BYTES_MAX),
         Asked::Put(_) => Some(PUT_BODY_BYTES_MAX),
         Asked::PutBytes(..) => Some(VALUE_BYTES_MAX),
         Asked::Batch(_) => Some(BATCH_BODY_BYTES_MAX),
@@ -129,6 +135,16 @@ pub(crate) fn decode<'a>(
 ) -> Result<Op<'a>, Refusal> {
     match decode_head(request, admission, guarded)? {
         Asked::Whole(op) => Ok(op),
+        Asked::Change => {
+            let order = serde_json::from_str(&text::decode(request.body).text);
+            let bad = |error| {
+                Refusal::Change(Declined::Bad(format!(
+                    "the body is no order: {:.300}",
+                    format!("{error}")
+                )))
+            };
+            Ok(Op::Change(Some(order.map_err(bad)?)))
+        }
         Asked::Put(terms) => {
             let (item, said) = body::put_at(request.body)?;
             Ok(Op::Put(item, terms.and(said, request)?))
@@ -258,6 +274,8 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
             prometheus: wants_prometheus(request)?,
         },
         (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
+        (Target::Cluster, Method::Post) => return parameters(request, &[]).map(|[]| Asked::Change),
+        (Target::Cluster, Method::Delete) => parameters(request, &[]).map(|[]| Op::Change(None))?,
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Several, Method::Get | Method::Head) => many::several(request)?,
@@ -448,6 +466,7 @@ impl Op<'_> {
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
             Op::Cluster => Op::Cluster,
+            Op::Change(order) => Op::Change(order),
             Op::Health => Op::Health,
             Op::Ready => Op::Ready,
             Op::Front { endpoints } => Op::Front { endpoints },
@@ -480,6 +499,7 @@ impl Op<'_> {
             Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster
+            | Op::Change(_)
             | Op::Ready
             | Op::Description
             | Op::Page(_)

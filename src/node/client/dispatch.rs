@@ -15,6 +15,7 @@ use crate::base::condition::Proposal;
 use crate::base::level::Level;
 use crate::base::record::{self, Entry, OwnedEntry, Row};
 use crate::base::version::Version;
+use crate::cluster::quorum::Need;
 use crate::node::counters::{Metric, Written};
 use crate::node::mailbox::{Asker, Place};
 use crate::node::mesh::{Failure, Motion};
@@ -119,7 +120,7 @@ impl Responder {
         form: Form,
         place: Place,
         key: &[u8],
-        wanted: (u16, Version),
+        wanted: (Need, Version),
     ) {
         let first = self.pipeline.is_empty();
         let mut later = Vec::new();
@@ -196,6 +197,7 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
             Ok(State::Scan(begun?))
         }
         Op::Cluster => Ok(router.census(place).map(|()| State::Read(None))?),
+        Op::Change(order) => Ok(router.change(place, order).map(|()| State::Read(None))?),
         Op::Health => survey(router, place, Purpose::Health),
         Op::Front { endpoints } => survey(router, place, Purpose::Front { endpoints }),
         Op::Metrics { prometheus: true } => survey(router, place, Purpose::Exposition),
@@ -239,7 +241,7 @@ fn write(
     if let Some(condition) = terms.condition {
         let proposal = Proposal {
             condition,
-            needed,
+            needed: needed.count,
             change: wrapped(),
         };
         let motion = Motion {

@@ -141,6 +141,18 @@ impl Encoder {
                 &[],
                 json.as_bytes(),
             ),
+            Outcome::Changed(changed) => match &**changed {
+                Ok((is_decided, json)) => {
+                    let status = if *is_decided {
+                        Status::Accepted
+                    } else {
+                        Status::Ok
+                    };
+                    form.frame
+                        .answer(out, &self.date, status, Kind::Json, &[], json.as_bytes());
+                }
+                Err(declined) => self.refused(out, form, &Refusal::Change(declined.clone())),
+            },
             Outcome::Backup(_) => unreachable!("its slot answers by itself"),
             Outcome::Status(Purpose::Health, status) => self.health(out, form, status),
             Outcome::Status(Purpose::Front { endpoints }, status) => {
@@ -302,7 +314,7 @@ impl Encoder {
         }
         body.extend_from_slice(b"}\n");
         let code = match status {
-            "mismatch" | "joining" | "clock_skew" | "disk_full" | "damaged" => {
+            "not_member" | "mismatch" | "joining" | "clock_skew" | "disk_full" | "damaged" => {
                 Status::ServiceUnavailable
             }
             _ => Status::Ok,

@@ -61,6 +61,10 @@ const NAMES: [&str; METRICS] = [
     "hints_dropped",
     "hint_bytes",
     "dirty_slices",
+    "epoch",
+    "moved_bytes",
+    "moving_bytes",
+    "cleaning_bytes",
     "rows_repaired",
     "repair_passes",
     "repair_passes_cut",
@@ -269,6 +273,26 @@ const FAMILIES: &[Family] = &[
         "kvstore_dirty_slices",
         "Slices of the keys to be sent whole to a member.",
         &[("", Metric::DirtySlices)],
+    ),
+    (
+        "kvstore_epoch",
+        "The latest epoch of the list of members.",
+        &[("", Metric::Epoch)],
+    ),
+    (
+        "kvstore_moved_bytes",
+        "Rows handed over in this epoch.",
+        &[("", Metric::MovedBytes)],
+    ),
+    (
+        "kvstore_moving_bytes",
+        "Rows still to be handed over, an estimate.",
+        &[("", Metric::MovingBytes)],
+    ),
+    (
+        "kvstore_cleaning_bytes",
+        "Tables with rows that this node no longer keeps.",
+        &[("", Metric::CleaningBytes)],
     ),
     (
         "kvstore_rows_repaired_total",
@@ -518,7 +542,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
+            text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"epoch\":0,\"moved_bytes\":0,\"moving_bytes\":0,\"cleaning_bytes\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
             "{text}"
         );
     }

@@ -7,6 +7,7 @@ use super::routes::ENDPOINTS;
 use super::tokens::BadToken;
 use crate::base::limits::{BACKUPS_MAX, KEY_BYTES_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX};
 use crate::base::version::Version;
+use crate::cluster::change::Declined;
 use crate::http::query::BadPercent;
 use crate::http::status::{Reject, Status};
 use crate::node::backups::Trouble;
@@ -63,6 +64,7 @@ pub(crate) enum Refusal {
     TooManyKeys,
     TooManyWatches,
     Backup(Trouble),
+    Change(Declined),
     /// A consistency that cannot be met anywhere.
     BadLevel,
     /// An unknown parameter, refused rather than ignored: it is usually a known one, misspelt.
@@ -301,7 +303,26 @@ fn words_of_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
 fn words_of_turned_away(why: &TurnedAway) -> (Status, &'static str, Cow<'_, str>) {
     match why {
         TurnedAway::NoPeer(why) => (Status::Forbidden, "not_a_peer", why.as_str().into()),
+        TurnedAway::Later(why) => (
+            Status::ServiceUnavailable,
+            "not_member",
+            why.as_str().into(),
+        ),
         TurnedAway::Stranger(why) => (STRANGER, "other_directory", why.as_str().into()),
+    }
+}
+
+fn words_of_change(declined: &Declined) -> (Status, &'static str, Cow<'_, str>) {
+    match declined {
+        Declined::Bad(why) => (Status::BadRequest, "bad_order", why.into()),
+        Declined::Refused(why) => (Status::Conflict, "change_refused", why.into()),
+        Declined::NotYet(why) => (Status::Conflict, "change_later", why.into()),
+        Declined::NotApplied(why) => (Status::ServiceUnavailable, "unavailable", why.into()),
+        Declined::Unknown => (
+            Status::ServiceUnavailable,
+            "unknown",
+            "not known yet: look again with kvstore cluster".into(),
+        ),
     }
 }
 
@@ -359,6 +380,7 @@ impl Refusal {
                 (Status::ServiceUnavailable, "too_many_watches", FULL.into())
             }
             Refusal::Backup(trouble) => words_of_backup(trouble),
+            Refusal::Change(declined) => words_of_change(declined),
             Refusal::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
             Refusal::Conditional => (
                 Status::NotImplemented,
@@ -433,7 +455,9 @@ impl Refusal {
             Refusal::Store(failure) | Refusal::Partly(Partly { failure, .. }) => {
                 Some(outcome_of(*failure))
             }
-            Refusal::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
+            Refusal::Change(Declined::Unknown) => Some("unknown"),
+            Refusal::Change(Declined::NotApplied(_))
+            | Refusal::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }
     }

@@ -50,12 +50,12 @@ pub(super) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Here and at /backup writes need more, see the function `needs`.
+    // Here, at /cluster and at /backup writes need more, see the function `needs`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/mget", Target::Several, READS, READER),
     route(b"/watch", Target::Watch, READS, READER),
     route(b"/metrics", Target::Metrics, READS, READER),
-    route(b"/cluster", Target::Cluster, READS, READER),
+    route(b"/cluster", Target::Cluster, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     // Monitors and load balancers have no token.
     route(b"/health", Target::Health, READS, None),
     route(b"/ready", Target::Ready, READS, None),
@@ -109,7 +109,7 @@ pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"val
   GET  /openapi.json
   GET  /ui              (status page)
   GET  /metrics
-  GET  /cluster
+  GET, POST, DELETE /cluster
   GET  /health
   GET  /ready";
 
@@ -168,6 +168,7 @@ pub(super) fn needs(route: Option<&Route>, method: Method) -> Option<Right> {
         (_, Method::Options) => None,
         (Some(Target::Bytes), Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
+        (Some(Target::Cluster), Method::Post | Method::Delete) => Some(Right::Admin),
         _ => route.map_or(READER, |route| route.needs),
     }
 }

@@ -9,6 +9,7 @@ use super::context::Context;
 use super::encode::Form;
 use super::reverse::{PROBE, Reverse};
 use super::rows::Shown;
+use crate::cluster::quorum::Need;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
 use crate::http::response::{Kind, Stream};
@@ -32,7 +33,7 @@ pub(crate) struct ScanAnswer {
 struct Probing {
     reverse: Reverse,
     place: Place,
-    needed: u16,
+    needed: Need,
 }
 
 /// What [`ScanAnswer::take`] did.
@@ -61,7 +62,7 @@ impl ScanAnswer {
     /// Starts a scan that reads `needed` replicas.
     pub(super) fn start(
         router: &mut Router,
-        (place, needed): (Place, u16),
+        (place, needed): (Place, Need),
         ends: [Option<Cow<'_, [u8]>>; 2],
         rows_max: Option<u64>,
         (shown, reverse): (Shown, bool),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::super::Config;
 use super::super::peer::cluster::{Cluster, Comparing};
+use super::super::peer::config::Changes;
 use super::super::tests::{Client, Ended, Log, PORT, config, get, start, until_announced};
 use crate::base::member::NodeId;
 use crate::cluster::ring::{Member, Topology};
@@ -33,8 +34,9 @@ pub(super) const SOON: Duration = Duration::from_secs(20);
 pub(super) struct Town {
     pub(super) world: World,
     pub(super) client: Rt,
-    /// How many of the nodes are members, counted from the first.
+    /// How many of the nodes are members by their flags, counted from the first; the others wait.
     pub(super) members: u16,
+    pub(super) reforms: bool,
     /// N.
     pub(super) copies: usize,
     /// W and R.
@@ -75,6 +77,7 @@ impl Town {
             world,
             client,
             members: NODES,
+            reforms: false,
             copies: 3,
             quorum: 1,
             on_disk: false,
@@ -127,7 +130,16 @@ impl Town {
             zone: String::new(),
         };
         let setup = self.setup(node);
-        let names = NAMES.iter().take(usize::from(self.members));
+        let waits = node >= self.members;
+        let listed = if waits {
+            node..node + 1
+        } else {
+            0..self.members
+        };
+        let names = listed.map(|node| &NAMES[usize::from(node)]);
+        for (other, name) in (0..).zip(NAMES) {
+            setup.book.set(setup.book.enter(name), vec![address(other)]);
+        }
         let topology = Topology::new(names.map(member).collect(), self.copies, 10);
         let mut config = config(setup.shards.get());
         config.store.node_uuid = setup.uuid.get();
@@ -138,7 +150,7 @@ impl Town {
         }
         config.cluster = Some(Cluster {
             topology: topology.expect("three members"),
-            me: NodeId(node),
+            me: NodeId(if waits { 0 } else { node }),
             addresses: setup.book.clone(),
             write_quorum: self.quorum,
             read_quorum: self.quorum,
@@ -152,6 +164,12 @@ impl Town {
             gc_grace: config.store.gc_grace,
             secret: self.secret.clone(),
             accept: setup.accept.borrow().clone(),
+            changes: Changes {
+                copies: self.copies as u16,
+                waits,
+                reforms: self.reforms,
+                ..Changes::default()
+            },
         });
         config
     }

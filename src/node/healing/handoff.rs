@@ -25,15 +25,13 @@ use super::hint_log::{Damaged, HintLog, Lost, Pending};
 use super::hint_row::{Hint, hint_bytes};
 use super::{Arrival, Healing};
 use crate::base::hash::KeyHash;
-use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
-};
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedRow, Row};
-use crate::base::slices::Slice;
+use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
-use crate::cluster::PeerState;
+
 use crate::cluster::hints::{Event, Handoff, Step, Verdict, WINDOW_BYTES_MAX};
 use crate::node::counters::Metric;
 use crate::node::mailbox::Asker;
@@ -45,6 +43,7 @@ use crate::rt::Rt;
 use crate::store::{Page, ScanRange};
 use crate::wire::message::Message;
 
+mod regroup;
 mod unsent;
 
 use self::unsent::oldest_hint;
@@ -85,6 +84,8 @@ pub(super) struct Owed {
     saving: bool,
     /// The marks are not written before this: they could not be a moment ago.
     save_from: Instant,
+    /// The slices that the member and this node share; `None`: in epoch 0, where others may be marked too.
+    shared: Option<Box<Slices>>,
 }
 
 /// What is on its way to one member.
@@ -128,19 +129,9 @@ impl ShardHints {
     /// `shards`: the number of shards of the whole node, which share the space for hints.
     pub(crate) fn new(log: Rc<HintLog>, pending: &[Pending], shards: u16) -> ShardHints {
         let owed = pending.iter().map(|pending| {
-            let mut machine = Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards));
-            machine.restore(pending.bytes, &pending.dirty);
-            Owed {
-                machine,
-                is_up: false,
-                due: None,
-                flight: Flight::Nothing,
-                sent: 0,
-                rest: None,
-                unsaved: false,
-                saving: false,
-                save_from: Instant::default(),
-            }
+            let mut owed = Owed::new(shards);
+            owed.machine.restore(pending.bytes, &pending.dirty);
+            owed
         });
         ShardHints {
             owed: owed.collect(),
@@ -181,7 +172,7 @@ impl Healing {
     ) {
         let now = shards.rt.now();
         let at = usize::from(shard - shards.first());
-        let (me, ring) = (members.config.me, &members.ring);
+        let (me, layout) = (members.config.me, &members.layout);
         let mismatched = members.peers.is_mismatched(node);
         let Some(hints) = self.hints.get_mut(at) else {
             return;
@@ -193,7 +184,7 @@ impl Healing {
             let bytes = hint_bytes(&row.key, &entry);
             // A member that disagrees may have lost its data, and may stay away for long, so what it lacks is not kept
             // row by row. It is kept, though, where this node holds no copy: there a pass would find nothing.
-            let held = ring.is_replica(slice, me);
+            let held = layout.keeps(slice, me);
             let refused = mismatched && held;
             let kept = !refused && owed.machine.offer(now, slice, bytes, held) == Verdict::Keep;
             if kept && hints.log.add(node, &row.key, &entry).is_ok() {
@@ -211,12 +202,11 @@ impl Healing {
     /// Looks at all members: which are back, which are gone, and what is due.
     pub(crate) fn look_at_handoffs(&mut self, shards: &Shards, members: &Membership) {
         let now = shards.rt.now();
-        let nodes = members.config.topology.members().len() as u16;
         for at in 0..self.hints.len() {
             self.take_lost(shards, members, at);
-            for node in (0..nodes).map(NodeId) {
+            for node in members.peers.roster.nodes() {
                 self.save_marks(&shards.rt, (at, node));
-                let up = members.peers.state(node) != PeerState::Down;
+                let up = regroup::is_up(members, node);
                 let owed = &mut self.hints[at].owed[node.index()];
                 let event = if up != owed.is_up {
                     owed.is_up = up;
@@ -302,7 +292,7 @@ impl Healing {
                     return self.hand_off(shards, (at, node), Event::Failed);
                 };
                 let rest = owed.rest.take();
-                let rest = rest.unwrap_or_else(|| {
+                let mut rest = rest.unwrap_or_else(|| {
                     Box::new(ScanRange {
                         dead: true,
                         apart: true,
@@ -310,6 +300,9 @@ impl Healing {
                         ..ScanRange::default()
                     })
                 });
+                if let (Some(slices), Some(shared)) = (&mut rest.slices, &owed.shared) {
+                    slices.intersect(shared);
+                }
                 owed.flight = Flight::Reading;
                 let logger = shards.logger.clone();
                 self.spawn(&shards.rt, (at, node), async move {
@@ -389,6 +382,9 @@ impl Healing {
         if outdated > 0 {
             hints.truncate(outdated);
             return self.leave_out(shards, members, of, hints);
+        }
+        if self.pass_on(shards, members, of, &mut hints) {
+            return self.forget(&shards.rt, of, hints);
         }
         if planted::is(Bug::HintStamped) {
             let version = shards.stamp();
@@ -541,7 +537,12 @@ impl Owed {
     /// Marks a slice in which the member has missed rows that no log holds. `own`: the member is this node, which no
     /// pass can help.
     fn mark(&mut self, slice: Slice, own: bool) {
-        if !own {
+        if !own
+            && self
+                .shared
+                .as_ref()
+                .is_none_or(|shared| shared.contains(slice))
+        {
             self.machine.mark(slice);
             self.unsaved = true;
             // An idle machine would look again only when the member comes back.

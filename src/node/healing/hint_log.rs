@@ -151,6 +151,11 @@ impl HintLog {
             .map(drop)
     }
 
+    /// Adds a target behind those that there are.
+    pub fn add_target(&self, name: &str) {
+        self.inner.borrow_mut().targets.push(Target::new(name));
+    }
+
     /// Says how many shards of this node may keep hints. One at first.
     pub fn divide_disk(&self, parts: u16) {
         self.parts.set(parts);

@@ -103,9 +103,24 @@ impl Healing {
 
     /// By [`NodeId`], whether this core's shards have marked slices to send to that member.
     pub(crate) fn owing(&self, members: &Membership) -> Vec<bool> {
-        let nodes = (0..members.config.topology.members().len() as u16).map(NodeId);
+        let nodes = members.peers.roster.nodes();
         let owes = |node| self.hints.iter().any(|hints| hints.owes(node));
         nodes.map(owes).collect()
+    }
+
+    /// Makes room for members that have come.
+    pub(crate) fn enlist(&mut self, shards: &Shards, members: &Membership) {
+        for hints in &mut self.hints {
+            hints.enlist(members.peers.roster.names(), shards.owners.shards());
+        }
+    }
+
+    /// Follows a new layout: other members share other slices with this node.
+    pub(crate) fn regroup(&mut self, members: &Membership) {
+        self.hints
+            .iter_mut()
+            .for_each(|hints| hints.confine(members));
+        self.refilling.begin_anew();
     }
 
     /// Adds what waits to be sent to a core's counters.

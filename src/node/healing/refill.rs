@@ -96,6 +96,13 @@ impl Refilling {
         }));
     }
 
+    /// Forgets who has sent what.
+    pub(super) fn begin_anew(&mut self) {
+        self.asked += 1;
+        self.job = None;
+        self.halted.clear();
+    }
+
     /// Gives up for now.
     fn fail(&mut self, now: Instant) {
         self.halted.extend(self.job.take());
@@ -249,7 +256,7 @@ pub(super) fn sources(
 ) -> Option<VecDeque<(NodeId, u16)>> {
     members.may_serve(false).ok()?;
     let (ours, of) = (shards.first() + at as u16, shards.owners.shards());
-    let nodes = (0..members.config.topology.members().len() as u16).map(NodeId);
+    let nodes = members.peers.roster.nodes();
     let mut sources = VecDeque::new();
     for node in nodes.filter(|node| *node != members.config.me) {
         if members.shared_slices(node).is_empty() {

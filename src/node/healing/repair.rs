@@ -361,12 +361,12 @@ impl Repairing {
 /// Pairs our shards with those of each other replica that is up, beginning with the member after this one. Also returns
 /// whether all replicas are up.
 fn jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
-    // The data here may be that of another member.
-    if members.may_serve(false).is_err() {
+    // The data here may be that of another member; and those who come would be sent everything twice.
+    if members.may_serve(false).is_err() || members.layout.next.is_some() {
         return (Vec::new(), false);
     }
     let (me, of) = (members.config.me, shards.owners.shards());
-    let nodes = members.config.topology.members().len() as u16;
+    let nodes = members.peers.roster.names().len() as u16;
     let others = (me.0 + 1..nodes).chain(0..me.0).map(NodeId);
     let (others, away): (Vec<NodeId>, Vec<NodeId>) = others
         .filter(|node| !members.shared_slices(*node).is_empty())

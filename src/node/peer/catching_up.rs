@@ -12,6 +12,7 @@
 //! Writes count as always: what a copy lacks is old, and W promises that new rows are on W disks. A read asks R
 //! complete replicas, and these meet every write that any R replicas would meet (`cluster::read`).
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::membership::Membership;
@@ -21,6 +22,8 @@ use super::standing::Standing;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::catchup::Debt;
+use crate::cluster::cover::{NoCover, Stream};
+use crate::cluster::quorum::Need;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::sight::View;
 use crate::wire::message::Message;
@@ -49,7 +52,7 @@ impl Peers {
     fn word_taken(&mut self, node: NodeId, lacked: bool) {
         self.debts_changed = true;
         let lacks = self.catch_up.lacking().is_some();
-        let name = &self.config.topology.members()[node.index()].name;
+        let name = self.roster.name(node);
         match (lacked, lacks) {
             (false, true) => self.tell(&[Line::Info(format!(
                 "{name} is sending data that this node lacks; until all of it has arrived, other replicas answer reads"
@@ -86,6 +89,44 @@ impl Peers {
 }
 
 impl Membership {
+    /// For a scan: who reads which slices, so that each is read often enough by each list. `is_barred`: who is not asked.
+    pub(crate) fn cover(
+        &mut self,
+        need: Need,
+        is_barred: impl Fn(NodeId) -> bool + Clone,
+    ) -> Result<Vec<Stream>, NoCover> {
+        let (layout, mut all) = (&self.layout, Vec::<Stream>::new());
+        for (covers, ring) in self.covers.iter_mut().zip(
+            [Some(&layout.ring), layout.next.as_ref()]
+                .into_iter()
+                .flatten(),
+        ) {
+            let (is_old, is_barred) = (Rc::ptr_eq(ring, &layout.ring), is_barred.clone());
+            let readers = self
+                .peers
+                .readers()
+                .zip(0..)
+                .map(move |((state, lacks), at)| {
+                    let is_lost = is_old && layout.lost.contains(&NodeId(at));
+                    (
+                        if is_lost || is_barred(NodeId(at)) {
+                            PeerState::Down
+                        } else {
+                            state
+                        },
+                        lacks,
+                    )
+                });
+            for stream in covers.of(usize::from(need.among(ring.copies())), readers)? {
+                match all.iter_mut().find(|known| known.node == stream.node) {
+                    Some(known) => known.slices.union(&stream.slices),
+                    None => all.push(stream.clone()),
+                }
+            }
+        }
+        Ok(all)
+    }
+
     /// Whether a member's copy of a slice, or this node's own, is incomplete.
     pub(crate) fn is_partial(&self, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {
@@ -133,7 +174,7 @@ impl Membership {
 
     /// The answer to a ping of this member. `wall_ms`: the wall clock of this turn.
     pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
-        let asks = self.config.topology.find(name);
+        let asks = self.peers.roster.find(name);
         let lacking = self.peers.catch_up.lacking();
         Message::Pong {
             wall_ms,
@@ -144,7 +185,7 @@ impl Membership {
 
     /// Whether reads of this member may be answered: only once it has said whether it owes this node anything.
     pub(crate) fn may_answer(&self, name: &str) -> bool {
-        let asks = self.config.topology.find(name);
+        let asks = self.peers.roster.find(name);
         asks.is_none_or(|node| self.peers.catch_up.debt(node) != Debt::Unheard)
     }
 

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use crate::base::limits::{COMPARE_AGE_MIN, COMPARE_HEADS_MAX, COMPARE_ROWS};
 use crate::base::member::NodeId;
+use crate::cluster::epoch::Epoch;
+use crate::cluster::quorum::quorums;
 use crate::cluster::ring::Topology;
 use crate::rt::resolve::Book;
 use crate::rt::tls::Binding;
@@ -19,7 +21,7 @@ use crate::wire::proof::Secret;
 /// One per process; each core gets an equal copy.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Members, copies (N) and virtual nodes. At least two members.
+    /// Members, copies (N) and virtual nodes, by the flags. They count until the cluster has decided on others.
     pub topology: Topology,
     pub me: NodeId,
     /// The addresses at which each member is dialled, by [`NodeId`]; the first that answers is used. This is the only
@@ -39,6 +41,37 @@ pub struct ClusterConfig {
     /// Members that are accepted, for this start, with any data directory they come with; they are sent everything they
     /// lack.
     pub accept: Vec<NodeId>,
+    pub changes: Changes,
+}
+
+/// This node's part in changes of members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// N as it was set, which W and R belong to, if there are fewer members than that.
+    pub copies: u16,
+    /// It is in no list yet, and the topology holds this node alone.
+    pub waits: bool,
+    /// The members that it asks to take it in.
+    pub asks: Vec<String>,
+    /// The names of [`ClusterConfig::accept`], and of members that are not in the flags.
+    pub accept: Vec<String>,
+    /// The flags count for this start, whatever was decided.
+    pub reforms: bool,
+    /// MOVE_RATE: the most bytes a second that this node hands over.
+    pub move_rate: u64,
+}
+
+impl Default for Changes {
+    fn default() -> Changes {
+        Changes {
+            copies: 0,
+            waits: false,
+            asks: Vec::new(),
+            accept: Vec::new(),
+            reforms: false,
+            move_rate: 64 << 20,
+        }
+    }
 }
 
 /// How replicas are compared in the background.
@@ -72,9 +105,27 @@ impl ClusterConfig {
         Some(binding.map_or_else(|| secret.clone(), |it| secret.bound_to(&it)))
     }
 
-    /// So many replicas are enough for every request that does not say how many it needs.
-    pub(crate) fn replicas_needed(&self) -> u16 {
-        self.write_quorum.max(self.read_quorum)
+    /// W and R for keys with so many copies.
+    pub(crate) fn quorums(&self, copies: u16) -> (u16, u16) {
+        quorums(
+            (self.write_quorum, self.read_quorum),
+            self.copies_set(),
+            copies,
+        )
+    }
+
+    fn copies_set(&self) -> u16 {
+        self.changes.copies.max(self.topology.copies() as u16)
+    }
+
+    /// Epoch 0, by the flags. `salt`: see `epoch_file`; `node`: the identity of a member, if it was met.
+    pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
+        Epoch::first(
+            self.topology.digest() ^ salt,
+            &self.topology,
+            self.copies_set(),
+            node,
+        )
     }
 
     /// Ring name of this node.

@@ -7,10 +7,9 @@
 //! ```
 
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 
-use super::greet::{self, STRANGER};
+use super::greet::STRANGER;
 use super::links::{Link, Phase, Spot, said_no};
 use super::news::Line;
 use super::peers::Peers;
@@ -24,8 +23,9 @@ use crate::http::status::Status;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::{Net, Token};
 use crate::rt::tls::is_tls_failure;
+use crate::wire::epochs::{epoch, put_epoch};
 use crate::wire::frame;
-use crate::wire::hello::{Answer, is_replaced, put_dialler, put_speaks, speaks};
+use crate::wire::hello::{Answer, BACKED, DIFFERS, is_replaced, put_dialler, put_speaks, speaks};
 use crate::wire::message::Message;
 
 /// How often the address book is asked for a peer whose address is not known.
@@ -36,12 +36,16 @@ const REDIAL_REFUSED: Duration = Duration::from_secs(5);
 impl Peers {
     pub(super) fn dial(&mut self, net: &mut Net, spot: Spot, now: Instant) {
         let failures = self.link(spot).failures as usize;
-        let Some(address) = self.config.addresses.nth(spot.node.index(), failures) else {
+        let Some(address) = self
+            .config
+            .addresses
+            .nth(self.peers[spot.node.index()].address, failures)
+        else {
             // The thread that looks up names logs this.
             self.link(spot).phase = Phase::Idle(Some(now + REDIAL_UNKNOWN));
             return;
         };
-        let name = &self.config.topology.members()[spot.node.index()].name;
+        let name = self.roster.name(spot.node);
         let token = match net.dial(address, name) {
             Ok(token) => token,
             Err(error) => return self.failed(spot, now, &error.to_string()),
@@ -56,10 +60,11 @@ impl Peers {
         } else {
             spot.core
         };
-        let hello = greet::hello(&self.config, &self.identity, name, core, nonce);
+        let hello = self.hello(name, core, nonce);
         let mut head = hello.request_head(&address.to_string());
         put_dialler(&mut head, self.rt.core() as u16);
         put_speaks(&mut head);
+        put_epoch(&mut head, self.roster.epoch.number);
         let link = self.link(spot);
         link.phase = Phase::Greeting {
             token,
@@ -70,6 +75,23 @@ impl Peers {
         link.input = Vec::new();
         link.blocked = true;
         self.by_token.insert(token, spot);
+    }
+
+    /// Takes in that the member has refused the handshake.
+    fn refused(&mut self, net: &mut Net, spot: Spot, status: u16, body: &[u8]) {
+        let why = said_no(status, body);
+        if self.roster.epoch.number > 0 || status != Status::Forbidden.code() {
+            self.curious.push(self.roster.name(spot.node).to_owned());
+        }
+        if status == Status::ServiceUnavailable.code() {
+            // It has too many connections at the moment, and has not judged us.
+            return self.lose(net, spot, &why);
+        }
+        let peer = &mut self.peers[spot.node.index()];
+        peer.differs = why.contains(DIFFERS);
+        peer.is_backed = body.trim_ascii_end().ends_with(BACKED.as_bytes());
+        peer.refuses_us |= status == STRANGER.code();
+        self.disagree(net, spot, &why);
     }
 
     /// Reads the answer to the handshake. Once it has been accepted, returns its length and the link's new position.
@@ -93,14 +115,7 @@ impl Peers {
             }
         };
         if head.status != 101 {
-            let why = said_no(head.status, head.body);
-            if head.status == Status::ServiceUnavailable.code() {
-                // It has too many connections at the moment, and has not judged us.
-                self.lose(net, spot, &why);
-                return None;
-            }
-            self.peers[spot.node.index()].refuses_us |= head.status == STRANGER.code();
-            self.disagree(net, spot, &why);
+            self.refused(net, spot, head.status, head.body);
             return None;
         }
         let answer = match Answer::read(fields::pairs(head.fields())) {
@@ -110,15 +125,17 @@ impl Peers {
                 return None;
             }
         };
-        let name = self.config.topology.members()[spot.node.index()]
-            .name
-            .clone();
-        let config = Rc::clone(&self.config);
-        let mine = greet::hello(&config, &self.identity, &name, answer.hello.core, nonce);
-        let accepted = answer.accept(&mine, config.secret_for(net.binding(token)).as_ref());
+        let name = self.roster.name(spot.node).to_owned();
+        let mine = self.hello(&name, answer.hello.core, nonce);
+        let accepted = answer.accept(&mine, self.config.secret_for(net.binding(token)).as_ref());
+        let theirs = epoch(fields::pairs(head.fields()));
+        if accepted.is_ok() && theirs != self.roster.epoch.number {
+            self.heard_of = self.heard_of.max(theirs);
+            self.curious.push(name.clone());
+        }
         let accepted = accepted.map_err(|refusal| refusal.to_string());
         let node = answer.hello.node;
-        match accepted.and_then(|proof| self.meet(&name, node).map(|()| proof)) {
+        match accepted.and_then(|proof| self.meet(&name, node, theirs).map(|()| proof)) {
             Ok(proof) => {
                 self.take_in_remarks(spot, head.fields());
                 let (cores, shards) = (answer.cores, answer.shards);
@@ -127,6 +144,7 @@ impl Peers {
                     frame::put(self.link(spot).out.end(), 0, &Message::Proof { mac });
                     self.dirty.push(token);
                 }
+                self.mark_link(spot);
                 // The answer says what the peer owes this node, for which clients may be waiting, and what time it is.
                 self.ping(spot);
                 Some((consumed, spot))
@@ -159,6 +177,7 @@ impl Peers {
         let peer = &mut self.peers[spot.node.index()];
         peer.shards = shards;
         peer.mismatch = false;
+        peer.differs = false;
         peer.refuses_us = false;
         peer.has_objected = false;
         peer.trouble.clear();
@@ -204,7 +223,7 @@ impl Peers {
 
     /// Ends a handshake that has failed for a reason that does not pass by itself.
     fn disagree(&mut self, net: &mut Net, spot: Spot, why: &str) {
-        let name = &self.config.topology.members()[spot.node.index()].name;
+        let name = self.roster.name(spot.node);
         let peer = &mut self.peers[spot.node.index()];
         let told = std::mem::replace(&mut peer.mismatch, true) && peer.trouble == why;
         peer.has_objected = true;

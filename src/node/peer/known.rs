@@ -16,16 +16,21 @@
 //! secret, so anybody could dial under a member's name and lock the real one out.
 //!
 //! Invariants: only core 0 writes the file. One identity has one name among the members; names that are no longer
-//! members stay in the file and have no effect.
+//! members stay in the file without their identities: a directory that has missed that time would bring deleted keys back.
+//! From epoch 1 on, the identities in the epoch count instead.
 
 use std::collections::BTreeMap;
 
 use super::members_file::FILE;
 use super::membership::Membership;
 use super::peers::Peers;
+use crate::cluster::epoch::spelt;
 use crate::cluster::ring::Topology;
 use crate::node::mesh::{Kind, Msg, tell_others};
 use crate::rt::mesh::Port;
+
+/// Stands for the identity of a member that was taken out of the list in the flags.
+const RETIRED: u128 = 0;
 
 /// The identities this node has met. Each core has its own copy; they differ only for a moment after a first meeting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,10 +47,17 @@ impl Known {
     ) -> Result<(), String> {
         match self.0.get(name) {
             Some(known) if *known == node => return Ok(()),
+            Some(&RETIRED) => {
+                return Err(format!(
+                    "{name} was taken out of the list and has missed what was deleted since; start it with an empty -dir, \
+                     and {me} once with -accept-member {name}"
+                ));
+            }
             Some(known) => {
                 return Err(format!(
                     "{name} has a new or another data directory, {node:032x}; {me} knows it with {known:032x}; \
-                     mend its -dir, or to take it in with what it has start {me} once with -accept-member {name}"
+                     mend its -dir, or to take it in with what it has start {me} once with -accept-member {name}; \
+                     an empty one needs no restart: kvstore cluster replace {name}"
                 ));
             }
             None => {}
@@ -64,6 +76,18 @@ impl Known {
     /// Whether a member of this name was ever met.
     pub(crate) fn has_met(&self, name: &str) -> bool {
         self.0.contains_key(name)
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Option<u128> {
+        self.0.get(name).copied()
+    }
+
+    /// Has all that are not in this list refused when they come back.
+    pub(super) fn retire(&mut self, topology: &Topology) {
+        self.0
+            .iter_mut()
+            .filter(|(name, _)| topology.find(name).is_none())
+            .for_each(|(_, node)| *node = RETIRED);
     }
 
     /// Remembers an identity that was judged; false when it was known.
@@ -85,15 +109,29 @@ impl Known {
 }
 
 impl Peers {
-    /// Whether a member of this name may have this identity.
-    pub(super) fn judge(&self, name: &str, node: u128) -> Result<(), String> {
+    /// Whether a member of this name may have this identity, and be in this epoch.
+    pub(super) fn judge(&self, name: &str, node: u128, epoch: u64) -> Result<(), String> {
         let me = self.config.own_name();
-        self.known.judge(&self.config.topology, me, name, node)
+        match self.roster.epoch.seat(name) {
+            Some(seat) if !seat.is_of(&spelt(node)) => Err(format!(
+                "{name} has a new or another data directory, {node:032x}; it is a member with {}; mend its -dir, or \
+                 take an empty one in with kvstore cluster replace {name}",
+                seat.node
+            )),
+            Some(seat) if epoch < seat.had => Err(format!(
+                "{name} is in epoch {epoch} and has been in {}: it runs on an old copy of its data directory; start it \
+                 with an empty -dir, then kvstore cluster replace {name}",
+                seat.had
+            )),
+            Some(seat) if !seat.node.is_empty() => Ok(()),
+            None if self.roster.epoch.number > 0 => Ok(()),
+            _ => self.known.judge(&self.config.topology, me, name, node),
+        }
     }
 
     /// Judges the identity of a member that was dialled, and remembers it.
-    pub(super) fn meet(&mut self, name: &str, node: u128) -> Result<(), String> {
-        self.judge(name, node)?;
+    pub(super) fn meet(&mut self, name: &str, node: u128, epoch: u64) -> Result<(), String> {
+        self.judge(name, node, epoch)?;
         if self.known.learn(name, node) {
             self.met.push((name.to_owned(), node));
         }

@@ -30,6 +30,8 @@ pub(super) struct Spot {
 pub(super) struct Peer {
     /// One per core of the peer; a single one while that is not known.
     pub links: Vec<Link>,
+    /// Its place in the book of addresses.
+    pub address: usize,
     pub shards: u16,
     /// What it spoke when it was last heard (`wire::hello::speaks`); `None`: it never was.
     pub speaks: Option<u16>,
@@ -37,6 +39,10 @@ pub(super) struct Peer {
     pub trouble: String,
     /// It refuses us or we refuse it: settings differ.
     pub mismatch: bool,
+    /// What differs is the list of members.
+    pub differs: bool,
+    /// It says that most members have had its list.
+    pub is_backed: bool,
     /// It has refused a handshake since a link was last open.
     pub has_objected: bool,
     /// It knows our name with another data directory, and has not taken this one in.
@@ -102,6 +108,8 @@ pub(crate) enum What {
     Canvass,
     /// A conditional write, for it to carry out.
     Decide,
+    /// Rows that it keeps from this epoch on.
+    Handover,
 }
 
 /// What a peer has said.
@@ -136,6 +144,24 @@ pub(crate) enum Heard {
 }
 
 impl Peer {
+    pub(super) fn new(address: usize, dial_at: Instant) -> Peer {
+        Peer {
+            links: vec![Link::new(Some(dial_at))],
+            address,
+            shards: 0,
+            speaks: None,
+            trouble: String::new(),
+            mismatch: false,
+            differs: false,
+            is_backed: false,
+            has_objected: false,
+            refuses_us: false,
+            lacks: None,
+            spared_until: Instant::default(),
+            asked_bytes: 0,
+        }
+    }
+
     /// The link for a key: that of the core which owns it or, while that one is being dialled, any that is open.
     pub(super) fn core_for(&mut self, hash: Option<KeyHash>) -> Option<usize> {
         let cores = self.links.len();
@@ -207,7 +233,7 @@ impl Heard {
 }
 
 /// Describes an answer other than 101, in one line for the log.
-pub(super) fn said_no(status: u16, body: &[u8]) -> String {
+pub(crate) fn said_no(status: u16, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let line = text.lines().next().unwrap_or_default();
     let line: String = line.chars().filter(|c| !c.is_control()).take(300).collect();

@@ -25,7 +25,7 @@ use super::peers::Peers;
 use super::small_file::{self, BadFile};
 use crate::base::member::NodeId;
 use crate::base::sealed::{self, Bad};
-use crate::base::slices::{SLICES_BYTES, Slices};
+use crate::base::slices::{Slice, Slices};
 use crate::cluster::catchup::Debt;
 use crate::cluster::moves::Moves;
 use crate::cluster::ring::{Ring, Topology};
@@ -33,11 +33,13 @@ use crate::rt::Rt;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "MEMBERS";
-/// The newest format of the file.
-const FORMAT: u32 = 1;
+/// Begins the reason why a backup is not started with these flags.
+pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
+/// The newest format of the file. Only a backup has it, if its list has members in the places of others.
+const FORMAT: u32 = 2;
 
 /// The content of the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recalled {
     pub known: Known,
     /// The list of the last start, and this node's name in it; `None`: this node never started as a member, or only
@@ -48,6 +50,10 @@ pub(crate) struct Recalled {
     pub lacks: Slices,
     /// The data directory is new, and this node has not heard all members yet.
     pub fresh: bool,
+    /// No majority of that list has been met with it.
+    pub unconfirmed: bool,
+    /// This is a backup, and its list was decided by a vote: the flags may name others.
+    pub decided: bool,
     /// Names of the members whose data directories were accepted in place of others.
     pub replaced: BTreeSet<String>,
     /// What members spoke when they were last heard. One that was met and is not here spoke 1.
@@ -64,8 +70,12 @@ struct Words {
     topology: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     owing: Vec<String>,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    lacks: String,
+    #[serde(default, skip_serializing_if = "Slices::is_empty")]
+    lacks: Slices,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    decided: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     fresh: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -74,40 +84,44 @@ struct Words {
     speaks: BTreeMap<String, u16>,
 }
 
-impl Default for Recalled {
-    fn default() -> Recalled {
-        Recalled {
-            known: Known::default(),
-            before: None,
-            owing: Vec::new(),
-            lacks: Slices::NONE,
-            fresh: false,
-            replaced: BTreeSet::new(),
-            speaks: BTreeMap::new(),
+impl Recalled {
+    /// Refuses a backup whose members are not those of the flags: the keys of who is left out would be missing.
+    pub(crate) fn check_backup(&self, flags: &Topology) -> Result<(), BadFile> {
+        let names = |list: &Topology| {
+            let names = list.members().iter().map(|member| &member.name[..]);
+            names.collect::<Vec<_>>().join(",")
+        };
+        match &self.before {
+            Some((list, _)) if self.decided && names(list) != names(flags) => Err(BadFile {
+                why: format!("{OTHER_MEMBERS}: {}", names(list)),
+                kind: None,
+            }),
+            _ => Ok(()),
         }
     }
-}
 
-impl Recalled {
     pub(super) fn encode(&self) -> Vec<u8> {
         let members = self.known.iter();
-        let lacks = match self.lacks.is_empty() {
-            true => String::new(),
-            false => hex(&self.lacks.to_bytes()),
-        };
+
         let (topology, me) = match &self.before {
             Some((topology, me)) => (topology.fields(), me.clone()),
             None => Default::default(),
         };
         sealed::encode(&Words {
-            format: FORMAT,
+            format: if topology.contains(";places=") {
+                FORMAT
+            } else {
+                1
+            },
             me,
             topology,
             members: members
                 .map(|(name, node)| (name.to_owned(), format!("{node:032x}")))
                 .collect(),
             owing: self.owing.clone(),
-            lacks,
+            lacks: self.lacks.clone(),
+            unconfirmed: self.unconfirmed,
+            decided: self.decided,
             fresh: self.fresh,
             speaks: self.speaks.clone(),
             replaced: self.replaced.clone(),
@@ -121,12 +135,7 @@ impl Recalled {
             let node = u128::from_str_radix(&node, 16).map_err(Bad::damaged)?;
             known.learn(&name, node);
         }
-        let lacks = match words.lacks.is_empty() {
-            true => Slices::NONE,
-            false => {
-                unhex(&words.lacks).ok_or_else(|| Bad::damaged("lacks is no set of slices"))?
-            }
-        };
+
         let before = match words.topology.is_empty() {
             true => None,
             false => {
@@ -139,7 +148,9 @@ impl Recalled {
             known,
             before,
             owing: words.owing,
-            lacks,
+            lacks: words.lacks,
+            unconfirmed: words.unconfirmed,
+            decided: words.decided,
             fresh: words.fresh,
             replaced: words.replaced,
             speaks: words.speaks,
@@ -153,16 +164,21 @@ impl Recalled {
 }
 
 impl Peers {
-    /// Restores what an earlier process has recorded. `accepted`: members that are expected with a new data directory.
-    /// Returns, by [`NodeId`], what each member must be sent because the list has changed.
-    pub(crate) fn recall(
+    /// Restores what an earlier process has recorded. `is_decided`: an epoch counts, not the flags. Returns, by [`NodeId`],
+    /// what each member must be sent because the list in the flags has changed.
+    pub(super) fn recall(
         &mut self,
         mut recalled: Recalled,
         ring: &Ring,
-        accepted: &[NodeId],
+        is_decided: bool,
     ) -> Vec<Slices> {
-        let members = self.config.topology.members();
-        let names = accepted.iter().map(|node| &members[node.index()].name[..]);
+        let config = std::rc::Rc::clone(&self.config);
+        let members = config.topology.members();
+        let names = config
+            .accept
+            .iter()
+            .filter(|_| !is_decided)
+            .map(|node| &members[node.index()].name[..]);
         let met = names.clone().filter(|name| recalled.known.has_met(name));
         self.replaced = std::mem::take(&mut recalled.replaced);
         self.replaced.extend(met.map(str::to_owned));
@@ -186,6 +202,7 @@ impl Peers {
         self.known = recalled.known;
         let now = (self.config.topology.clone(), self.own_name());
         self.debts_changed = recalled.before.as_ref() != Some(&now);
+        self.is_confirmed = !self.debts_changed && !recalled.unconfirmed;
         // Without an earlier list, this node was alone and kept everything, or its directory is new and holds nothing
         // to send.
         let alone = || {
@@ -197,7 +214,7 @@ impl Peers {
             false => alone(),
         });
         match before {
-            Some(before) if before != now => self.moved(&before, ring),
+            Some(before) if before != now && !is_decided => self.moved(&before, ring),
             _ => vec![Slices::NONE; now.0.members().len()],
         }
     }
@@ -221,57 +238,84 @@ impl Peers {
         nodes.map(|node| moves.owed(node)).collect()
     }
 
+    /// After `-reform` nobody knows in which epoch the others were. So each sends all that it has, and waits for theirs.
+    pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
+        let kept = |node| {
+            Slice::all()
+                .filter(|slice| ring.is_replica(*slice, node))
+                .collect::<Slices>()
+        };
+        self.others()
+            .for_each(|node| self.catch_up.restore(node, Debt::Owing));
+        self.catch_up.miss(&kept(self.config.me));
+        (self.debts_changed, self.is_confirmed) = (true, false);
+        self.roster
+            .nodes()
+            .map(|node| {
+                if node == self.config.me {
+                    Slices::NONE
+                } else {
+                    kept(node)
+                }
+            })
+            .collect()
+    }
+
     fn own_name(&self) -> String {
         self.config.own_name().to_owned()
     }
 
     /// This node's name, and the file for a backup: the list alone, because the others' backups have new identities too.
-    /// `None`: this node's copy is incomplete, which the backup would not know.
-    pub(crate) fn for_backup(&self) -> Option<(String, Vec<u8>)> {
+    /// The error says why the backup would be incomplete without knowing it.
+    pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
+        let epoch = &self.roster.epoch;
+        if let Some(why) = self.roster.exclusion() {
+            return Err(why);
+        }
+        if self.catch_up.lacking().is_some() {
+            return Err("this node is still being sent rows that it lacks".to_owned());
+        }
+        if epoch.next.is_some() {
+            return Err(format!(
+                "epoch {} is moving: {}; wait for its end",
+                epoch.number, epoch.what
+            ));
+        }
         let recalled = Recalled {
-            before: Some((self.config.topology.clone(), self.own_name())),
+            before: Some((epoch.list.topology()?, self.own_name())),
+            decided: epoch.number > 0,
             ..Recalled::default()
         };
-        let is_whole = self.catch_up.lacking().is_none();
-        is_whole.then(|| (self.own_name(), recalled.encode()))
+        Ok((self.own_name(), recalled.encode()))
     }
 
     /// What the next process must know.
     pub(super) fn to_recall(&self) -> Recalled {
-        let members = self.config.topology.members();
         let with = |debt: Debt| {
             let nodes = self.others();
             let of = nodes.filter(move |node| self.catch_up.debt(*node) == debt);
-            of.map(|node| &members[node.index()].name[..])
+            of.map(|node| self.roster.name(node))
         };
         let mut known = self.known.clone();
         known.forget(with(Debt::Unheard));
-        let speaks = members
+        let speaks = self
+            .roster
+            .names()
             .iter()
             .zip(&self.peers)
-            .filter_map(|(member, peer)| Some((member.name.clone(), peer.speaks?)));
+            .filter_map(|(name, peer)| Some((name.clone(), peer.speaks?)));
         Recalled {
             known,
             before: Some((self.config.topology.clone(), self.own_name())),
             owing: with(Debt::Owing).map(str::to_owned).collect(),
             lacks: self.catch_up.lacking().cloned().unwrap_or(Slices::NONE),
             fresh: self.catch_up.is_fresh(),
+            unconfirmed: !self.is_confirmed,
+            decided: false,
             speaks: speaks.collect(),
             replaced: self.replaced.clone(),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn unhex(text: &str) -> Option<Slices> {
-    let (digits, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Option<Vec<u8>> = digits.iter().map(byte).collect();
-    let bytes: [u8; SLICES_BYTES] = bytes?.try_into().ok()?;
-    rest.is_empty().then(|| Slices::from_bytes(&bytes))
 }
 
 #[cfg(test)]
@@ -310,8 +354,5 @@ mod tests {
             "{text}"
         );
         assert_eq!(Recalled::decode(&bytes), Ok(recalled));
-        for nonsense in ["0", "zz", "00"] {
-            assert_eq!(unhex(nonsense), None, "{nonsense}");
-        }
     }
 }

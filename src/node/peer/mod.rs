@@ -4,7 +4,8 @@
 //!  Membership ─▶ peers ─▶ links, opened by dialling ─▶ their core      each request gets one answer, or `Lost`
 //!
 //!  start here: what a core knows            membership
-//!  who is a member, by the settings         config
+//!  who is a member                          config, by the flags; roster, by the epoch; on disk epoch_file
+//!  links when that changes                  regroup
 //!  who dials, and is it the one we met      greet, known; on disk members_file
 //!  may this node answer clients             standing
 //!  whose copies are incomplete yet          catching_up
@@ -20,13 +21,16 @@ mod catching_up;
 pub(super) mod ceiling;
 pub mod config;
 mod dialling;
+pub(crate) mod epoch_file;
 pub(super) mod greet;
-mod known;
+pub(super) mod known;
 pub(super) mod links;
-pub(super) mod members_file;
+pub(crate) mod members_file;
 pub(super) mod membership;
 mod news;
 pub(super) mod peers;
+mod regroup;
+pub(super) mod roster;
 pub(super) mod small_file;
 pub(super) mod standing;
 mod view;

@@ -29,6 +29,7 @@ use super::greet::Identity;
 use super::known::Known;
 use super::links::{Heard, Link, Peer, Phase, Spot, What};
 use super::news::{self, Line};
+use super::roster::Roster;
 use super::standing::Standing;
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::PEER_REQUESTS_MAX;
@@ -58,13 +59,23 @@ const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// All peers of one core.
 pub(crate) struct Peers {
-    pub(super) rt: Rt,
-    pub(super) config: Rc<ClusterConfig>,
+    pub rt: Rt,
+    pub config: Rc<ClusterConfig>,
+    pub roster: Roster,
+    /// This core plans requests by a layout in which this node is a member.
+    pub(super) serves: bool,
+    /// A majority of the list has been met with it.
+    pub is_confirmed: bool,
+    /// The oldest epoch of this core's requests, as its links are marked; and the latest that a member has shown.
+    pub oldest: u64,
+    pub(super) heard_of: u64,
+    /// Nodes that seem to be in another epoch, since this was last taken.
+    pub curious: Vec<String>,
     pub(super) identity: Rc<Identity>,
     /// By [`NodeId`]; my own entry only says whether scans leave this node out.
     pub(super) peers: Vec<Peer>,
     /// The identities of the members met so far.
-    pub(super) known: Known,
+    pub known: Known,
     /// Names of the members whose data directories were accepted in place of others ([`Peers::recall`]).
     pub(super) replaced: BTreeSet<String>,
     /// What this node's own copy lacks, as this core has heard.
@@ -125,21 +136,15 @@ impl Peers {
     ) -> Peers {
         let now = rt.now();
         let members = config.topology.members().len();
-        let peer = |_| Peer {
-            links: vec![Link::new(Some(now))],
-            shards: 0,
-            speaks: None,
-            trouble: String::new(),
-            mismatch: false,
-            has_objected: false,
-            refuses_us: false,
-            lacks: None,
-            spared_until: Instant::default(),
-            asked_bytes: 0,
-        };
         Peers {
             rt: rt.clone(),
-            peers: (0..members).map(peer).collect(),
+            roster: Roster::new(config, identity.node_uuid),
+            serves: false,
+            is_confirmed: false,
+            oldest: 0,
+            heard_of: 0,
+            curious: Vec::new(),
+            peers: (0..members).map(|at| Peer::new(at, now)).collect(),
             known: Known::default(),
             replaced: BTreeSet::new(),
             catch_up: CatchUp::new(members, config.me),
@@ -333,10 +338,10 @@ impl Peers {
         }
         let mut lines = Vec::new();
         for change in self.detector.tick(now) {
-            let name = &self.config.topology.members()[change.node.index()].name;
+            let name = self.roster.name(change.node);
             let peer = &self.peers[change.node.index()];
             // The mismatch itself has been logged already.
-            if !peer.mismatch {
+            if !peer.mismatch && self.roster.others.contains(&change.node) {
                 lines.extend(news::of_peer(change, name, &peer.trouble));
             }
         }
@@ -356,8 +361,7 @@ impl Peers {
 
     /// Decides whether this node's clock is right, and logs what has changed.
     pub(super) fn judge_clocks(&mut self, now: Instant, wall_ms: u64) {
-        let members = self.config.topology.members();
-        let name = |node: NodeId| &members[node.index()].name[..];
+        let name = |node: NodeId| self.roster.name(node);
         let news = self.clocks.judge(now, wall_ms).iter();
         let lines: Vec<Line> = news.map(|news| news::of_clocks(*news, name)).collect();
         self.tell(&lines);
@@ -384,10 +388,8 @@ impl Peers {
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
-        let me = self.config.me;
-        (0..self.peers.len() as u16)
-            .map(NodeId)
-            .filter(move |node| *node != me)
+        let others = Rc::clone(&self.roster.others);
+        (0..others.len()).map(move |at| others[at])
     }
 
     fn look_at(&mut self, net: &mut Net, spot: Spot, now: Instant) {
@@ -561,7 +563,7 @@ impl Peers {
         };
         let peer = &mut self.peers[spot.node.index()];
         if !was_open {
-            self.config.addresses.doubt(spot.node.index());
+            self.config.addresses.doubt(peer.address);
         }
         if !was_open && !peer.links.iter().any(Link::is_open) {
             self.detector.on(now, spot.node, health::Event::Refused);

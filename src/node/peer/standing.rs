@@ -13,12 +13,16 @@
 //! start of a cluster looks the same, and one node of it must be able to serve alone. So a lost disk goes unnoticed
 //! while no other member can be reached.
 //!
+//! Nor does a node serve whose list of members most of those that it hears do not share: the keys are elsewhere, or it
+//! was taken out and has missed deletions. On a tie, a list counts that a majority has once been met with.
+//!
 //! Each core has its own, like the links it is judged by.
 //!
 //! After every start clients wait until the other members have been heard, with their time, or are out of reach: before
 //! that a write could be refused for want of replicas that are there, or stamped by a clock that is an hour ahead. If
 //! enough for W and R are there, only requests that ask for more replicas go on waiting.
 
+use super::links::Link;
 use super::membership::Membership;
 use super::news;
 use super::peers::Peers;
@@ -39,14 +43,33 @@ pub(crate) enum Standing {
     Good,
     /// This member knows our name with another data directory.
     Refused(NodeId),
+    /// This member has another list, and is not alone with it.
+    Outvoted(NodeId),
 }
 
 impl Peers {
     /// Updates the standing after news of a peer or a long silence.
     pub(super) fn judge_standing(&mut self) {
         let refusing = |node: &NodeId| self.peers[node.index()].refuses_us;
+        let differing: Vec<NodeId> = self
+            .others()
+            .filter(|node| self.peers[node.index()].differs)
+            .collect();
+        let agreeing = 1 + self
+            .others()
+            .filter(|node| self.peers[node.index()].links.iter().any(Link::is_open))
+            .count();
+        if !self.is_confirmed && 2 * agreeing > self.roster.others.len() + 1 {
+            (self.is_confirmed, self.debts_changed) = (true, true);
+            self.known.retire(&self.config.topology);
+        }
+        let is_backed = |node: &NodeId| self.peers[node.index()].is_backed;
+        let loses_ties = !self.is_confirmed && differing.iter().any(is_backed);
         self.standing = match self.others().find(refusing) {
             Some(node) => Standing::Refused(node),
+            None if differing.len() + usize::from(loses_ties) > agreeing => {
+                Standing::Outvoted(differing[0])
+            }
             // Once good, it stays so until some member refuses this node.
             None if self.standing == Standing::Good => Standing::Good,
             None if self.others().all(|node| self.is_looked_for(node)) => Standing::Good,
@@ -69,13 +92,18 @@ impl Peers {
             let objects = self.peers[node.index()].has_objected;
             objects || self.detector.state(*node) == PeerState::Down
         };
-        if self.standing == Standing::Unsure || !away.iter().all(is_lost) {
+        let is_behind = self.heard_of > self.oldest && self.is_new();
+        if self.standing == Standing::Unsure || is_behind || !away.iter().all(is_lost) {
             return Reach::Nobody;
         }
-        let left = self.config.topology.copies().saturating_sub(away.len());
+        let copies = self.roster.epoch.list.copies();
+        let (left, (w, r)) = (
+            usize::from(copies).saturating_sub(away.len()),
+            self.config.quorums(copies),
+        );
         let reach = if away.is_empty() || now.since(self.started) >= DOWN_AFTER {
             Reach::Everybody
-        } else if !self.catch_up.is_fresh() && left >= usize::from(self.config.replicas_needed()) {
+        } else if !self.catch_up.is_fresh() && left >= usize::from(w.max(r)) {
             Reach::Quorums
         } else {
             return Reach::Nobody;
@@ -121,9 +149,8 @@ pub(crate) struct NotServing {
 impl Membership {
     /// Whether rows with fields may be written: no member is known to run a program that would misread them.
     pub(crate) fn may_use_fields(&self) -> Result<(), NotServing> {
-        let members = self.config.topology.members();
         let old = self.peers.others().filter(|node| self.peers.is_old(*node));
-        let old: Vec<&str> = old.map(|node| &members[node.index()].name[..]).collect();
+        let old: Vec<&str> = old.map(|node| self.peers.roster.name(node)).collect();
         if old.is_empty() {
             return Ok(());
         }
@@ -144,8 +171,18 @@ impl Membership {
 
     /// Whether a request for data may be carried out. `write`: it would change data.
     pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
-        let members = self.config.topology.members();
+        let roster = &self.peers.roster;
         let (code, why) = match self.peers.standing {
+_ if !self.peers.serves || self.is_partly_outside => (
+"not_member",
+roster.exclusion().unwrap_or_else(|| "this node is being taken in; try again".to_owned()),
+),
+Standing::Outvoted(node) => (
+"other_members",
+format!(
+"{} has another list of members, so data may be missing or old here; nothing was done; the log says \
+                     what differs", roster.name(node)),
+),
             Standing::Good => match self.peers.clocks.fenced().filter(|_| write) {
                 Some(offset_ms) => ("clock_skew", told_of_skew(offset_ms)),
                 None => return Ok(()),
@@ -162,8 +199,7 @@ impl Membership {
                     "{} knows this node with another data directory, so data may be missing here; nothing was done; \
                      correct its -dir or, to keep this directory, start each member that refuses it once with \
                      -accept-member {}",
-                    members[node.index()].name,
-                    self.config.own_name()
+                    roster.name(node), self.config.own_name()
                 ),
             ),
         };

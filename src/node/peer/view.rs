@@ -15,7 +15,7 @@ use crate::cluster::PeerState;
 use crate::node::mesh::{Kind, Msg, tell_others};
 use crate::node::sight::{Sight, View};
 use crate::rt::mesh::Port;
-use crate::wire::hello::SPEAKS_CURRENT;
+use crate::wire::hello::{SPEAKS_CURRENT, SPEAKS_OBSERVE};
 
 impl Membership {
     /// Sends this core's view to the other cores if it has changed. `owing`: by [`NodeId`], whether shards of this core
@@ -28,7 +28,7 @@ impl Membership {
     ) {
         let core = self.rt.core();
         let users = users.filter_map(|(name, core)| {
-            let node = self.config.topology.find(name)?;
+            let node = self.peers.roster.find(name)?;
             Some((node, core))
         });
         let mut users: Vec<_> = match self.peers.is_settled() {
@@ -51,6 +51,12 @@ impl Membership {
     /// Takes in the view of another core.
     pub(crate) fn saw(&mut self, core: usize, view: View) {
         self.views[core] = view;
+        let mut others = self
+            .views
+            .iter()
+            .enumerate()
+            .filter(|(core, _)| *core != self.rt.core());
+        self.is_partly_outside = others.any(|(_, view)| view.outside);
     }
 
     /// The worst that any core of this node sees.
@@ -81,8 +87,13 @@ impl Membership {
 }
 
 impl Peers {
-    /// Whether a member knew all messages of this version when it was last heard.
-    pub(crate) fn is_current(&self, node: NodeId) -> bool {
+    /// Whether a member knew how to be observed when it was last heard.
+    pub(crate) fn is_observable(&self, node: NodeId) -> bool {
+        self.peers[node.index()].speaks >= Some(SPEAKS_OBSERVE)
+    }
+
+    /// The same for changes of members.
+    pub(crate) fn knows_epochs(&self, node: NodeId) -> bool {
         self.peers[node.index()].speaks >= Some(SPEAKS_CURRENT)
     }
 
@@ -95,15 +106,23 @@ impl Peers {
     fn view(&self) -> View {
         let nodes = (0..self.peers.len() as u16).map(NodeId);
         let sight = |node| match (self.is_mismatched(node), self.state(node)) {
+            _ if !self.roster.others.contains(&node) => Sight::Gone,
             (true, _) => Sight::Mismatch,
             (_, PeerState::Up) => Sight::Up,
             (_, PeerState::Suspect) => Sight::Suspect,
             (_, PeerState::Down) => Sight::Down,
         };
+        let (epoch, me) = (&self.roster.epoch, self.config.own_name());
         View {
             peers: nodes.map(sight).collect(),
+            outside: !self.serves,
+            leaving: self.serves
+                && epoch
+                    .next
+                    .as_ref()
+                    .is_some_and(|next| next.seat(me).is_none()),
             joining: self.standing == Standing::Unsure || !self.looked_around,
-            refused: matches!(self.standing, Standing::Refused(_)),
+            refused: matches!(self.standing, Standing::Refused(_) | Standing::Outvoted(_)),
             skewed: self.clocks.fenced().is_some(),
             ahead_tenths: -self.clocks.offset_ms() / 100,
             users: Vec::new(),

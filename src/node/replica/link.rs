@@ -19,6 +19,7 @@ use crate::node::mesh::{Guest, Heed, Motion};
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::rt::net::{Net, Token};
+use crate::wire::epochs::Epochs;
 use crate::wire::frame;
 use crate::wire::message::{Message, Why};
 use crate::wire::observe::Observe;
@@ -34,6 +35,10 @@ pub(crate) struct Context<'a> {
     pub motions: &'a mut Vec<(Job, Motion)>,
     /// The same for their questions about how this node is.
     pub inquiries: &'a mut Vec<Job>,
+    /// And for the questions of calls.
+    pub questions: &'a mut Vec<(Job, Box<[u8]>)>,
+    /// Requests that were planned before this epoch are refused.
+    pub door: u64,
     /// The node is stopping, and this core begins nothing more for other members: they keep hints instead.
     pub refuses: bool,
 }
@@ -54,6 +59,8 @@ pub(crate) struct Served {
     pub heard: Instant,
     /// Pings answered, up to [`PONGS_TO_RETURN`].
     pongs: u8,
+    /// The oldest epoch in which what follows may have been planned, and the latest that the member knows.
+    pub epochs: (u64, u64),
 }
 
 /// Where the answer to one request goes.
@@ -107,11 +114,17 @@ impl Served {
             unsent_bytes_max: PEER_UNSENT_BYTES_MAX.min(room as usize / 8),
             heard: now,
             pongs: 0,
+            epochs: (0, 0),
         }
     }
 
     pub(crate) fn name(&self) -> &str {
         &self.guest.name
+    }
+
+    /// Whether it is a member's link, and no call.
+    pub(crate) fn is_link(&self) -> bool {
+        !self.guest.is_call
     }
 
     /// The core of the member that uses this link, once it has been answered often enough to count this node as up.
@@ -232,6 +245,30 @@ impl Served {
         id: u64,
         message: Message<'_>,
     ) -> Result<(), Why> {
+        match message {
+            Message::Epochs(Epochs::Mark { oldest, newest }) => {
+                self.epochs = (oldest, newest);
+                return Ok(());
+            }
+            Message::Epochs(Epochs::Ask(question)) if self.guest.is_call => {
+                context.questions.push((
+                    Job {
+                        token: self.token,
+                        id,
+                    },
+                    question.into(),
+                ));
+                return Ok(());
+            }
+            Message::Proof { .. } => return Ok(()),
+            _ if self.guest.is_call => return Err(Why::Unsupported),
+            // This node plans what it is asked to decide.
+            Message::Ping
+            | Message::Observe(Observe::Tell)
+            | Message::Order(Order::Decide { .. }) => {}
+            _ if self.epochs.0 < context.door => return Err(Why::Outdated),
+            _ => {}
+        }
         let (reads, wants_values) = match message {
             Message::Read { digest_only, .. } | Message::Order(Order::Look { digest_only, .. }) => {
                 (true, !digest_only)
@@ -258,7 +295,6 @@ impl Served {
         let (told, to) = (self.told, &mut self.answers(id));
         match message {
             _ if reads && !told => Err(Why::Partial),
-            Message::Proof { .. } => Ok(()),
             _ if context.refuses => Err(Why::Closed),
             Message::Write { rows } => context.write(to.job, &rows, Heed::Nothing),
             Message::Read { key, digest_only } => context.read(to, key, digest_only, Heed::Nothing),

@@ -20,6 +20,7 @@ use crate::node::mesh::{
 use crate::node::shards::newest_of_each;
 use crate::store::{Got, ScanRange};
 use crate::wire::compare::Compare;
+use crate::wire::epochs::Epochs;
 use crate::wire::message::{Message, Scan, Why};
 use crate::wire::observe::Observe;
 use crate::wire::order::Order;
@@ -122,7 +123,7 @@ impl Context<'_> {
                     Motion {
                         key: key.into(),
                         proposal,
-                        from: self.members.config.topology.find(to.name),
+                        from: self.members.peers.roster.find(to.name),
                     },
                 ));
                 Ok(())
@@ -236,6 +237,7 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
         Reply::Json(json) => give(&Message::Observe(Observe::Told {
             vitals: json.as_bytes(),
         })),
+        Reply::Report(Some(json)) => give(&Message::Epochs(Epochs::Answer(json))),
         Reply::Compared(Ok(Compared::Same)) => give(&Message::Same),
         Reply::Compared(Ok(Compared::Differs { heads, resume })) => give(&Message::Heads {
             heads: heads.clone(),
@@ -256,9 +258,11 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => give(&refusal(*failure)),
         // No request of a peer has such an answer.
-        Reply::Snapshot(_) | Reply::Backup(_) | Reply::Room(_) => {
-            give(&Message::Refused { why: Why::Unknown })
-        }
+        Reply::Report(None)
+        | Reply::Changed(_)
+        | Reply::Snapshot(_)
+        | Reply::Backup(_)
+        | Reply::Room(_) => give(&Message::Refused { why: Why::Unknown }),
     }
 }
 

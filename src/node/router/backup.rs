@@ -89,11 +89,10 @@ impl Router {
     }
 
     fn plan_backup(&self, name: Name) -> Result<Plan, Trouble> {
-        const PARTIAL: &str = "this node is still being sent rows that it lacks";
-        let member = self.cluster.as_ref().map(|cluster| {
-            let member = cluster.members.peers.for_backup();
-            member.ok_or_else(|| Trouble::Failed(PARTIAL.to_owned()))
-        });
+        let member = self
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.members.peers.for_backup().map_err(Trouble::Failed));
         let rt = &self.shards.rt;
         Ok(Plan {
             name,

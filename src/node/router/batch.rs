@@ -16,11 +16,11 @@ use super::outcome::{Outcome, Partly};
 use super::{Router, Waiting};
 use crate::base::fields::Fields;
 use crate::base::hash::KeyHash;
-use crate::base::member::NodeId;
 use crate::base::record::{Entry, Row, State};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
+use crate::cluster::quorum::Need;
 use crate::node::counters::Written;
 use crate::node::mailbox::{Asker, Place, Share};
 use crate::node::mesh::Failure;
@@ -89,7 +89,7 @@ pub(super) struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Portion {
     shard: u16,
-    replicas: [NodeId; REPLICAS_MAX],
+    replicas: [u32; REPLICAS_MAX],
     piece: u32,
 }
 
@@ -98,7 +98,7 @@ const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Router {
     /// Writes many keys, each shard's part as one atomic record. The answer goes to `place`.
-    pub(crate) fn batch(&mut self, items: &[Change<'_>], needed: u16, place: Place) {
+    pub(crate) fn batch(&mut self, items: &[Change<'_>], needed: Need, place: Place) {
         let kept = self.divide(items);
         let batch = self.waiting.insert(Waiting::Batch(Batch {
             place,
@@ -173,16 +173,10 @@ impl Router {
     }
 
     /// The replicas of a key as a sort key; the same for all keys if the node is alone.
-    fn replicas_of(&self, hash: KeyHash) -> [NodeId; REPLICAS_MAX] {
-        let mut set = [NodeId(u16::MAX); REPLICAS_MAX];
-        if let Some(cluster) = &self.cluster {
-            let replicas = cluster.members.ring.replicas(Slice::of(hash.token()));
-            for (place, node) in set.iter_mut().zip(replicas) {
-                *place = *node;
-            }
-            set.sort_unstable();
-        }
-        set
+    fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
+        let placement =
+            |cluster: &super::Cluster| cluster.members.layout.placement(Slice::of(hash.token()));
+        self.cluster.as_deref().map(placement).unwrap_or_default()
     }
 
     pub(super) fn settle_part(&mut self, ticket: u64, share: Share, outcome: Result<(), Failure>) {
@@ -246,7 +240,7 @@ mod tests {
         const MIB: usize = 1 << 20;
         let part = |shard| Portion {
             shard,
-            replicas: [NodeId(0); REPLICAS_MAX],
+            replicas: [0; REPLICAS_MAX],
             piece: 0,
         };
         let sizes = [3 * MIB, MIB, MIB, 2 * MIB, 2 * MIB, PART_BYTES_MAX + 1, 1];

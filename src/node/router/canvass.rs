@@ -7,7 +7,9 @@
 //!
 //! The first is why a later write wins whatever the clocks say. It touches no disk, and leaves with whatever else the
 //! turn has for that member. It goes to a bare majority, and to the others only if one of those fails or is slow. Nothing
-//! has been written when either fails.
+//! has been written when either fails. Answers count only in the epoch in which they were asked for.
+
+use std::rc::Rc;
 
 use super::write::Draft;
 use super::{NOBODY, Router, Waiting};
@@ -16,16 +18,16 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::slices::Slice;
 use crate::base::version::Version;
+use crate::cluster::layout::Layout;
+use crate::cluster::quorum::{Need, Places};
 use crate::cluster::tally::{Tally, Voice};
-use crate::cluster::{PeerState, REPLICAS_MAX, majority};
+use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Bound, Failure, Left, Reply};
 use crate::node::peer::links::{Heard, What};
 use crate::node::peer::peers::NotSent;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
-
-const _: () = assert!(REPLICAS_MAX <= u8::BITS as usize);
 
 /// A question on its way.
 pub(super) struct Canvass {
@@ -39,11 +41,12 @@ enum Purpose {
 }
 
 /// What the answers so far add up to.
-#[derive(Default)]
 struct Votes {
+    planned_by: Rc<Layout>,
+    /// In the order in which they are asked, and how many there are.
+    replicas: ([NodeId; REPLICAS_MAX], usize),
     tally: Tally,
-    /// The places among the replicas of those that have been asked, a bit each.
-    asked: u8,
+    asked: Places,
     version: Version,
     row: Option<OwnedEntry>,
     /// Why a replica has refused, if that says more than that it is missing.
@@ -51,14 +54,13 @@ struct Votes {
 }
 
 impl Votes {
-    fn new(copies: u16) -> Votes {
-        Votes {
-            tally: Tally::new(copies),
-            ..Votes::default()
-        }
-    }
-
-    fn add(&mut self, reply: Reply) {
+    fn add(&mut self, node: NodeId, reply: Reply) {
+        let Some(place) = self.replicas.0[..self.replicas.1]
+            .iter()
+            .position(|it| *it == node)
+        else {
+            return;
+        };
         let voice = match reply {
             Reply::Bound(Ok(Bound { version, partial })) => {
                 self.version = self.version.max(version);
@@ -83,7 +85,7 @@ impl Votes {
             }
             _ => Voice::Missing,
         };
-        self.tally.add(voice);
+        self.tally.add(place, voice);
     }
 
     /// Who is outbid tries again at once: the others may be silent.
@@ -93,11 +95,35 @@ impl Votes {
 }
 
 impl Router {
+    /// Before anybody is asked about this key; `None`: the node is alone.
+    fn votes(&self, hash: KeyHash) -> Option<Votes> {
+        let (layout, me, mut targets) = (self.layout()?, self.me(), [NOBODY; REPLICAS_MAX]);
+        let count = self.targets(hash, &mut targets).len();
+        // The same member for most keys, so that the questions of a turn leave together.
+        targets[..count].sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
+        let quorum = layout.quorum(
+            Slice::of(hash.token()),
+            &targets[..count],
+            Need::majority(layout.copies()),
+        );
+        Some(Votes {
+            planned_by: layout,
+            replicas: (targets.map(|it| it.node), count),
+            tally: Tally::new(quorum),
+            asked: 0,
+            version: Version::ZERO,
+            row: None,
+            refusal: None,
+        })
+    }
+
     /// Learns what is in effect for the keys of a write, and then stamps and sends it.
     pub(super) fn canvass_for_write(&mut self, draft: Draft) {
-        let (ticket, mut votes) = (self.waiting.reserve(), Votes::new(self.copies()));
-        self.ask_newest((ticket, &mut votes), &draft, majority(self.copies()));
-
+        let Some(mut votes) = self.votes(draft.hash) else {
+            return self.reply(draft.client, Reply::Written(Err(Failure::Closed)));
+        };
+        let ticket = self.waiting.reserve();
+        self.ask_newest((ticket, &mut votes), &draft, false);
         self.await_votes(
             ticket,
             Canvass {
@@ -114,12 +140,16 @@ impl Router {
         key: &[u8],
         (ballot, adds): (Version, bool),
     ) {
-        let (ticket, mut votes) = (self.waiting.reserve(), Votes::new(self.copies()));
+        let hash = KeyHash::of(key);
+        let Some(mut votes) = self.votes(hash) else {
+            return self.reply(asker, Reply::Got(Err(Failure::Closed)));
+        };
+        let ticket = self.waiting.reserve();
         self.ask_replicas(
             (ticket, &mut votes),
-            KeyHash::of(key),
+            hash,
             Order::Promise { key, ballot, adds },
-            self.copies(),
+            true,
         );
         self.await_votes(
             ticket,
@@ -136,7 +166,7 @@ impl Router {
             return;
         };
         if let Purpose::Write(draft) = &canvass.purpose {
-            self.ask_newest((ticket, &mut canvass.votes), draft, self.copies());
+            self.ask_newest((ticket, &mut canvass.votes), draft, true);
         }
         let are_in = canvass.votes.are_in();
         self.waiting.give_back(ticket, Waiting::Canvass(canvass));
@@ -145,38 +175,40 @@ impl Router {
         }
     }
 
-    fn ask_newest(&mut self, canvass: (u64, &mut Votes), draft: &Draft, count: u16) {
+    fn ask_newest(&mut self, canvass: (u64, &mut Votes), draft: &Draft, all: bool) {
         let keys = draft.rows.iter().map(|row| &row.key[..]).collect();
         let horizon = self.shards.horizon();
-        self.ask_replicas(canvass, draft.hash, Order::Newest { horizon, keys }, count);
+        self.ask_replicas(canvass, draft.hash, Order::Newest { horizon, keys }, all);
     }
 
-    /// Sees to it that so many replicas are asked; all, if any of them disappoints or is not up.
+    /// Sees to it that all replicas are asked, or a majority; all the same, if any of them disappoints or is not up.
     fn ask_replicas(
         &mut self,
         (ticket, votes): (u64, &mut Votes),
         hash: KeyHash,
         order: Order<'_>,
-        count: u16,
+        all: bool,
     ) {
-        let (message, me) = (Message::Order(order), self.me());
-        let mut targets = [NOBODY; REPLICAS_MAX];
-        let copies = self.targets(hash, &mut targets).len();
-        let targets = &mut targets[..copies];
-        // The same member for most keys, so that the questions of a turn leave together.
-        targets.sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
-        let are_up = targets.iter().all(|it| it.state == PeerState::Up);
-        for (at, target) in (0..).zip(targets) {
-            if votes.asked >> at & 1 != 0 || at >= count && are_up && votes.tally.are_all_whole() {
+        let (message, (nodes, count)) = (Message::Order(order), votes.replicas);
+        let peers = self.cluster.as_ref().map(|cluster| &cluster.members.peers);
+        let mut states = [PeerState::Up; REPLICAS_MAX];
+        for (state, node) in states.iter_mut().zip(&nodes[..count]) {
+            *state = peers.map_or(PeerState::Down, |peers| peers.state(*node));
+        }
+        let all = all || states != [PeerState::Up; REPLICAS_MAX];
+        for (at, node) in nodes.into_iter().enumerate().take(count) {
+            let is_wanted =
+                all || !votes.tally.are_all_whole() || votes.tally.wants(at, votes.asked);
+            if votes.asked >> at & 1 != 0 || !is_wanted {
                 continue;
             }
             votes.asked |= 1 << at;
-            let reply = match target.state {
+            let reply = match states[at] {
                 PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
-                _ if self.is_me(target.node) => self.ask_self(ticket, &message),
-                _ => self.ask_member(target.node, (ticket, hash), &message),
+                _ if self.is_me(node) => self.ask_self(ticket, &message),
+                _ => self.ask_member(node, (ticket, hash), &message),
             };
-            reply.into_iter().for_each(|reply| votes.add(reply));
+            reply.into_iter().for_each(|reply| votes.add(node, reply));
         }
     }
 
@@ -232,10 +264,12 @@ impl Router {
         }
     }
 
-    /// Takes in the answer of one replica.
-    pub(super) fn on_vote(&mut self, ticket: u64, reply: Reply) {
-        if let Some(Waiting::Canvass(canvass)) = self.waiting.get_mut(ticket) {
-            canvass.votes.add(reply);
+    /// Takes in the answer of one replica; `None`: of this node.
+    pub(super) fn on_vote(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
+        if let Some(node) = node.or(self.me())
+            && let Some(Waiting::Canvass(canvass)) = self.waiting.get_mut(ticket)
+        {
+            canvass.votes.add(node, reply);
             if canvass.votes.are_in() {
                 self.end_canvass(ticket);
             } else if !canvass.votes.tally.are_all_whole() {
@@ -244,23 +278,30 @@ impl Router {
         }
     }
 
+    fn write_anew(&mut self, draft: Draft) {
+        self.write_for(draft.client, (draft.shard, draft.needed), draft.rows);
+    }
+
     /// Goes on with the answers that there are. The ticket must be that of a canvass.
     pub(super) fn end_canvass(&mut self, ticket: u64) {
         let Some(Waiting::Canvass(canvass)) = self.waiting.remove(ticket) else {
             return;
         };
         let Canvass { votes, purpose } = *canvass;
-        let (alive, needed) = (votes.tally.whole(), majority(self.copies()));
+        let (alive, needed) = votes.tally.whole();
         let failure = votes
             .refusal
             .unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, votes.tally.is_enough() == Some(true)) {
+            (Purpose::Write(draft), true) if votes.planned_by.number != self.epoch() => {
+                self.write_anew(draft)
+            }
             (Purpose::Write(draft), true) => {
                 let version = self.shards.stamp_above(votes.version);
                 self.start_write(draft, version, self.me());
             }
             (Purpose::Write(draft), false) if votes.tally.any_is_partial() && self.is_early() => {
-                self.again_soon(|router| router.canvass_for_write(draft));
+                self.again_soon(|router| router.write_anew(draft));
             }
             (Purpose::Write(draft), false) => {
                 self.reply(draft.client, Reply::Written(Err(failure)))

@@ -1,4 +1,4 @@
-//! `GET /cluster`: the members, and what each says of itself.
+//! `/cluster`: the members, and what each says of itself. Orders to change them go to core 0 too (`changing`).
 //!
 //! ```text
 //!  any core ─▶ core 0 ─▶ survey of this node ─▶ Tell, to each member ─▶ Told by all, or PATIENCE ─▶ JSON
@@ -17,11 +17,15 @@ use crate::base::hash::Map;
 use crate::base::member::NodeId;
 use crate::base::slices::SLICES;
 use crate::base::time::Instant;
+use crate::cluster::change::{Declined, Order};
+use crate::cluster::epoch::Seat;
+use crate::cluster::layout::Layout;
 use crate::node::counters::{Metric, Written};
 use crate::node::mailbox::{Asker, Job, Place};
 use crate::node::mesh::{Ask, Failure, Reply};
 use crate::node::peer::links::{Heard, What};
 use crate::node::peer::membership::Membership;
+use crate::node::peer::roster::{Role, Roster};
 use crate::wire::message::Message;
 use crate::wire::observe::Observe;
 
@@ -55,6 +59,38 @@ impl Router {
         Ok(())
     }
 
+    /// Has the members changed; `None`: the change under way cancelled. The outcome goes to `place`.
+    pub(crate) fn change(
+        &mut self,
+        place: Place,
+        order: Option<Box<Order>>,
+    ) -> Result<(), Failure> {
+        let asker = Asker::Client {
+            place,
+            written: Written::Put,
+        };
+        self.shards.may_ask(0)?;
+        match self.shards.rt.core() {
+            0 => self.change_for(asker, order),
+            _ => self.shards.ask(0, asker, Ask::Change(order)),
+        }
+        Ok(())
+    }
+
+    pub(super) fn change_for(&mut self, asker: Asker, order: Option<Box<Order>>) {
+        const ALONE: &str =
+            "this node runs alone: start it once with -join, and -peers naming itself";
+        match &self.cluster {
+            Some(cluster) => cluster
+                .changing
+                .order(&self.shards, asker, order.map(|order| *order)),
+            None => self.reply(
+                asker,
+                Reply::Changed(Box::new(Err(Declined::Refused(ALONE.to_owned())))),
+            ),
+        }
+    }
+
     /// Answers the census of another member.
     pub(crate) fn tell_vitals(&mut self, job: Job) {
         self.survey_for(Recipient::Member(job));
@@ -73,7 +109,8 @@ impl Router {
             census.asked_at = Some(now);
             census.awaited = others.names.iter().map(|(node, _)| *node).collect();
             census.awaited.retain(|&node| {
-                peers.is_current(node) && peers.send(node, None, (0, What::Vitals), &tell).is_ok()
+                peers.is_observable(node)
+                    && peers.send(node, None, (0, What::Vitals), &tell).is_ok()
             });
             self.shards.wake_after(PATIENCE, Asker::Census);
         }
@@ -120,42 +157,90 @@ impl Census {
     }
 
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
-        let (config, view, load) = (&members.config, members.view(), members.ring.load());
-        let all = config
-            .topology
+        let (config, view, roster) = (&members.config, members.view(), &members.peers.roster);
+        let (epoch, layout) = (&roster.epoch, roster.layout());
+        let is_me = |node| node == config.me && roster.own_seat().is_some();
+        let told = |node| match is_me(node) {
+            true => Some((Duration::ZERO, &self.own)),
+            false => self
+                .told
+                .get(&node)
+                .map(|(at, told)| (now.since(*at), told)),
+        };
+        let mut seats: Vec<&Seat> = epoch
             .members()
-            .iter()
-            .enumerate()
-            .map(|(at, member)| {
-                let node = NodeId(at as u16);
-                let seen = json!({
-                    "name": member.name,
-                    "role": "member",
-                    "state": view.of(node).word(),
-                    "why": members.peers.trouble(node),
-                    "zone": member.zone,
-                    "copies": load.slices[at],
-                });
-                let told = match node == config.me {
-                    true => Some((Duration::ZERO, &self.own)),
-                    false => self
-                        .told
-                        .get(&node)
-                        .map(|(at, told)| (now.since(*at), told)),
-                };
-                with_vitals(seen, told)
+            .filter(|_| roster.role != Role::Waiting)
+            .collect();
+        seats.sort_by_key(|seat| &seat.name);
+        let all = seats.into_iter().filter_map(|seat| {
+            let node = roster.find(&seat.name)?;
+            let role = match &epoch.next {
+                Some(_) if seat.since == epoch.number => "joining",
+                Some(next) if next.seat(&seat.name).is_none() => "leaving",
+                _ => "member",
+            };
+            let seen = json!({
+                "name": seat.name,
+                "role": role,
+                "state": if is_me(node) { "up" } else { view.of(node).word() },
+                "why": members.peers.trouble(node),
+                "zone": seat.zone,
+                "copies": layout.kept(node).len(),
+                "knows_epochs": is_me(node) || members.peers.knows_epochs(node),
             });
+            Some(with_vitals(seen, told(node)))
+        });
         json!({
-            "epoch": 0,
+            "epoch": epoch.number,
             "me": config.own_name(),
+            "not_member": roster.exclusion(),
             "n": members.copies(),
-            "w": config.write_quorum,
-            "r": config.read_quorum,
-            "virtual_nodes": config.topology.virtual_nodes(),
-            "change": null,
+            "w": members.quorums.0,
+            "r": members.quorums.1,
+            "virtual_nodes": epoch.list.virtual_nodes,
+            "last_change": epoch.what,
+            "change": epoch.next.as_ref().map(|_| change(roster, &layout, |node| Some(told(node)?.1))),
             "members": all.collect::<Value>(),
         })
     }
+}
+
+/// How far the move is, by what its senders have said.
+fn change<'a>(
+    roster: &Roster,
+    layout: &Layout,
+    told: impl Fn(NodeId) -> Option<&'a Value>,
+) -> Value {
+    let (mut slices, mut slices_left, mut bytes, mut bytes_left, mut waits_for) =
+        (0, 0, 0, 0, Vec::new());
+    for moves in layout.moves().chunk_by(|a, b| a.from == b.from) {
+        let (from, count) = (
+            moves[0].from,
+            moves.iter().map(|it| it.slices.len() as u64).sum::<u64>(),
+        );
+        let told = told(from).filter(|told| told["epoch"] == layout.number);
+        let said = |name: &str| told.and_then(|told| told[name].as_u64());
+        let (moved, left) = (
+            said("moved_bytes").unwrap_or(0),
+            said("moving_bytes").unwrap_or(1),
+        );
+        slices += count;
+        slices_left +=
+            (count as f64 * left as f64 / moved.saturating_add(left).max(1) as f64).ceil() as u64;
+        (bytes, bytes_left) = (
+            moved.saturating_add(left).saturating_add(bytes),
+            left.saturating_add(bytes_left),
+        );
+        waits_for.extend((left > 0).then(|| roster.name(from)));
+    }
+    json!({
+        "what": roster.epoch.what,
+        "slices": slices,
+        "slices_left": slices_left,
+        "bytes": bytes,
+        "bytes_left": bytes_left,
+        "waits_for": waits_for,
+    })
 }
 
 /// Adds what a member has said of itself, so long ago, to how it is seen from here.
@@ -189,6 +274,10 @@ pub(super) fn vitals(status: &NodeStatus) -> Value {
         "write_times": {"within_us": within_us, "counts": counts, "count": writes.count()},
         "hint_bytes": sum(&[Metric::HintBytes]),
         "dirty_slices": sum(&[Metric::DirtySlices]),
+        "epoch": sum(&[Metric::Epoch]),
+        "moved_bytes": sum(&[Metric::MovedBytes]),
+        "moving_bytes": sum(&[Metric::MovingBytes]),
+        "cleaning_bytes": sum(&[Metric::CleaningBytes]),
         "l0_files": sum(&[Metric::L0Files]),
         "gaps": sum(&[Metric::Gaps]),
         "shards_closed": sum(&[Metric::ShardsClosed]),

@@ -25,7 +25,7 @@ use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::decide::{Queue, Verdict};
-use crate::cluster::majority;
+
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Failure, Heed, Motion, Reply};
 use crate::node::shards::Then;
@@ -73,7 +73,8 @@ enum Step {
     Pause,
     Drain,
     Look,
-    Promise(Version),
+    /// A ballot, and the epoch in which it is asked for: promises count in no other.
+    Promise(Version, u64),
     Put(OwnedEntry),
 }
 
@@ -193,13 +194,14 @@ impl Router {
                 }
                 self.begin(me, decision, decision.queue.is_serving())
             }
-            Step::Promise(ballot) => {
+            Step::Promise(_, epoch) if epoch != self.epoch() => self.begin(me, decision, true),
+            Step::Promise(ballot, _) => {
                 let (row, needed) = decision.queue.row(state, ballot, now_ms, true);
                 let draft = Draft {
                     client: me,
                     hash: decision.hash,
                     shard: decision.shard,
-                    needed: needed.max(majority(self.copies())),
+                    needed: self.at_least_majority(needed),
                     rows: vec![OwnedRow {
                         key: decision.key.clone(),
                         entry: row.clone(),
@@ -269,7 +271,7 @@ impl Router {
         let ballot = self.shards.stamp_above(decision.seen).with_fields(true);
         decision.seen = ballot;
         self.canvass_for_round(me, &decision.key, (ballot, decision.queue.only_adds_data()));
-        Step::Promise(ballot)
+        Step::Promise(ballot, self.epoch())
     }
 
     fn look_alone(&mut self, me: Asker, decision: &mut Decision) -> Step {
@@ -347,8 +349,8 @@ impl Router {
             .flat_map(|(_, store)| store.sweep_promises());
         let is_kept_here = |key: &[u8]| {
             members
-                .ring
-                .is_replica(Slice::of(KeyHash::of(key).token()), members.config.me)
+                .layout
+                .keeps(Slice::of(KeyHash::of(key).token()), members.config.me)
         };
         for key in keys.filter(|key| is_kept_here(key)).collect::<Vec<_>>() {
             // Here, because another member's look need not meet this copy.

@@ -56,6 +56,7 @@ impl Router {
             front(&cluster.deadlines),
             front(&cluster.hedges),
             Some(cluster.healing.wake_at()),
+            cluster.changing.wake_at(),
             Some(cluster.members.peers.wake_at()),
         ]
         .into_iter()

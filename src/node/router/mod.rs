@@ -7,6 +7,7 @@
 //!
 //!  one write            write       whose key, its version, W replicas; many at once: batch
 //!                       canvass     what a majority says first
+//!                       split       if its rows have other replicas than when they were put together
 //!  under a condition    motion      to the queue of its key, on whichever member
 //!                       decide      that queue
 //!  one read             read        R replicas, read repair; one copy alone: own_read
@@ -15,7 +16,7 @@
 //!  changes              watch       streams, which follow one replica of each key
 //!  how is the node      survey      asks every core
 //!  backups              backup      so does this
-//!  how is the cluster   census      asks every member
+//!  how is the cluster   census      asks every member; and orders to change it go to core 0
 //!  what takes too long  due
 //!  what comes of it     outcome
 //! ```
@@ -39,6 +40,7 @@ mod own_read;
 mod read;
 mod readers;
 pub(super) mod scan;
+mod split;
 pub(super) mod streams;
 pub(super) mod survey;
 pub(super) mod watch;
@@ -46,6 +48,7 @@ mod write;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use self::batch::Batch;
@@ -57,9 +60,11 @@ use self::outcome::Outcome;
 use self::own_read::OwnRead;
 use self::read::Reading;
 use self::scan::ScanRun;
+use self::split::Split;
 use self::survey::{Recipient, Survey};
 use self::watch::Watches;
 use self::write::Writing;
+use super::changing::Changing;
 use super::counters::Written;
 use super::healing::Healing;
 use super::mailbox::{Asker, Job, Place};
@@ -76,6 +81,8 @@ use crate::base::slices::Slice;
 use crate::base::slots::Slots;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::layout::Layout;
+use crate::cluster::quorum::{Need, places};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::rt::Rt;
 use crate::rt::net::Token;
@@ -115,6 +122,7 @@ pub(crate) struct Router {
 pub(crate) struct Cluster {
     pub members: Membership,
     pub healing: Healing,
+    pub changing: Changing,
     /// When requests are given up, by ticket. One queue, because all have the same timeout.
     deadlines: VecDeque<(Instant, u64)>,
     /// When reads and canvasses ask further replicas.
@@ -132,6 +140,7 @@ enum Waiting {
     Decision(Box<Decision>),
     Forwarded(Box<Forwarded>),
     Appeal(Box<Appeal>),
+    Split(Box<Split>),
     /// A request that is begun again in a moment.
     Paused(Box<dyn FnOnce(&mut Router)>),
     Batch(Batch),
@@ -148,6 +157,7 @@ impl Cluster {
     pub(crate) fn new(rt: &Rt, members: Membership) -> Cluster {
         Cluster {
             healing: Healing::new(rt, &members),
+            changing: Changing::new(),
             members,
             deadlines: VecDeque::new(),
             hedges: VecDeque::new(),
@@ -202,7 +212,7 @@ impl Router {
     /// Whether this asks for more replicas than W and R.
     pub(crate) fn asks_for_more(&self, level: Level) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| {
-            let usual = cluster.members.config.replicas_needed();
+            let usual = cluster.members.replicas_needed();
             let needed = level.needed(usual, cluster.members.copies());
             needed.is_some_and(|needed| needed > usual)
         })
@@ -247,8 +257,8 @@ impl Router {
     }
 
     /// Requests to a majority heed promises; the others are promised no order.
-    fn heed_of(&self, needed: u16) -> Heed {
-        match self.cluster.is_some() && 2 * needed > self.copies() {
+    fn heed_of(&self, needed: Need) -> Heed {
+        match self.cluster.is_some() && needed.is_majority() {
             true => Heed::Promises,
             false => Heed::Nothing,
         }
@@ -264,14 +274,38 @@ impl Router {
         &out[..count]
     }
 
-    fn enough_are_alive(&self, hash: KeyHash, needed: u16) -> Result<(), Failure> {
+    /// What a request in a cluster is planned by. While it holds that, this core's links stay marked with its epoch.
+    fn layout(&self) -> Option<Rc<Layout>> {
+        Some(Rc::clone(&self.cluster.as_ref()?.members.layout))
+    }
+
+    fn epoch(&self) -> u64 {
+        self.cluster
+            .as_ref()
+            .map_or(0, |cluster| cluster.members.layout.number)
+    }
+
+    /// For a round: a majority, or so many replicas if that is more.
+    fn at_least_majority(&self, count: u16) -> Need {
+        let Need { count: least, of } = Need::majority(self.copies());
+        Need {
+            count: count.clamp(least, of),
+            of,
+        }
+    }
+
+    fn enough_are_alive(&self, hash: KeyHash, needed: Need) -> Result<(), Failure> {
+        let Some(cluster) = &self.cluster else {
+            return Ok(());
+        };
         let mut targets = [NOBODY; REPLICAS_MAX];
-        let down = self
-            .targets(hash, &mut targets)
-            .iter()
-            .filter(|it| it.state == PeerState::Down);
-        match self.copies() - down.count() as u16 {
-            alive if alive < needed => Err(Failure::NotApplied { alive, needed }),
+        let targets = self.targets(hash, &mut targets);
+        let quorum = cluster
+            .members
+            .layout
+            .quorum(Slice::of(hash.token()), targets, needed);
+        match quorum.worst(places(targets, |it| it.state != PeerState::Down)) {
+            (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
             _ => Ok(()),
         }
     }
@@ -306,6 +340,7 @@ impl Router {
             Ask::Own(ask) => self.shards.serve(asker, ask),
             Ask::Backup(order) => self.backup_for(asker, *order),
             Ask::Census => self.survey_for(Recipient::Census(asker)),
+            Ask::Change(order) => self.change_for(asker, order),
             Ask::Snapshot => {
                 let snapshot = Box::new(self.snapshot());
                 self.reply(asker, Reply::Snapshot(snapshot));
@@ -329,11 +364,12 @@ impl Router {
 
     /// Ready when a log, a task or another core has something to say.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        // Both must be polled, so that each registers the waker.
+        // All must be polled, so that each registers the waker.
         let shards = self.shards.poll_any(cx);
         let cluster = self.cluster.as_ref();
         let healing = cluster.map_or(Poll::Pending, |cluster| cluster.healing.poll_any(cx));
-        match shards.is_ready() || healing.is_ready() {
+        let changing = cluster.map_or(Poll::Pending, |cluster| cluster.changing.poll_any(cx));
+        match shards.is_ready() || healing.is_ready() || changing.is_ready() {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
@@ -394,6 +430,7 @@ impl Router {
             }
             Asker::Decision(ticket) => self.on_step(ticket, reply),
             Asker::Appeal(ticket) => self.on_appeal(ticket, &reply),
+            Asker::Split(ticket) => self.on_split(ticket, &reply),
             Asker::Nobody => {}
             Asker::Gather(ticket) => {
                 if let Some((asker, reply)) = self.shards.gathered(ticket, reply) {
@@ -439,6 +476,7 @@ impl Router {
             }
             Reply::Json(json) => Ok(Outcome::Json(json)),
             Reply::Backup(report) => Ok(Outcome::Backup(report)),
+            Reply::Changed(changed) => Ok(Outcome::Changed(changed)),
             // Scans and surveys have slots of their own.
             _ => return,
         };
@@ -455,7 +493,7 @@ impl Router {
                 self.on_own_write(ticket, outcome);
             }
             (Some(Waiting::Paused(_)), _) => self.resume(ticket),
-            (Some(Waiting::Canvass(_)), reply) => self.on_vote(ticket, reply),
+            (Some(Waiting::Canvass(_)), reply) => self.on_vote(ticket, None, reply),
             (Some(Waiting::Survey(_)), Reply::Snapshot(snapshot)) => {
                 self.on_snapshot(ticket, &snapshot);
             }
@@ -490,12 +528,12 @@ impl Router {
             heard,
         } = arrived;
         if let Heard::Outbid(by) = heard {
-            self.note_outbid(ticket, by, what);
+            self.note_outbid(ticket, (node, by), what);
         }
         match what {
             What::Ping => {}
             What::Vitals => self.on_vitals(node, heard),
-            What::Canvass => self.on_vote(ticket, canvass::reply_of(heard)),
+            What::Canvass => self.on_vote(ticket, Some(node), canvass::reply_of(heard)),
             What::Decide => self.on_forwarded(ticket, heard),
             What::Write => self.on_write(ticket, write::event_of(node, &heard)),
             What::Full | What::Digest | What::Repair => {
@@ -503,17 +541,17 @@ impl Router {
             }
             What::Watch => self.on_watch_heard(ticket, heard),
             What::Page(stream) => self.on_peer_page(ticket, (node, stream), heard),
-            What::Handoff(_) | What::Comparison | What::Refill | What::Whole => {
+            What::Handover | What::Handoff(_) | What::Comparison | What::Refill | What::Whole => {
                 self.heal(ticket, node, what, heard)
             }
         }
     }
 
     /// Notes that the answer which a read or write is about to get comes with a higher promise.
-    fn note_outbid(&mut self, ticket: u64, by: Version, what: What) {
+    fn note_outbid(&mut self, ticket: u64, (node, by): (NodeId, Version), what: What) {
         match self.waiting.get_mut(ticket) {
             Some(Waiting::Reading(reading)) => reading.note_outbid(by, what),
-            Some(Waiting::Writing(writing)) => writing.note_outbid(by),
+            Some(Waiting::Writing(writing)) => writing.note_outbid(node, by),
             _ => {}
         }
     }
@@ -525,6 +563,7 @@ impl Router {
         let (members, healing) = (&mut cluster.members, &mut cluster.healing);
         match what {
             What::Handoff(at) => healing.on_handoff(&self.shards, (at, node), ticket, &heard),
+            What::Handover => cluster.changing.on_heard(ticket, heard),
             What::Refill => healing.on_refill(&mut self.shards, members, ticket, heard),
             What::Whole => healing.on_whole(&self.shards, members, ticket, &heard),
             _ => healing.on_compared(&self.shards, members, ticket, heard),

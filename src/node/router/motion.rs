@@ -18,6 +18,7 @@ use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
+use crate::cluster::quorum::Need;
 use crate::cluster::{PeerState, majority};
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Ask, Failure, Motion, Reply};
@@ -55,12 +56,13 @@ impl Router {
     }
 
     /// As [`Router::write_needed`], for a conditional write.
-    pub(crate) fn decision_needed(&self, level: Level) -> Result<u16, Denied> {
-        let (needed, least) = (self.write_needed(level)?, majority(self.copies()));
+    pub(crate) fn decision_needed(&self, level: Level) -> Result<Need, Denied> {
+        let (needed, least) = (self.write_needed(level)?.count, majority(self.copies()));
         if needed < least && level != Level::Default {
             return Err(Denied::Minority { least });
         }
-        self.may_use_fields().map(|()| needed.max(least))
+        self.may_use_fields()
+            .map(|()| self.at_least_majority(needed))
     }
 
     /// Has a conditional write carried out. The outcome goes to the asker.
@@ -68,10 +70,12 @@ impl Router {
         let hash = KeyHash::of(&motion.key);
         let shard = hash.shard(self.shards.owners.shards());
         let failure = match self.shards.is_ours(shard) {
-            true => match self.enough_are_alive(hash, motion.proposal.needed) {
-                Ok(()) => return self.forward(asker, motion, 0),
-                Err(failure) => failure,
-            },
+            true => {
+                match self.enough_are_alive(hash, self.at_least_majority(motion.proposal.needed)) {
+                    Ok(()) => return self.forward(asker, motion, 0),
+                    Err(failure) => failure,
+                }
+            }
             false => match self.shards.way_to(shard) {
                 Ok(core) => return self.shards.ask(core, asker, Ask::Decide(Box::new(motion))),
                 Err(failure) => failure,
@@ -101,7 +105,7 @@ impl Router {
     fn leader(&self, hash: KeyHash, from: usize) -> Option<(usize, NodeId)> {
         let members = &self.cluster.as_ref()?.members;
         let replicas = members
-            .ring
+            .layout
             .replicas(Slice::of(hash.token()))
             .iter()
             .copied();
@@ -189,7 +193,7 @@ impl Router {
         {
             let proposal = Proposal {
                 condition: Condition::Missed(entry.version),
-                needed: appeal.draft.needed,
+                needed: appeal.draft.needed.count,
                 change: entry,
             };
             self.decide(

@@ -5,7 +5,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::backups::Report;
 use crate::node::counters::Written;
-use crate::node::mesh::Failure;
+use crate::node::mesh::{Changed, Failure};
 use crate::node::peer::standing::NotServing;
 
 /// The outcome of a request that had to wait.
@@ -20,6 +20,7 @@ pub(crate) enum Outcome {
     Status(Purpose, Box<NodeStatus>),
     Backup(Box<Report>),
     Json(String),
+    Changed(Box<Changed>),
 }
 
 /// A batch that was written in part.
@@ -54,6 +55,7 @@ impl Outcome {
             | Outcome::Partly(_)
             | Outcome::Backup(_)
             | Outcome::Json(_)
+            | Outcome::Changed(_)
             | Outcome::Status(..) => 0,
         }
     }

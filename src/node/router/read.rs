@@ -25,8 +25,10 @@ use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
+use crate::cluster::REPLICAS_MAX;
+use crate::cluster::layout::Layout;
+use crate::cluster::quorum::Need;
 use crate::cluster::read::{self, Read};
-use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::counters::{Metric, Written};
 use crate::node::mailbox::{Asker, Place};
 use crate::node::mesh::{Ask, Failure, Heed, Reply};
@@ -42,10 +44,11 @@ const CHECK_ONE_IN: u32 = 16;
 /// A read on its way.
 pub(super) struct Reading {
     machine: Read,
+    _planned_by: Rc<Layout>,
     client: Asker,
     key: Box<[u8]>,
     hash: KeyHash,
-    needed: u16,
+    needed: Need,
     /// This node's shard is open and has not lost everything.
     has_rows: bool,
     own_lost: bool,
@@ -64,7 +67,7 @@ pub(super) struct Reading {
 /// What a read must achieve.
 struct Demand {
     /// Replicas that must have answered.
-    needed: u16,
+    needed: Need,
     /// An answer with an older version does not count.
     after: Version,
     /// This node's own copy cannot be read and may be the only one that has the key, so its absence elsewhere is no
@@ -92,7 +95,7 @@ impl Reading {
 }
 
 impl Demand {
-    fn of_client(needed: u16, after: Version) -> Demand {
+    fn of_client(needed: Need, after: Version) -> Demand {
         Demand {
             needed,
             after,
@@ -104,14 +107,14 @@ impl Demand {
 
 impl Router {
     /// Returns R for a request that asks for `level`, or why the request is refused.
-    pub(crate) fn read_needed(&self, level: Level) -> Result<u16, Denied> {
+    pub(crate) fn read_needed(&self, level: Level) -> Result<Need, Denied> {
         let Some(cluster) = &self.cluster else {
             return self.needed(level, 1);
         };
         let write = false;
         let serves = cluster.members.may_serve(write);
         serves.map_err(|why| Denied::NotServing { why, write })?;
-        self.needed(level, cluster.members.config.read_quorum)
+        self.needed(level, cluster.members.quorums.1)
     }
 
     /// Fails when too many reads are waiting: each may return a value of the maximum length.
@@ -127,7 +130,7 @@ impl Router {
     pub(crate) fn get<R>(
         &mut self,
         key: &[u8],
-        (needed, after): (u16, Version),
+        (needed, after): (Need, Version),
         place: Place,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Option<Result<R, Failure>> {
@@ -187,7 +190,7 @@ impl Router {
         &mut self,
         client: Asker,
         (key, hash): (&[u8], KeyHash),
-        (needed, after): (u16, Version),
+        (needed, after): (Need, Version),
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
         if self.cluster.is_some() && self.shards.is_ours(shard) {
@@ -215,7 +218,7 @@ impl Router {
         asker: Asker,
         key: Box<[u8]>,
         hash: KeyHash,
-        (needed, after): (u16, Version),
+        (needed, after): (Need, Version),
     ) {
         if self.reads_alone(hash, needed, after) {
             self.read_alone(asker, key, hash, after);
@@ -225,16 +228,14 @@ impl Router {
     }
 
     /// Whether this node's store alone answers such a read. The answer may still be too old ([`is_stale`]).
-    fn reads_alone(&mut self, hash: KeyHash, needed: u16, after: Version) -> bool {
+    fn reads_alone(&mut self, hash: KeyHash, needed: Need, after: Version) -> bool {
         let Some(cluster) = &mut self.cluster else {
             return true;
         };
         let members = &cluster.members;
         let (slice, me) = (Slice::of(hash.token()), members.config.me);
         let shard = hash.shard(self.shards.owners.shards());
-        needed == 1
-            && after == Version::ZERO
-            && members.ring.is_replica(slice, me)
+        needed.among(members.copies()) == 1 && after == Version::ZERO && members.layout.lists_of(slice, me) == [true; 2]
             && !members.is_partial(slice, me)
             && self.shards.has_rows(shard)
 // The only copy is a majority.
@@ -255,7 +256,10 @@ impl Router {
             return self.reply(client, Reply::Got(Err(failure)));
         }
         let demand = Demand {
-            needed: others,
+            needed: Need {
+                count: others,
+                of: others + 1,
+            },
             after: Version::ZERO,
             own_lost: true,
             repeats: 0,
@@ -265,7 +269,7 @@ impl Router {
 
     /// Reads a key of ours from a majority.
     pub(super) fn read_majority(&mut self, asker: Asker, key: &[u8], hash: KeyHash) {
-        let demand = Demand::of_client(majority(self.copies()), Version::ZERO);
+        let demand = Demand::of_client(Need::majority(self.copies()), Version::ZERO);
         self.start_read(asker, key, hash, demand);
     }
 
@@ -278,7 +282,9 @@ impl Router {
         };
         let members = &cluster.members;
         let mut targets = [NOBODY; REPLICAS_MAX];
-        let (count, partial) = members.readers(Slice::of(hash.token()), &mut targets);
+        let (slice, layout) = (Slice::of(hash.token()), Rc::clone(&members.layout));
+        let (count, partial) = members.readers(slice, &mut targets);
+        let quorum = layout.quorum(slice, &targets[..count], needed);
         let me = members.config.me;
         let own = targets[..count].first().is_some_and(|own| own.node == me);
         let has_rows = self
@@ -290,19 +296,20 @@ impl Router {
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
         let plan = read::Plan {
             targets: &targets[..count],
-            needed,
-            copies: members.copies(),
+            needed: needed.count,
+            copies: needed.of,
             after,
             own: own.then_some(me),
             partial,
-            check_all: needed == 1 && (drawn || cluster.chance.u32(..CHECK_ONE_IN) == 0),
+            check_all: quorum.is_one() && (drawn || cluster.chance.u32(..CHECK_ONE_IN) == 0),
         };
-        let machine = Read::start(&plan, &mut actions);
+        let machine = Read::of(&plan, quorum, &mut actions);
 
         let ticket = self.waiting.reserve();
         self.set_hedged_deadline(ticket);
         let reading = Box::new(Reading {
             machine,
+            _planned_by: layout,
             client,
             key: key.into(),
             hash,
@@ -429,7 +436,7 @@ impl Router {
         actions: &mut Vec<read::Action>,
     ) {
         if let read::Event::Failed(node) = event {
-            reading.own_lost |= reading.needed == 1 && reading.has_rows && self.is_me(node);
+            reading.own_lost |= reading.needed.count == 1 && reading.has_rows && self.is_me(node);
         }
         reading.machine.on(event, actions);
     }
@@ -485,16 +492,17 @@ impl Router {
 
     /// Takes in whether this node's own copy could be repaired.
     pub(super) fn on_own_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
+        let Some(me) = self.me() else {
+            return;
+        };
         if let Err(Failure::Outbid(by)) = outcome {
-            self.note_outbid(ticket, by, What::Repair);
+            self.note_outbid(ticket, (me, by), What::Repair);
         }
-        if let Some(me) = self.me() {
-            let event = match outcome.is_ok() {
-                true => read::Event::Repaired(me),
-                false => read::Event::RepairFailed(me),
-            };
-            self.on_read(ticket, event);
-        }
+        let event = match outcome.is_ok() {
+            true => read::Event::Repaired(me),
+            false => read::Event::RepairFailed(me),
+        };
+        self.on_read(ticket, event);
     }
 }
 

@@ -9,6 +9,9 @@
 //! What b has shown up to g counts, so R replicas have answered for every key, and the client notices nothing. The scan
 //! fails if no replica that is up can take over. A member that could not read on after some key is not asked for that
 //! again, but it may be once others have come further: it was perhaps restarted, and now it is their turn.
+//!
+//! Pages are asked for by the latest layout only: with a new epoch all readers are chosen anew, and so they are when one
+//! is lost while rows move.
 
 use super::streams::{Sources, Stream};
 use super::{Router, Waiting};
@@ -16,12 +19,15 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::cover;
+use crate::cluster::quorum::Need;
 use crate::node::mesh::Failure;
 use crate::node::peer::membership::Membership;
 
 /// The peers that take part in one scan.
-#[derive(Default)]
 pub(super) struct Readers {
+    needed: Need,
+    /// In which they were chosen.
+    epoch: u64,
     asked: Vec<Asked>,
     /// Who could not read on, and after which key that was.
     lost: Vec<(NodeId, Option<Box<[u8]>>)>,
@@ -35,6 +41,15 @@ struct Asked {
 }
 
 impl Readers {
+    pub(super) fn new(needed: Need, epoch: u64) -> Readers {
+        Readers {
+            needed,
+            epoch,
+            asked: Vec::new(),
+            lost: Vec::new(),
+        }
+    }
+
     /// Notes that a page has been asked for.
     pub(super) fn asked(&mut self, stream: usize, node: NodeId, deadline: Instant) {
         self.asked.push(Asked {
@@ -71,23 +86,46 @@ impl Readers {
 
 impl Router {
     /// Chooses which nodes read which slices, so that each key is read from `needed` replicas.
-    pub(super) fn sources(&mut self, needed: u16) -> Result<Sources, Failure> {
+    pub(super) fn sources(&mut self, needed: Need) -> Result<Sources, Failure> {
         let own_shards = self.shards.owners.shards();
-        let Some(cluster) = &mut self.cluster else {
-            return Ok(Sources::alone(own_shards));
+        match &mut self.cluster {
+            Some(cluster) => sources(&mut cluster.members, own_shards, needed, |_| false),
+            None => Ok(Sources::alone(own_shards)),
+        }
+    }
+
+    /// Chooses all readers anew if they are of an earlier epoch.
+    pub(super) fn follow_epoch(&mut self, ticket: u64) {
+        if matches!(self.waiting.get(ticket), Some(Waiting::Scan(run)) if run.readers.epoch != self.epoch())
+        {
+            self.choose_anew(ticket, None);
+        }
+    }
+
+    /// `lost`: a reader that has failed in this way, and is left out with all that have failed before.
+    fn choose_anew(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
+        let (own_shards, epoch) = (self.shards.owners.shards(), self.epoch());
+        let (Some(Waiting::Scan(run)), Some(cluster)) =
+            (self.waiting.get_mut(ticket), &mut self.cluster)
+        else {
+            return;
         };
-        let members = &mut cluster.members;
-        let readers = members.peers.readers();
-        let covered = members.covers.of(usize::from(needed), readers);
-        let covered = covered.map_err(|gap| Failure::Unavailable {
-            alive: gap.alive as u16,
-            needed,
-        })?;
-        let covered = covered.to_vec();
-        Ok(Sources {
-            streams: streams(members, own_shards, &covered),
-            copies: needed,
-        })
+        let readers = &mut run.readers;
+        if std::mem::replace(&mut readers.epoch, epoch) != epoch {
+            readers.lost.clear();
+        } else {
+            readers.lost.extend(lost.map(|(node, _)| (node, None)));
+        }
+        readers.asked.clear();
+        let is_barred = |node| readers.lost.iter().any(|(lost, _)| *lost == node);
+        match sources(&mut cluster.members, own_shards, readers.needed, is_barred) {
+            Ok(sources) => run.scan.begin_anew(sources),
+            Err(failure) => {
+                run.failure
+                    .get_or_insert(lost.map_or(failure, |(_, failure)| failure));
+                self.stirred.push(run.place.token);
+            }
+        }
     }
 
     /// Has other replicas read on in place of a member, which may be this one. If there are too few, the scan fails, and
@@ -101,6 +139,11 @@ impl Router {
             run.failure.get_or_insert(failure);
             return;
         };
+        if cluster.members.layout.next.is_some()
+            || cluster.members.layout.number != run.readers.epoch
+        {
+            return self.choose_anew(ticket, Some((node, failure)));
+        }
         let me = cluster.members.config.me;
         let Some(rest) = run.scan.lose((node != me).then_some(node)) else {
             return;
@@ -118,7 +161,7 @@ impl Router {
             (state, barred)
         });
         let readers: Vec<_> = readers.collect();
-        match members.covers.instead(&rest.slices, &readers) {
+        match members.covers[0].instead(&rest.slices, &readers) {
             Ok(covered) => {
                 let streams = streams(members, own_shards, &covered);
                 run.scan.read_on(streams, after);
@@ -129,6 +172,24 @@ impl Router {
             }
         }
     }
+}
+
+fn sources(
+    members: &mut Membership,
+    own_shards: u16,
+    needed: Need,
+    is_barred: impl Fn(NodeId) -> bool + Clone,
+) -> Result<Sources, Failure> {
+    let covered = members
+        .cover(needed, is_barred)
+        .map_err(|gap| Failure::Unavailable {
+            alive: gap.alive as u16,
+            needed: gap.needed as u16,
+        })?;
+    Ok(Sources {
+        streams: streams(members, own_shards, &covered),
+        copies: needed.among(members.copies()) + u16::from(members.layout.next.is_some()),
+    })
 }
 
 /// One stream for each shard of each node.

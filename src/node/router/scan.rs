@@ -20,6 +20,7 @@ use super::{Router, Waiting};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
 use crate::base::member::NodeId;
 use crate::cluster::merge::Disorder;
+use crate::cluster::quorum::Need;
 use crate::node::mailbox::{Asker, Place};
 use crate::node::mesh::Failure;
 use crate::node::peer::links::{Heard, What};
@@ -84,7 +85,7 @@ impl Router {
         place: Place,
         [from, to]: [Option<Cow<'_, [u8]>>; 2],
         rows_max: Option<u64>,
-        needed: u16,
+        needed: Need,
         writer: &'static RowWriter,
     ) -> Result<u64, Failure> {
         if self.scans >= SCANS_PER_CORE_MAX {
@@ -104,7 +105,7 @@ impl Router {
             flows: false,
             failure: None,
             counted: 0,
-            readers: Readers::default(),
+            readers: Readers::new(needed, self.epoch()),
         })));
         self.scans += 1;
         self.advance(ticket, SCAN_BUFFER_BYTES);
@@ -123,6 +124,7 @@ impl Router {
     /// Writes rows while there is room in the body, and requests the pages that are needed next. A scan that would grow
     /// the sum of what all scans hold beyond the limit fails before it has written anything.
     fn advance(&mut self, ticket: u64, bytes_max: usize) {
+        self.follow_epoch(ticket);
         let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket) else {
             return;
         };

@@ -178,6 +178,24 @@ impl Scan {
         Some(Rest { slices, after })
     }
 
+    /// Gives up all streams, and has these read on from where the slowest was.
+    pub(crate) fn begin_anew(&mut self, sources: Sources) {
+        let nodes: Vec<Option<NodeId>> = self
+            .sources
+            .streams
+            .iter()
+            .map(|stream| stream.node)
+            .collect();
+        if let Some(after) = nodes
+            .into_iter()
+            .filter_map(|node| Some(self.lose(node)?.after))
+            .min()
+        {
+            self.sources.copies = self.sources.copies.max(sources.copies).max(2);
+            self.read_on(sources.streams, after.as_deref());
+        }
+    }
+
     /// Adds streams that read on after this key.
     pub(crate) fn read_on(&mut self, streams: Vec<Stream>, after: Option<&[u8]>) {
         self.merge.extend(streams.len(), after);

@@ -177,13 +177,15 @@ impl Router {
     fn report(&mut self, to: Recipient, sum: Snapshot) {
         let rt = &self.shards.rt;
         let members = self.cluster.as_ref().map(|cluster| {
-            let (members, me) = (&cluster.members, cluster.members.config.me);
-            let all = members.config.topology.members().iter().enumerate();
-            let named = all.map(|(at, member)| (NodeId(at as u16), member.name.clone()));
+            let (members, roster) = (&cluster.members, &cluster.members.peers.roster);
             MembersStatus {
                 copies: cluster.members.copies(),
                 view: members.view(),
-                names: named.filter(|(node, _)| *node != me).collect(),
+                names: roster
+                    .others
+                    .iter()
+                    .map(|node| (*node, roster.name(*node).to_owned()))
+                    .collect(),
             }
         });
         let status = NodeStatus {
@@ -221,6 +223,7 @@ impl Router {
         let mut snapshot = self.shards.snapshot();
         if let Some(cluster) = &self.cluster {
             cluster.healing.add_to(&mut snapshot);
+            cluster.changing.add_to(&mut snapshot);
         }
         snapshot
     }

@@ -18,6 +18,7 @@
 //! gone does nothing.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use super::outcome::Denied;
 use super::{NOBODY, Router, Waiting};
@@ -26,9 +27,12 @@ use crate::base::level::Level;
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedRow, Row};
+use crate::base::slices::Slice;
 use crate::base::version::Version;
+use crate::cluster::REPLICAS_MAX;
+use crate::cluster::layout::Layout;
+use crate::cluster::quorum::Need;
 use crate::cluster::write::{self, Write};
-use crate::cluster::{REPLICAS_MAX, majority};
 use crate::node::counters::Written;
 use crate::node::mailbox::{Asker, Place};
 use crate::node::mesh::{Ask, Failure, Heed, Left, Reply};
@@ -46,52 +50,55 @@ pub(super) struct Draft {
     /// Of the first key.
     pub hash: KeyHash,
     pub shard: u16,
-    pub needed: u16,
+    pub needed: Need,
 }
 
 /// A write on its way to its replicas.
 pub(super) struct Writing {
     machine: Write,
+    _planned_by: Rc<Layout>,
     draft: Draft,
     version: Version,
     /// Replicas that have stored it under a higher promise, and the highest of those.
-    outbid: u16,
+    outbid: Vec<NodeId>,
     promised: Version,
     /// Who is owed a hint if the row of a round is chosen. Until then it must not outlive the disks that promised it.
     unhinted: Option<Vec<NodeId>>,
 }
 
 impl Writing {
-    pub(super) fn note_outbid(&mut self, by: Version) {
-        self.outbid += 1;
+    pub(super) fn note_outbid(&mut self, node: NodeId, by: Version) {
+        self.outbid.push(node);
         self.promised = self.promised.max(by);
     }
 }
 
 impl Router {
     /// Returns W for a request that asks for `level`, or why the request is refused.
-    pub(crate) fn write_needed(&self, level: Level) -> Result<u16, Denied> {
+    pub(crate) fn write_needed(&self, level: Level) -> Result<Need, Denied> {
         let Some(cluster) = &self.cluster else {
             return self.needed(level, 1);
         };
         let write = true;
         let serves = cluster.members.may_serve(write);
         serves.map_err(|why| Denied::NotServing { why, write })?;
-        self.needed(level, cluster.members.config.write_quorum)
+        self.needed(level, cluster.members.quorums.0)
     }
 
     /// The number of replicas that `level` means for this node.
-    pub(super) fn needed(&self, level: Level, default: u16) -> Result<u16, Denied> {
+    pub(super) fn needed(&self, level: Level, default: u16) -> Result<Need, Denied> {
         let copies = self.copies();
         let needed = level.needed(default, copies);
-        needed.ok_or(Denied::Level { copies })
+        needed
+            .map(|count| Need { count, of: copies })
+            .ok_or(Denied::Level { copies })
     }
 
     /// Writes one key; the version of the row says only whether it has fields. `Ok`: the outcome goes to `place` later.
     pub(crate) fn write(
         &mut self,
         row: Row<'_>,
-        needed: u16,
+        needed: Need,
         written: Written,
         place: Place,
     ) -> Result<(), Failure> {
@@ -105,7 +112,7 @@ impl Router {
     /// outcome later.
     pub(super) fn write_rows(
         &mut self,
-        (shard, needed): (u16, u16),
+        (shard, needed): (u16, Need),
         rows: &mut [Row<'_>],
         asker: Asker,
     ) -> Result<(), Failure> {
@@ -133,7 +140,7 @@ impl Router {
     pub(super) fn write_for(
         &mut self,
         client: Asker,
-        (shard, needed): (u16, u16),
+        (shard, needed): (u16, Need),
         rows: Vec<OwnedRow>,
     ) {
         let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
@@ -150,6 +157,9 @@ impl Router {
                 false => self.write_alone(&draft),
             };
         }
+        let Some(draft) = self.unless_split(draft) else {
+            return;
+        };
         if self.heed_of(needed) == Heed::Nothing || planted::is(Bug::StampedUnasked) {
             let version = self.shards.stamp();
             return self.start_write(draft, version, self.me());
@@ -161,7 +171,7 @@ impl Router {
     }
 
     /// Whether a write to so many replicas gets its version only when others have answered.
-    pub(crate) fn is_stamped_later(&self, needed: u16) -> bool {
+    pub(crate) fn is_stamped_later(&self, needed: Need) -> bool {
         self.heed_of(needed) != Heed::Nothing
     }
 
@@ -195,13 +205,18 @@ impl Router {
         let mut targets = [NOBODY; REPLICAS_MAX];
         let targets = self.targets(draft.hash, &mut targets);
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
-        let machine = Write::start(targets, draft.needed, door, &mut actions);
+        let Some(layout) = self.layout() else {
+            return self.reply(draft.client, Reply::Written(Err(Failure::Closed)));
+        };
+        let quorum = layout.quorum(Slice::of(draft.hash.token()), targets, draft.needed);
+        let machine = Write::to(targets, quorum, door, &mut actions);
         let ticket = self.waiting.reserve();
         self.set_deadline(ticket);
         let writing = Box::new(Writing {
             machine,
             version,
-            outbid: 0,
+            _planned_by: layout,
+            outbid: Vec::new(),
             promised: Version::ZERO,
             unhinted: matches!(draft.client, Asker::Decision(_)).then(Vec::new),
             draft,
@@ -230,7 +245,7 @@ impl Router {
         let event = match outcome {
             Ok(()) => write::Event::Applied(me),
             Err(Failure::Outbid(by)) => {
-                self.note_outbid(ticket, by, What::Write);
+                self.note_outbid(ticket, (me, by), What::Write);
                 write::Event::Applied(me)
             }
             Err(Failure::Full(_)) => write::Event::Refused(me, write::Refusal::Full),
@@ -284,15 +299,17 @@ impl Router {
             ..
         } = writing.draft;
         let outcome = match outcome {
-            write::Outcome::Stored { acks }
-                if writing.outbid > 0 && acks < majority(self.copies()) + writing.outbid =>
+            write::Outcome::Stored { .. }
+                if !writing.outbid.is_empty()
+                    && !writing.machine.has_majority_without(&writing.outbid) =>
             {
                 match client {
                     Asker::Decision(_) => Err(Failure::Outbid(writing.promised)),
                     _ => return self.appeal(writing.draft.clone()),
                 }
             }
-            _ => written(outcome, writing.version, needed).map_err(|why| self.blame(why, shard)),
+            _ => written(outcome, writing.version, needed.count)
+                .map_err(|why| self.blame(why, shard)),
         };
         for node in writing
             .unhinted
@@ -371,7 +388,9 @@ fn stamp<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Version) -> V
 pub(super) fn event_of(node: NodeId, heard: &Heard) -> write::Event {
     match heard {
         Heard::Written | Heard::Outbid(_) => write::Event::Applied(node),
-        Heard::Refused(Why::Busy) => write::Event::Refused(node, write::Refusal::Busy),
+        Heard::Refused(Why::Busy | Why::Outdated) => {
+            write::Event::Refused(node, write::Refusal::Busy)
+        }
         Heard::Refused(Why::Full) => write::Event::Refused(node, write::Refusal::Full),
         Heard::Refused(Why::Closed | Why::Unsupported) => {
             write::Event::Refused(node, write::Refusal::Closed)

@@ -26,7 +26,8 @@ impl Shards {
         let is_page = matches!(ask, Ask::Own(OwnCopy::Scan { .. } | OwnCopy::Follow(_)));
         self.in_flight[core] += usize::from(!is_page);
         self.counters.count(Metric::Forwarded);
-        let ticket = self.tickets.insert(Ticket::Asked(asker));
+        let touches_rows = matches!(&ask, Ask::Own(own) if !matches!(own, OwnCopy::Follow(_)));
+        let ticket = self.tickets.insert(Ticket::Asked(asker, touches_rows));
         self.port.send(core, Msg(Kind::Ask { ticket, ask }));
     }
 
@@ -40,7 +41,7 @@ impl Shards {
         let is_page = matches!(reply, Reply::Page(_) | Reply::Followed(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
         match self.tickets.remove(ticket) {
-            Some(Ticket::Asked(asker)) => Some((asker, reply)),
+            Some(Ticket::Asked(asker, _)) => Some((asker, reply)),
             _ => None,
         }
     }

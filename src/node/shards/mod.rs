@@ -17,6 +17,7 @@
 mod apply;
 mod ask;
 mod compare;
+mod fence;
 mod followers;
 pub(super) mod owners;
 mod pages;
@@ -50,6 +51,7 @@ use crate::store::shared::Shared;
 use crate::store::{Refused, Store};
 
 pub(crate) use self::apply::newest_of_each;
+pub(crate) use self::fence::Fence;
 
 /// Gives one core access to every shard of the node.
 pub(crate) struct Shards {
@@ -80,6 +82,8 @@ pub(crate) struct Shards {
     followers: Followers,
     /// Whether a shard of this core is being walked over for another member.
     comparing: Rc<Cell<bool>>,
+    /// Every read that has to wait holds it. A new one begins with each [`Fence`].
+    generation: Rc<()>,
 }
 
 /// One shard of this core.
@@ -100,8 +104,8 @@ pub(crate) struct Shut {
 
 /// What a ticket stands for.
 enum Ticket {
-    /// Something that another core does for the asker.
-    Asked(Asker),
+    /// Something that another core does for the asker. True: it reads or writes rows of this node's own copy.
+    Asked(Asker, bool),
     /// Rows on their way into our log.
     Logged {
         asker: Asker,
@@ -156,6 +160,7 @@ impl Shards {
             pages: Pages::default(),
             followers: Followers::default(),
             comparing: Rc::default(),
+            generation: Rc::default(),
         }
     }
 
@@ -360,7 +365,7 @@ impl Shards {
                 };
                 Some((asker, Reply::Got(got)))
             }
-            Ticket::Asked(_) | Ticket::Gather(_) => None,
+            Ticket::Asked(..) | Ticket::Gather(_) => None,
         }
     }
 
@@ -388,7 +393,9 @@ impl Shards {
         let is_large = bytes > HELD_BYTES_FREE || memory.is_crammed();
         let small = if is_large { 0 } else { bytes };
         memory.disk_reads.update(|sum| sum + small);
+        let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
+            let _held = generation;
             let room = (bytes * BODY_COPIES) as u64;
             let grant = match is_large {
                 true => rt.room().wait(&rt, room, ROOM_PATIENCE).await,
@@ -445,6 +452,20 @@ impl Shards {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
+    }
+
+    /// Bytes of all rows of this core, and of the tables that may have rows which were given up. A closed shard has some.
+    pub(crate) fn data_bytes(&self) -> (u64, u64) {
+        self.open()
+            .fold((self.closed().count() as u64, 0), |sum, (_, store)| {
+                let stats = store.stats();
+                let rows = if store.newest_version() == Version::ZERO {
+                    0
+                } else {
+                    stats.table_bytes + stats.memtable_bytes
+                };
+                (sum.0 + rows, sum.1 + store.unclean_bytes())
+            })
     }
 
     /// This core's counters with those of its shards and its cache.

@@ -22,6 +22,7 @@ struct Wanted {
     range: ScanRange,
     rows_max: usize,
     asker: Asker,
+    generation: Rc<()>,
 }
 
 impl Shards {
@@ -42,6 +43,7 @@ impl Shards {
             range,
             rows_max,
             asker,
+            generation: Rc::clone(&self.generation),
         });
         self.read_pages();
     }
@@ -68,6 +70,7 @@ impl Shards {
             let reading = Rc::clone(&self.pages.reading);
             reading.update(|count| count + 1);
             self.rt.start(async move {
+                let _held = wanted.generation;
                 let page = match wanted.rows_max {
                     // Only to hear whether all of the shard can be read.
                     0 => store.vouch(),

@@ -106,7 +106,9 @@ impl Shards {
         }
         let (store, keys) = (Rc::clone(store), owned());
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
+            let _held = generation;
             let mut version = Version::ZERO;
             for (count, key) in (1..).zip(&keys) {
                 let found = store.get_from_disk(key, KeyHash::of(key)).await;

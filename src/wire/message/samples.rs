@@ -264,6 +264,17 @@ pub(crate) fn all() -> Vec<Message<'static>> {
         unknown.to_vec(),
         orders(),
         observations(),
+        [
+            Epochs::Mark {
+                oldest: 4,
+                newest: 258,
+            },
+            Epochs::Ask(b"{}"),
+            Epochs::Answer(b"{}"),
+        ]
+        .map(Message::Epochs)
+        .to_vec(),
+        vec![Message::Refused { why: Why::Outdated }],
     ]
     .concat()
 }

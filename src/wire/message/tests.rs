@@ -38,7 +38,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
         let is_request =
-            samples::all()[..13].contains(&message) || matches!(kind, 0x10..=0x1f | 0x7f);
+            samples::all()[..13].contains(&message) || matches!(kind, 0x10..=0x27 | 0x7f);
         assert_eq!(message.is_answer(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }

@@ -111,6 +111,10 @@ messages += [
     ("Follow a prefix, and wait", 0x19, struct.pack("<BHQQ", 2, 3, 9, 258) + text(b"a")),
     ("Followed: four rows, and more", 0x99, struct.pack("<BQQ", 1, 9, 258) + rows(*four)),
     ("Followed: lost", 0x99, struct.pack("<BQQ", 2, 9, 258) + rows()),
+    ("Mark", 0x20, struct.pack("<QQ", 4, 258)),
+    ("Ask", 0x21, text(b"{}")),
+    ("Answer", 0xA1, text(b"{}")),
+    ("Refused: Outdated", 0x83, b"\x09"),
 ]
 
 for at, (title, kind, body) in enumerate(messages):

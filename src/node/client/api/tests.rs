@@ -281,6 +281,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST DELETE", "/delete", Some(Right::Write)),
     ("PUT DELETE", "/kv/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
+    ("POST DELETE", "/cluster", Some(Right::Admin)),
 ];
 
 #[test]

@@ -1,4 +1,4 @@
-//! Which shards a stream follows: one replica for each slice, this node where it is one.
+//! Which shards a stream follows: one replica for each slice, this node where it is one. While rows move, one of the old list.
 
 use crate::base::follow::Keys;
 use crate::base::hash::KeyHash;
@@ -28,15 +28,20 @@ pub(super) fn choose(
         alive: 0,
         needed: 1,
     };
-    let (me, peers) = (members.config.me, &members.peers);
+    let (me, peers, layout) = (members.config.me, &members.peers, &members.layout);
     let is_fit = |node: NodeId| {
-        (node == me || peers.is_current(node)) && barred.iter().all(|it| it.0.unwrap_or(me) != node)
+        (node == me || peers.is_observable(node))
+            && !layout.lost.contains(&node)
+            && barred.iter().all(|it| it.0.unwrap_or(me) != node)
     };
     if keys.exact {
         let (slice, mut replicas) = (Slice::of(hash.token()), [NOBODY; REPLICAS_MAX]);
         let (count, is_own_partial) = members.readers(slice, &mut replicas);
         let replicas = replicas[..count].iter().filter(|it| {
-            it.state != PeerState::Down && is_fit(it.node) && !(is_own_partial && it.node == me)
+            it.state != PeerState::Down
+                && is_fit(it.node)
+                && !(is_own_partial && it.node == me)
+                && layout.ring.is_replica(slice, it.node)
         });
         let node = replicas
             .min_by_key(|it| it.state != PeerState::Up)
@@ -58,6 +63,9 @@ pub(super) fn choose(
             true => (state, lacks),
             false => (PeerState::Down, lacks),
         });
-    let covered = members.covers.of(1, readers).map_err(|_| nobody)?.to_vec();
+    let covered = members.covers[0]
+        .of(1, readers)
+        .map_err(|_| nobody)?
+        .to_vec();
     Ok(streams(members, own_shards, &covered))
 }

@@ -1,0 +1,547 @@
+//! Pure. From an operator's order to the epoch that carries it out, or to the reason why it cannot begin.
+//!
+//! ```text
+//!  order ─▶ the new list ─▶ who sends what (`layout`) ─▶ what the nodes report: are they there, whole, empty, roomy?
+//! ```
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::REPLICAS_MAX;
+use super::epoch::{Epoch, List, Seat};
+use super::layout::Layout;
+use super::report::Report;
+use super::ring::ring_name;
+use super::vote::votes_needed;
+use crate::base::member::NodeId;
+use crate::base::planted::{self, Bug};
+use crate::base::slices::{SLICES, Slice, Slices};
+use crate::base::units::show_bytes;
+
+/// The body of `POST /cluster`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Order {
+    pub add: Vec<String>,
+    pub remove: Vec<String>,
+    /// Old and new name; the same for a member with a new disk.
+    pub replace: BTreeMap<String, String>,
+    /// `n`, `virtual_nodes`, or `zone:` and a name.
+    pub set: BTreeMap<String, Setting>,
+    /// Those of `remove` and `replace` whose disks are gone.
+    pub lost: Vec<String>,
+    pub dry_run: bool,
+    /// Go on although room is short, keys are lost, or a member that takes its own place has rows.
+    pub force: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "a setting is a whole number or a text")]
+pub enum Setting {
+    Number(u32),
+    Text(String),
+}
+
+/// Why a node has not reported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Silence {
+    pub why: String,
+    /// It is not known to run a program that knows epochs.
+    pub may_be_old: bool,
+}
+
+/// By name: all members, and those that the order brings.
+pub type Reports = BTreeMap<String, Result<Report, Silence>>;
+
+/// Why nothing was changed, or may not have been.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Declined {
+    /// The order makes no sense.
+    Bad(String),
+    Refused(String),
+    /// The same order will do in a while.
+    NotYet(String),
+    /// Too few members answer.
+    NotApplied(String),
+    /// Votes were on their way.
+    Unknown,
+}
+
+/// What an order comes to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub epoch: Epoch,
+    pub transfers: Vec<Transfer>,
+    /// A calm epoch with the same list, which must come first. Lists in the flags leave rows with members that have given them
+    /// up, and those would come back with their slices, although they were deleted since. Any epoch has them removed.
+    pub prelude: Option<Epoch>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub from: String,
+    pub to: String,
+    pub slices: usize,
+    /// An estimate.
+    pub bytes: u64,
+}
+
+impl Order {
+    /// Whether this member is removed or replaced.
+    fn drops(&self, name: &String) -> bool {
+        self.remove.contains(name) || self.replace.contains_key(name)
+    }
+
+    /// Spells all names as members do.
+    pub fn spelt(mut self) -> Result<Order, Declined> {
+        let spelt = |name: &String| {
+            let (host, port) = name.rsplit_once(':').unwrap_or_default();
+            let is_plain = host
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
+            match is_plain
+                && (1..=253).contains(&host.len())
+                && port.parse::<u16>().is_ok_and(|port| port > 0)
+            {
+                true => Ok(ring_name(name)),
+                false => Err(Declined::Bad(format!(
+                    "{name:.80?} is no member's name: write host:port"
+                ))),
+            }
+        };
+        for name in self
+            .add
+            .iter_mut()
+            .chain(&mut self.remove)
+            .chain(&mut self.lost)
+        {
+            *name = spelt(name)?;
+        }
+        let pairs = self
+            .replace
+            .iter()
+            .map(|(old, new)| Ok((spelt(old)?, spelt(new)?)));
+        self.replace = pairs.collect::<Result<_, _>>()?;
+        let mut names: Vec<&String> = self.newcomers().chain(&self.remove).collect();
+        names.extend(
+            self.replace
+                .iter()
+                .filter(|(old, new)| old != new)
+                .map(|(old, _)| old),
+        );
+        names.sort_unstable();
+        if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(Declined::Bad(format!("{} is named twice", pair[0])));
+        }
+        if names.is_empty() && self.set.is_empty() {
+            return Err(Declined::Bad(
+                "nothing to do: give add, remove, replace or set".to_owned(),
+            ));
+        }
+        if let Some(name) = self.lost.iter().find(|name| !self.drops(name)) {
+            return Err(Declined::Bad(format!(
+                "{name} is called lost, but neither removed nor replaced"
+            )));
+        }
+        let heirs = self.replace.iter().filter(|(old, new)| old == new);
+        self.lost.extend(heirs.map(|(old, _)| old.clone()));
+        self.lost.sort_unstable();
+        self.lost.dedup();
+        Ok(self)
+    }
+
+    /// The nodes that it takes in.
+    pub fn newcomers(&self) -> impl Iterator<Item = &String> {
+        self.add.iter().chain(self.replace.values())
+    }
+
+    /// In the words of the command.
+    #[must_use]
+    pub fn what(&self) -> String {
+        let all = |verb: &str, names: &[String]| {
+            (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")))
+        };
+        let replaced = self.replace.iter().map(|(old, new)| match old == new {
+            true => format!("replace {old}"),
+            false => format!("replace {old} {new}"),
+        });
+        let set = self
+            .set
+            .iter()
+            .map(|(name, value)| format!("set {name}={}", value.text()));
+        let parts = all("add", &self.add)
+            .into_iter()
+            .chain(all("remove", &self.remove));
+        parts
+            .chain(replaced)
+            .chain(set)
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+}
+
+impl Setting {
+    fn text(&self) -> String {
+        match self {
+            Setting::Number(number) => number.to_string(),
+            Setting::Text(text) => text.clone(),
+        }
+    }
+}
+
+/// `order`: as [`Order::spelt`] returns it.
+pub fn plan(now: &Epoch, order: &Order, reports: &Reports) -> Result<Plan, Declined> {
+    if now.next.is_some() {
+        return refused(format!(
+            "epoch {} is moving: {}; wait for it or cancel it",
+            now.number, now.what
+        ));
+    }
+    let case = Case {
+        now,
+        order,
+        reports,
+    };
+    let mut epoch = case.draft()?;
+    let (layout, names) = Layout::of(&epoch).map_err(Declined::Refused)?;
+    case.check_members(&epoch)?;
+    case.check_newcomers()?;
+    let transfers = case.transfers(&layout, &names)?;
+    case.check_receivers(&layout, &names, &transfers)?;
+    for seat in now
+        .voters()
+        .filter(|seat| case.member(&seat.name).is_some())
+    {
+        epoch.note_present(&seat.name);
+    }
+    let regains = |it: &Transfer| {
+        case.member(&it.to)
+            .is_some_and(|report| report.data_bytes > 0)
+    };
+    let may_have_leftovers =
+        now.number == 0 && now.list.seats.len() > usize::from(now.list.copies());
+    let prelude = (may_have_leftovers && transfers.iter().any(regains)).then(|| Epoch {
+        number: 1,
+        what: "clean up".to_owned(),
+        ..now.clone()
+    });
+    Ok(Plan {
+        epoch,
+        transfers,
+        prelude,
+    })
+}
+
+fn refused<T>(why: String) -> Result<T, Declined> {
+    Err(Declined::Refused(why))
+}
+
+struct Case<'a> {
+    now: &'a Epoch,
+    order: &'a Order,
+    reports: &'a Reports,
+}
+
+impl Case<'_> {
+    fn report(&self, name: &str) -> Option<&Report> {
+        self.reports.get(name)?.as_ref().ok()
+    }
+
+    /// The report of a member, if it comes from the data directory that is one.
+    fn member(&self, name: &str) -> Option<&Report> {
+        self.report(name)
+            .filter(|report| report.is_of(self.now, name))
+    }
+
+    /// Who goes must be a member, and who comes must be none.
+    fn check_names(&self) -> Result<(), Declined> {
+        let (now, order) = (self.now, self.order);
+        if let Some(name) = order
+            .remove
+            .iter()
+            .chain(order.replace.keys())
+            .find(|name| now.seat(name).is_none())
+        {
+            return refused(format!("{name} is no member"));
+        }
+        if let Some(name) = order
+            .newcomers()
+            .find(|name| now.seat(name).is_some() && !order.drops(name))
+        {
+            return refused(format!(
+                "{name} is a member; if it has a new disk: kvstore cluster replace {name}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The moving epoch.
+    fn draft(&self) -> Result<Epoch, Declined> {
+        self.check_names()?;
+        let (now, order) = (self.now, self.order);
+        let (mut next, mut last_number) = (now.list.clone(), now.last_number);
+        next.seats.retain(|seat| !order.drops(&seat.name));
+        let heirs = order.replace.iter().map(|(old, new)| (new, now.seat(old)));
+        for (name, before) in heirs.chain(order.add.iter().map(|name| (name, None))) {
+            let taken = || now.list.seats.iter().chain(&next.seats);
+            let mut turn = (1..=u8::MAX).map(|step| last_number.wrapping_add(step));
+            let Some(number) = turn.find(|number| taken().all(|seat| seat.number != *number))
+            else {
+                return refused("there are 256 members already: remove some first".to_owned());
+            };
+            last_number = number;
+            let (node, zone) = self
+                .report(name)
+                .map(|it| (it.node.clone(), it.zone.clone()))
+                .unwrap_or_default();
+            let since = now.number + 1;
+            let (zone, place) = match before {
+                Some(before) => (before.zone.clone(), before.place.clone()),
+                None if taken().any(|seat| seat.place == *name) => {
+                    (zone, format!("{name}#{since}"))
+                }
+                None => (zone, name.clone()),
+            };
+            let number = if planted::is(Bug::NumberReused) {
+                0
+            } else {
+                number
+            };
+            next.seats.push(Seat {
+                name: name.clone(),
+                zone,
+                place,
+                number,
+                node,
+                since,
+                had: 0,
+            });
+        }
+        next.seats.sort_by(|a, b| a.name.cmp(&b.name));
+        order
+            .set
+            .iter()
+            .try_for_each(|(name, value)| set(&mut next, name, &value.text()))?;
+        if next == now.list {
+            return refused(format!("{}: that is so already", order.what()));
+        }
+        Ok(Epoch {
+            number: now.number + 1,
+            next: Some(next),
+            lost: order.lost.clone(),
+            what: order.what(),
+            last_number,
+            ..now.clone()
+        })
+    }
+
+    fn check_members(&self, epoch: &Epoch) -> Result<(), Declined> {
+        if let Some(name) = self
+            .order
+            .lost
+            .iter()
+            .find(|name| self.member(name).is_some())
+        {
+            return refused(format!(
+                "{name} answers with the data directory that it had, so it is not lost"
+            ));
+        }
+        let answers = epoch
+            .voters()
+            .filter(|seat| self.member(&seat.name).is_some())
+            .count();
+        for seat in epoch.voters() {
+            if let Some(Err(Silence {
+                why,
+                may_be_old: true,
+            })) = self.reports.get(&seat.name)
+            {
+                let name = &seat.name;
+                return refused(format!(
+                    "{name} must run kvstore 0.7.0 or later before members can change: {why}"
+                ));
+            }
+        }
+        let all = epoch.list.seats.len();
+        let needed = votes_needed(all, epoch.has_heir());
+        if answers < needed {
+            return Err(no_majority(answers, all, needed));
+        }
+        let copies = epoch.next.as_ref().map_or(0, List::copies);
+        for seat in epoch.members() {
+            let (name, Some(report)) = (&seat.name, self.report(&seat.name)) else {
+                continue;
+            };
+            if report.is_partial && self.order.lost.is_empty() && seat.since < epoch.number {
+                return Err(Declined::NotYet(format!(
+                    "{name} still sends or is sent missing rows; if it waits for a member that is gone, remove that with -lost"
+                )));
+            }
+            let stays = epoch
+                .next
+                .as_ref()
+                .is_some_and(|next| next.seat(name).is_some());
+            let (verb, most) = match report.quorums {
+                (w, r) if w >= r => ("writes with W", w),
+                (_, r) => ("reads with R", r),
+            };
+            if stays && most > copies && copies < epoch.list.copies() {
+                return refused(format!(
+                    "{name} {verb}={most}, N={copies} could never satisfy it"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_newcomers(&self) -> Result<(), Declined> {
+        for name in self.order.newcomers() {
+            let report = match self.reports.get(name) {
+                Some(Ok(report)) => report,
+                Some(Err(Silence { why, .. })) => {
+                    return refused(format!("{name} cannot be taken in: {why}"));
+                }
+                None => return refused(format!("{name} was not asked")),
+            };
+            if !report.is_free {
+                return refused(format!(
+                    "{name} serves in another cluster: start it with -join and an empty -dir"
+                ));
+            }
+            let is_forced =
+                self.order.force && self.now.seat(name).is_some() && report.era == self.now.era;
+            if report.data_bytes > 0 && !is_forced
+                || self.now.members().any(|seat| seat.node == report.node)
+            {
+                let bytes = show_bytes(report.data_bytes);
+                return refused(format!(
+                    "{name} has {bytes} of its own: start it with an empty -dir"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn transfers(&self, layout: &Layout, names: &[&str]) -> Result<Vec<Transfer>, Declined> {
+        let is_gone = |slice: &Slice| {
+            layout
+                .ring
+                .replicas(*slice)
+                .iter()
+                .all(|node| layout.lost.contains(node))
+        };
+        let gone = Slice::all().filter(is_gone).count();
+        if gone > 0 && !self.order.force {
+            return refused(format!(
+                "the keys of {gone} of {SLICES} slices have no other copy; -force gives them up"
+            ));
+        }
+        let kept = layout.ring.load().slices;
+        let transfers = layout.moves().into_iter().map(|it| {
+            let (from, slices) = (names[it.from.index()], it.slices.len());
+            let Some(report) = self.member(from) else {
+                return refused(format!(
+                    "{from} is down and may have writes that no other has. Start it or, if its disk is gone for good, \
+                     remove or replace it with -lost"
+                ));
+            };
+            let bytes = report.data_bytes / kept[it.from.index()].max(1) as u64 * slices as u64;
+            Ok(Transfer { from: from.to_owned(), to: names[it.to.index()].to_owned(), slices, bytes })
+        });
+        transfers.collect()
+    }
+
+    fn check_receivers(
+        &self,
+        layout: &Layout,
+        names: &[&str],
+        transfers: &[Transfer],
+    ) -> Result<(), Declined> {
+        for (node, name) in (0..).map(NodeId).zip(names) {
+            let gained: Slices = Slice::all()
+                .filter(|slice| layout.lists_of(*slice, node) == [false, true])
+                .collect();
+            let is_new = self.order.newcomers().any(|new| new == name);
+            let report = if is_new {
+                self.report(name)
+            } else {
+                self.member(name)
+            };
+            let gets = transfers.iter().filter(|it| it.to == *name);
+            let Some(report) = report else {
+                if gets.count() > 0 || !gained.is_empty() {
+                    return refused(format!("{name} is down and would get rows: start it"));
+                }
+                continue;
+            };
+            if report.unclean.meets(&gained) && !is_new {
+                return Err(Declined::NotYet(format!(
+                    "{name} still removes rows that it would get again"
+                )));
+            }
+            // What several send for one slice is kept once.
+            let (slices, bytes) = gets.fold((0, 0), |sum, it| {
+                (sum.0 + it.slices as u64, sum.1 + it.bytes)
+            });
+            let bytes = bytes / slices.max(1) * gained.len() as u64;
+            if let Some(free) = report
+                .free_bytes
+                .filter(|free| *free < bytes && !self.order.force)
+            {
+                let (free, bytes) = (show_bytes(free), show_bytes(bytes));
+                return refused(format!(
+                    "{name} has {free} free and would get {bytes}; -force goes on"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Report {
+    /// Whether it comes from the member of this name, and in this epoch.
+    #[must_use]
+    pub fn is_of(&self, epoch: &Epoch, name: &str) -> bool {
+        let is_seated = epoch.seat(name).is_some_and(|seat| seat.is_of(&self.node));
+        is_seated && self.is_member && (self.era, self.number) == (epoch.era, epoch.number)
+    }
+}
+
+#[must_use]
+pub fn no_majority(answers: usize, all: usize, needed: usize) -> Declined {
+    let verb = if answers == 1 { "answers" } else { "answer" };
+    Declined::NotApplied(format!(
+        "nothing was changed: {answers} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
+         start those that are left with -reform"
+    ))
+}
+
+fn set(list: &mut List, name: &str, value: &str) -> Result<(), Declined> {
+    let number = |most: u32| {
+        let number = value
+            .parse()
+            .ok()
+            .filter(|number| (1..=most).contains(number));
+        number.ok_or_else(|| Declined::Bad(format!("{name} is a whole number from 1 to {most}")))
+    };
+    match (name, name.strip_prefix("zone:").map(ring_name)) {
+        ("n", _) => list.n = number(REPLICAS_MAX as u32)? as u16,
+        ("virtual_nodes" | "virtual-nodes", _) => {
+            list.virtual_nodes = number(super::ring::VIRTUAL_NODES_MAX)?
+        }
+        (_, Some(member)) => match list.seats.iter_mut().find(|seat| seat.name == member) {
+            Some(seat) => value.clone_into(&mut seat.zone),
+            None => return refused(format!("{member:.80?} is no member")),
+        },
+        _ => {
+            return Err(Declined::Bad(format!(
+                "{name:.80?} cannot be set; n, virtual-nodes and zone:HOST:PORT can"
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

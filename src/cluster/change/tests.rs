@@ -1,0 +1,236 @@
+//! What becomes of orders: their plans, and the words of each refusal.
+
+use super::*;
+use crate::cluster::epoch::spelt;
+use crate::cluster::ring::{Member, Ring, Topology};
+
+const GB: u64 = 1 << 30;
+
+fn node(name: &str) -> u128 {
+    name.as_bytes()[0].into()
+}
+
+/// Three members of 12 GB, and `d:1`, which waits.
+fn calm() -> (Epoch, Reports) {
+    let members = ["a:1", "b:1", "c:1"].map(|name| Member {
+        name: name.to_owned(),
+        zone: String::new(),
+    });
+    let epoch = Epoch::first(
+        7,
+        &Topology::new(members.into(), 3, 10).unwrap(),
+        3,
+        |name| Some(node(name)),
+    );
+    let report = |name: &str| {
+        let is_member = name != "d:1";
+        let data_bytes = u64::from(is_member) * 12 * GB;
+        let report = Report {
+            node: spelt(node(name)),
+            era: 7,
+            is_member,
+            is_free: !is_member,
+            data_bytes,
+            quorums: (2, 2),
+            ..Report::default()
+        };
+        (name.to_owned(), Ok(report))
+    };
+    (epoch, ["a:1", "b:1", "c:1", "d:1"].map(report).into())
+}
+
+fn planned((epoch, reports): &(Epoch, Reports), order: &str) -> Result<Plan, Declined> {
+    plan(
+        epoch,
+        &serde_json::from_str::<Order>(order).unwrap().spelt()?,
+        reports,
+    )
+}
+
+fn with(name: &str, change: impl FnOnce(&mut Report)) -> (Epoch, Reports) {
+    let (epoch, mut reports) = calm();
+    change(reports.get_mut(name).unwrap().as_mut().unwrap());
+    (epoch, reports)
+}
+
+fn without(names: &[&str], may_be_old: bool) -> (Epoch, Reports) {
+    let (epoch, mut reports) = calm();
+    for name in names {
+        reports.insert(
+            (*name).to_owned(),
+            Err(Silence {
+                why: "it does not answer".to_owned(),
+                may_be_old,
+            }),
+        );
+    }
+    (epoch, reports)
+}
+
+const ADD: &str = r#"{"add":["D:1"]}"#;
+
+#[test]
+fn refusals_say_what_to_do() {
+    let moving = (planned(&calm(), ADD).unwrap().epoch, calm().1);
+    for (cluster, order, words) in [
+        (
+            moving,
+            ADD,
+            "epoch 1 is moving: add d:1; wait for it or cancel it",
+        ),
+        (
+            without(&["b:1", "c:1"], false),
+            ADD,
+            "nothing was changed: 1 of 3 members answers, 2 are needed",
+        ),
+        (
+            without(&["c:1"], false),
+            ADD,
+            "c:1 is down and may have writes that no other has. Start it",
+        ),
+        (
+            without(&["c:1"], true),
+            ADD,
+            "c:1 must run kvstore 0.7.0 or later",
+        ),
+        (
+            without(&["d:1"], true),
+            ADD,
+            "d:1 cannot be taken in: it does not answer",
+        ),
+        (
+            without(&["b:1"], false),
+            r#"{"remove":["c:1"]}"#,
+            "b:1 is down and would get rows",
+        ),
+        (
+            with("c:1", |it| it.is_partial = true),
+            ADD,
+            "c:1 still sends or is sent missing rows",
+        ),
+        (
+            with("d:1", |it| it.data_bytes = 12 * GB),
+            ADD,
+            "d:1 has 12.0 GB of its own: start it with an empty -dir",
+        ),
+        (
+            with("d:1", |it| it.is_free = false),
+            ADD,
+            "d:1 serves in another cluster",
+        ),
+        (
+            with("d:1", |it| it.free_bytes = Some(GB)),
+            ADD,
+            "d:1 has 1.0 GB free and would get ",
+        ),
+        (
+            with("a:1", |it| it.quorums = (3, 1)),
+            r#"{"set":{"n":2}}"#,
+            "a:1 writes with W=3, N=2 could never satisfy it",
+        ),
+    ] {
+        let declined = format!("{:?}", planned(&cluster, order).expect_err(order));
+        assert!(declined.contains(words), "{order}: {declined}");
+    }
+    let tight = with("d:1", |it| it.free_bytes = Some(GB));
+    assert!(planned(&tight, r#"{"add":["d:1"],"force":true}"#).is_ok());
+}
+
+#[test]
+fn orders_that_make_no_sense_are_refused() {
+    for (order, words) in [
+        (
+            r#"{"replace":{"c:1":"c:1"}}"#,
+            "c:1 answers with the data directory that it had",
+        ),
+        (
+            r#"{"add":["c:1"]}"#,
+            "c:1 is a member; if it has a new disk: kvstore cluster replace c:1",
+        ),
+        (r#"{"remove":["d:1"]}"#, "d:1 is no member"),
+        (
+            r#"{"remove":["a:1","b:1","c:1"]}"#,
+            "a cluster has 1 to 256 members, not 0",
+        ),
+        (r#"{"set":{"n":3}}"#, "set n=3: that is so already"),
+        (r#"{"set":{"n":9}}"#, "n is a whole number from 1 to 8"),
+        (r#"{"set":{"w":2}}"#, "cannot be set"),
+        (
+            r#"{"set":{"zone:a:1":"a b"}}"#,
+            "allowed are visible ASCII characters",
+        ),
+        (r#"{"add":["d"]}"#, "is no member's name: write host:port"),
+        (r#"{"add":["d\r\n:1"]}"#, "is no member's name"),
+        (r#"{"add":["d:1","d:01"]}"#, "d:1 is named twice"),
+        (
+            r#"{"add":["d:1"],"lost":["c:1"]}"#,
+            "c:1 is called lost, but neither removed nor replaced",
+        ),
+        ("{}", "nothing to do"),
+    ] {
+        let declined = format!("{:?}", planned(&calm(), order).expect_err(order));
+        assert!(declined.contains(words), "{order}: {declined}");
+    }
+}
+
+#[test]
+fn who_takes_a_place_gets_the_rows_of_that_member_alone() {
+    let Plan {
+        epoch, transfers, ..
+    } = planned(&calm(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
+    let (from, to) = ("c:1".to_owned(), "d:1".to_owned());
+    assert_eq!(
+        transfers,
+        [Transfer {
+            from,
+            to,
+            slices: SLICES,
+            bytes: 12 * GB
+        }]
+    );
+    let [old, new] =
+        [&epoch.list, epoch.next.as_ref().unwrap()].map(|list| list.topology().unwrap());
+    assert_eq!(Ring::new(&old), Ring::new(&new));
+    assert_eq!(Topology::of_fields(&new.fields()), Some(new));
+    assert_eq!(
+        epoch.members().map(|seat| seat.number).collect::<Vec<_>>(),
+        [0, 1, 2, 3]
+    );
+}
+
+#[test]
+fn a_slice_comes_back_only_when_its_old_rows_are_gone() {
+    let (_, mut reports) = calm();
+    let mut four = planned(&calm(), ADD).unwrap().epoch.ended(true);
+    for report in reports.values_mut().flatten() {
+        (report.number, report.is_member) = (four.number, true);
+    }
+    let remove = r#"{"remove":["d:1"]}"#;
+    assert_eq!(
+        planned(&(four.clone(), reports.clone()), remove)
+            .unwrap()
+            .prelude,
+        None
+    );
+    let mut unclean = reports.clone();
+    unclean.get_mut("a:1").unwrap().as_mut().unwrap().unclean = Slices::ALL;
+    assert!(matches!(
+        planned(&(four.clone(), unclean), remove),
+        Err(Declined::NotYet(_))
+    ));
+    // By flags, nobody knows what is left where.
+    four.number = 0;
+    four.list.seats.iter_mut().for_each(|seat| seat.since = 0);
+    reports
+        .values_mut()
+        .flatten()
+        .for_each(|report| report.number = 0);
+    let prelude = planned(&(four.clone(), reports), remove)
+        .unwrap()
+        .prelude
+        .unwrap();
+    assert_eq!(
+        (prelude.number, prelude.list, prelude.next),
+        (1, four.list, None)
+    );
+}

@@ -1,0 +1,290 @@
+//! The failure detector, in stories and by its rules.
+
+use super::super::tests::node;
+use super::*;
+use crate::base::golden;
+use std::fmt::Write;
+
+const ME: NodeId = NodeId(0);
+
+fn ms(time: u64) -> Instant {
+    Instant(time * 1_000_000)
+}
+
+fn in_ms(time: Instant) -> u64 {
+    time.0 / 1_000_000
+}
+
+/// A detector, its time, and what it said.
+struct Story {
+    detector: Detector,
+    members: u16,
+    now: u64,
+    said: String,
+}
+
+impl Story {
+    fn new(members: u16) -> Story {
+        Story {
+            detector: Detector::new(usize::from(members), ME, ms(0)),
+            members,
+            now: 0,
+            said: String::new(),
+        }
+    }
+
+    fn tick(&mut self) {
+        for change in self.detector.tick(ms(self.now)) {
+            let Change {
+                node,
+                from,
+                to,
+                cause,
+                lasted,
+            } = change;
+            writeln!(
+                self.said,
+                "{} {node} {from:?} -> {to:?}, {cause:?} {}",
+                self.now,
+                lasted.as_millis()
+            )
+            .expect("a string takes all");
+        }
+    }
+
+    /// Lets time pass, with a tick whenever one is due. The nodes in `answering` send a pong every half second, but
+    /// not at the present moment.
+    fn run(&mut self, until: u64, answering: &[NodeId]) {
+        while self.now < until {
+            let ping = (self.now / 500 + 1) * 500;
+            let due = in_ms(self.detector.wake_at()).max(self.now);
+            self.now = until.min(ping).min(due);
+            if self.now == ping {
+                for node in answering {
+                    self.detector.on(ms(ping), *node, Event::Pong);
+                }
+            }
+            if self.now == due {
+                self.tick();
+                assert!(self.detector.wake_at() > ms(self.now), "it would spin");
+            }
+        }
+    }
+
+    fn line(&mut self, line: &str) {
+        let mut words = line.split(' ');
+        let verb = words.next().expect("a verb");
+        let mut time = || words.next().expect("a time").parse().expect("ms");
+        let event = match verb {
+            "until" => {
+                let until = time();
+                let answering: Vec<NodeId> = words.map(node).collect();
+                return self.run(until, &answering);
+            }
+            "pause" => {
+                self.now = time();
+                return;
+            }
+            "heard" => Event::Heard,
+            "pong" => Event::Pong,
+            "refused" => Event::Refused,
+            "lost" => Event::Lost,
+            _ => panic!("{line}"),
+        };
+        for word in words {
+            self.detector.on(ms(self.now), node(word), event);
+        }
+    }
+
+    fn end(mut self) -> String {
+        write!(self.said, "{}:", self.now).expect("a string takes all");
+        for node in (1..self.members).map(NodeId) {
+            write!(self.said, " {node} {:?},", self.detector.state(node))
+                .expect("a string takes all");
+        }
+        let due = in_ms(self.detector.wake_at());
+        writeln!(self.said, " tick due at {due}").expect("a string takes all");
+        self.said
+    }
+}
+
+#[test]
+fn golden_stories() {
+    golden::check_stories("health", |lines| {
+        let members = lines[0].strip_prefix("members ").expect("members");
+        let mut story = Story::new(members.parse().expect("a number"));
+        lines[1..].iter().for_each(|line| story.line(line));
+        story.end()
+    });
+}
+
+/// What happened to one peer, recorded apart from the detector to check it against the rules.
+#[derive(Clone, Default)]
+struct Seen {
+    /// Refused and Lost since the peer was last heard, in order.
+    failures: Vec<Event>,
+    heard: Option<u64>,
+    /// Since it went Down.
+    pongs: usize,
+    downs: Vec<u64>,
+}
+
+impl Seen {
+    fn take(&mut self, now: u64, event: Event, stood_still: bool) {
+        match event {
+            Event::Heard | Event::Pong => {
+                self.failures.clear();
+                self.heard = Some(now);
+                self.pongs += usize::from(event == Event::Pong);
+            }
+            Event::Refused if stood_still => {}
+            _ => self.failures.push(event),
+        }
+    }
+
+    fn is_dead_by_failures(&self) -> bool {
+        let refused = self.failures.iter().filter(|e| **e == Event::Refused);
+        let lost_at = self.failures.iter().position(|e| *e == Event::Lost);
+        refused.count() >= 2
+            || lost_at.is_some_and(|at| self.failures[at..].contains(&Event::Refused))
+    }
+
+    /// `silent_from`: when silence last began to count, as the peer was heard, forgiven or started.
+    fn check(&mut self, now: u64, from: PeerState, to: PeerState, silent_from: u64) {
+        let silent = now - silent_from;
+        let flapping = self.downs.len() >= 3 && {
+            let last = &self.downs[self.downs.len() - 3..];
+            last[2] - last[0] <= 30_000
+        };
+        match (from, to) {
+            (PeerState::Up, PeerState::Up) => {
+                assert!(!self.is_dead_by_failures());
+                assert!(silent < if self.heard.is_some() { 1500 } else { 3000 });
+            }
+            (PeerState::Suspect, PeerState::Suspect) => {
+                assert!(!self.is_dead_by_failures() && silent < 3000);
+            }
+            (PeerState::Up, PeerState::Suspect) => {
+                assert!(self.heard.is_some() && (1500..3000).contains(&silent));
+            }
+            (PeerState::Suspect, PeerState::Up) => assert_eq!(self.heard, Some(silent_from)),
+            (PeerState::Up | PeerState::Suspect, PeerState::Down) => {
+                assert!(self.is_dead_by_failures() || silent >= 3000);
+            }
+            (PeerState::Down, PeerState::Up) => {
+                assert!(self.pongs >= if flapping { 4 } else { 2 });
+                assert_eq!(self.heard, Some(silent_from));
+            }
+            (PeerState::Down, PeerState::Down) => {}
+            (PeerState::Down, PeerState::Suspect) => panic!("Down is left by pongs alone"),
+        }
+        if to == PeerState::Down && from != to {
+            self.downs.push(now);
+            self.pongs = 0;
+        }
+    }
+}
+
+/// Any events at any times, late ticks included: every transition is one the rules allow, none is missed.
+#[test]
+fn random_lives_obey_the_rules() {
+    let mut transitions = [[0u32; 3]; 3];
+    for seed in 0..300 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let members = rng.usize(2..6);
+        let me = NodeId(rng.u16(..members as u16));
+        let mut detector = Detector::new(members, me, ms(0));
+        let mut seen = vec![Seen::default(); members];
+        let (mut now, mut ticked, mut forgiven) = (0, 0, 0);
+        let mut talkative = rng.u32(1..100);
+        for _ in 0..2000 {
+            if rng.u32(..50) == 0 {
+                talkative = rng.u32(1..100);
+            }
+            now += rng.u64(..100);
+            let node = NodeId(rng.u16(..members as u16));
+            let event = match rng.u32(..100) {
+                n if n < talkative => [Event::Heard, Event::Pong][rng.usize(..2)],
+                n if n % 8 == 0 => [Event::Refused, Event::Lost][rng.usize(..2)],
+                _ => {
+                    now = (now + rng.u64(..400)).min(in_ms(detector.wake_at()).max(now));
+                    if rng.u32(..100) == 0 {
+                        now += rng.u64(..5000);
+                    }
+                    if now - ticked > 1000 {
+                        forgiven = now;
+                    }
+                    ticked = now;
+                    let before: Vec<PeerState> = states(&detector, members);
+                    detector.tick(ms(now));
+                    assert!(detector.wake_at() > ms(now));
+                    assert!(detector.wake_at() <= ms(now + 500));
+                    for node in (0..members).filter(|node| *node != me.index()) {
+                        let (from, to) = (before[node], detector.state(NodeId(node as u16)));
+                        let silent_from = seen[node].heard.unwrap_or(0).max(forgiven);
+                        seen[node].check(now, from, to, silent_from);
+                        transitions[from as usize][to as usize] += 1;
+                    }
+                    continue;
+                }
+            };
+            let before = states(&detector, members);
+            detector.on(ms(now), node, event);
+            let after = states(&detector, members);
+            for other in (0..members).filter(|other| *other != node.index()) {
+                assert_eq!(before[other], after[other], "seed {seed}: not its event");
+            }
+            assert_eq!(after[me.index()], PeerState::Up, "seed {seed}");
+            if node != me {
+                let (from, to) = (before[node.index()], after[node.index()]);
+                let seen = &mut seen[node.index()];
+                seen.take(now, event, now - ticked > 1000);
+                transitions[from as usize][to as usize] += 1;
+                // Silence is judged by ticks alone, so an event is checked as if there had been none.
+                seen.check(now, from, to, now);
+            }
+        }
+    }
+    for (from, row) in transitions.iter().enumerate() {
+        for (to, count) in row.iter().enumerate() {
+            let forbidden = (from, to) == (2, 1);
+            assert!(
+                forbidden || *count > 100,
+                "{from} -> {to} happened {count} times"
+            );
+        }
+    }
+}
+
+fn states(detector: &Detector, members: usize) -> Vec<PeerState> {
+    (0..members as u16)
+        .map(|node| detector.state(NodeId(node)))
+        .collect()
+}
+
+/// Whatever happened before, silence brings everybody down and two to four pongs bring everybody back.
+#[test]
+fn every_life_can_end_and_resume() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut story = Story::new(4);
+        for _ in 0..rng.u32(..60) {
+            let event = [Event::Heard, Event::Pong, Event::Refused, Event::Lost][rng.usize(..4)];
+            story
+                .detector
+                .on(ms(story.now), NodeId(rng.u16(..4)), event);
+            let until = story.now + rng.u64(..900);
+            story.run(until, &[]);
+        }
+        let silence = story.now + 3000;
+        story.run(silence, &[]);
+        let peers = [1, 2, 3].map(NodeId);
+        for node in peers {
+            assert_eq!(story.detector.state(node), PeerState::Down, "seed {seed}");
+        }
+        story.run(silence + 2000, &peers);
+        for node in peers {
+            assert_eq!(story.detector.state(node), PeerState::Up, "seed {seed}");
+        }
+    }
+}

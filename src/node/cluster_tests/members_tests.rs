@@ -1,0 +1,231 @@
+//! Members come and go: the rows follow, flags count no more, and nobody serves from a directory that has been left behind.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::super::tests::{get, post, put};
+use super::{A, B, C, SOON, Town, fill, ip_of};
+
+const KEYS: usize = 400;
+pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
+
+/// A and B are members with so many copies of each key, and C waits.
+pub(super) fn pair(seed: u64, copies: usize) -> Town {
+    let mut town = Town::new(seed);
+    (town.members, town.copies, town.quorum) = (2, copies, copies.min(2) as u16);
+    (A..=C).for_each(|node| town.boot(node));
+    (A..=B).for_each(|node| town.until(node, "\"status\":\"ok\""));
+    town
+}
+
+impl Town {
+    pub(super) fn order(&self, node: u16, order: &str) {
+        let answer = self.ask(node, &post("/cluster", order));
+        assert!(
+            answer.starts_with("202 "),
+            "{}: {order}: {answer}",
+            self.seed()
+        );
+    }
+
+    /// Has the order carried out to its end.
+    fn change(&self, node: u16, order: &str) {
+        let before = self.metric(node, "epoch");
+        self.order(node, order);
+        self.world.run_for(SOON);
+        assert_eq!(
+            self.metric(node, "epoch"),
+            before + 2,
+            "{}: {order}",
+            self.seed()
+        );
+    }
+
+    fn has_all(&self, node: u16, level: &str) {
+        let scan = self.ask(node, &get(&format!("/scan?prefix=k&{level}")));
+        assert_eq!(
+            scan.matches("\"k").count(),
+            KEYS,
+            "{} node {node}: {scan:.200}",
+            self.seed()
+        );
+    }
+
+    fn refuses(&self, node: u16, words: &str) {
+        for request in [get("/get?key=k1&r=1"), get("/scan?r=1"), put("k1", "new")] {
+            let answer = self.ask(node, &request);
+            assert!(
+                answer.starts_with("503 ") && answer.contains(words),
+                "{} node {node}: {answer:.200}",
+                self.seed()
+            );
+        }
+        assert!(self.ask(node, &get("/ready")).starts_with("503 "));
+    }
+
+    fn copy_of(&self, node: u16) -> Vec<(PathBuf, Vec<u8>)> {
+        self.stop(node);
+        let disk = self.world.disk(ip_of(node));
+        let files = disk
+            .files()
+            .into_iter()
+            .filter_map(|(path, _)| Some((path.clone(), disk.read_durable(&path)?)));
+        files.collect()
+    }
+
+    fn restore(&self, node: u16, files: &[(PathBuf, Vec<u8>)]) {
+        self.wipe(node, self.setup(node).uuid.get());
+        files
+            .iter()
+            .for_each(|(path, bytes)| self.world.disk(ip_of(node)).write(path, bytes));
+        self.boot(node);
+    }
+}
+
+#[test]
+fn rows_move_to_who_comes_and_from_who_goes_and_are_removed_where_they_were() {
+    for seed in 0..4 {
+        let mut town = pair(seed, 1);
+        town.refuses(C, "waits to be taken in");
+        fill(&town, A, "w=1", KEYS);
+        let bytes = |town: &Town| {
+            (A..=C)
+                .map(|node| {
+                    town.metric(node, "sstable_bytes") + town.metric(node, "memtable_bytes")
+                })
+                .collect::<Vec<_>>()
+        };
+        let before = bytes(&town);
+        town.change(B, ADD_C);
+        let after = bytes(&town);
+        assert!(
+            after[2] > before[2] && after[0] < before[0] && after[1] < before[1],
+            "{before:?} {after:?}"
+        );
+        (A..=C).for_each(|node| town.has_all(node, "r=1"));
+        town.change(A, r#"{"remove":["b:1"]}"#);
+        town.refuses(B, "is no member");
+        // The flags name the first list, or nobody at all.
+        for members in [2, 1] {
+            town.members = members;
+            [A, C].into_iter().for_each(|node| town.boot(node));
+            town.until(A, "\"status\":\"ok\"");
+            assert!(town.logged(A, "epoch 4 counts, not the flags: members=a:1,c:1"));
+            [A, C]
+                .into_iter()
+                .for_each(|node| town.has_all(node, "r=1"));
+        }
+    }
+}
+
+#[test]
+fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
+    for (seed, members) in [(0, 3), (1, 3), (2, 2), (3, 2)] {
+        let mut town = Town::new(seed);
+        town.members = members;
+        (A..members).for_each(|node| town.boot(node));
+        (A..members).for_each(|node| town.until(node, "\"status\":\"ok\""));
+        fill(&town, A, "consistency=all", KEYS);
+        town.wipe(B, 201);
+        town.boot(B);
+        town.refuses(B, "another data directory");
+        let own = town.ask(B, &post("/cluster", r#"{"set":{"virtual_nodes":3}}"#));
+        assert!(own.starts_with("409 ask another member"), "{own}");
+        town.change(A, r#"{"replace":{"b:1":"b:1"}}"#);
+        [A, C]
+            .into_iter()
+            .for_each(|node| town.world.kill(ip_of(node)));
+        town.until(B, "\"status\":\"degraded\"");
+        town.has_all(B, "r=1");
+    }
+}
+
+#[test]
+fn a_directory_from_before_a_change_serves_nobody() {
+    for seed in 0..4 {
+        let town = Town::whole(seed);
+        fill(&town, A, "w=3", KEYS);
+        let (old_b, old_c) = (town.copy_of(B), town.copy_of(C));
+        (B..=C).for_each(|node| town.boot(node));
+        town.until(A, "\"status\":\"ok\"");
+        town.change(A, r#"{"remove":["c:1"]}"#);
+        town.change(A, r#"{"set":{"virtual_nodes":3}}"#);
+        for (node, old, words) in [(C, old_c, "is no member"), (B, old_b, "old copy")] {
+            town.restore(node, &old);
+            town.refuses(node, "");
+            town.world.run_for(Duration::from_secs(2));
+            town.refuses(node, words);
+        }
+    }
+}
+
+#[test]
+fn a_node_with_another_list_than_the_others_serves_nobody() {
+    for seed in 0..4 {
+        let mut town = pair(seed, 1);
+        fill(&town, A, "w=1", KEYS);
+        town.world.kill(ip_of(C));
+        // B alone is told of a third member, twice.
+        town.members = 3;
+        for _ in 0..2 {
+            town.boot(B);
+            town.refuses(B, "has another list of members");
+            town.world.run_for(SOON);
+        }
+        assert!(!town.ask(A, &get("/get?key=k1")).contains("another list"));
+        town.members = 2;
+        town.boot(B);
+        town.world.run_for(SOON);
+        (A..=B).for_each(|node| town.has_all(node, "r=1"));
+    }
+}
+
+#[test]
+fn a_member_that_flags_have_taken_out_does_not_bring_deleted_keys_back() {
+    let mut town = Town::whole(0);
+    fill(&town, A, "w=3", KEYS);
+    for members in [2, 3] {
+        (A..=C).for_each(|node| town.stop(node));
+        town.members = members;
+        (A..members).for_each(|node| town.boot(node));
+        town.world.run_for(SOON);
+    }
+    town.refuses(C, "another data directory");
+    assert!(town.logged(A, "c:1 was taken out of the list"));
+}
+
+#[test]
+fn those_that_are_left_go_on_after_a_reform_and_the_others_stay_out() {
+    let mut town = pair(0, 3);
+    fill(&town, A, "w=2", KEYS);
+    town.change(A, ADD_C);
+    (B..=C).for_each(|node| town.world.kill(ip_of(node)));
+    let refused = town.ask(
+        A,
+        &post(
+            "/cluster",
+            r#"{"remove":["b:1","c:1"],"lost":["b:1","c:1"]}"#,
+        ),
+    );
+    assert!(
+        refused.starts_with("503 nothing was changed: 1 of 3") && refused.contains("-reform"),
+        "{refused}"
+    );
+    (town.members, town.reforms) = (1, true);
+    town.boot(A);
+    town.has_all(A, "r=1");
+    town.reforms = false;
+    town.boot(C);
+    town.world.run_for(SOON);
+    assert_eq!([A, C].map(|node| town.metric(node, "epoch")), [0, 2]);
+    town.wipe(B, 201);
+    town.boot(B);
+    town.change(A, r#"{"add":["b:1"]}"#);
+    // A flag that was left in place does no harm.
+    town.reforms = true;
+    town.boot(A);
+    assert!(town.logged(A, "-reform is ignored"));
+    town.world.kill(ip_of(A));
+    town.until(B, "\"status\":\"degraded\"");
+    town.has_all(B, "r=1");
+}

@@ -1,0 +1,88 @@
+//! Pure. What nodes say about changes of members. Those before 0.7.0 know none of it.
+//!
+//! ```text
+//! 20 Mark  oldest u64, newest u64                  never answered
+//! 21 Ask   varint length, a JSON object            a1 Answer  varint length, a JSON object
+//!
+//! X-KV-Epoch: 5     in both heads of a handshake, from epoch 1 on
+//! X-KV-Call: yes    in a request: the connection is for one Ask, and its ends need not be members
+//! ```
+
+use super::hello::{field, put_last};
+use super::message::{Malformed, read_bytes};
+use crate::base::codec::{Cursor, put_prefixed};
+use crate::base::limits::QUESTION_BYTES_MAX;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Epochs<'a> {
+    /// What follows on this link was planned in epoch `oldest` or later; the sender knows `newest`.
+    Mark {
+        oldest: u64,
+        newest: u64,
+    },
+    /// A question of `cluster::report`.
+    Ask(&'a [u8]),
+    Answer(&'a [u8]),
+}
+
+const MARK: u8 = 0x20;
+const ASK: u8 = 0x21;
+const ANSWER: u8 = 0xa1;
+
+const EPOCH: &str = "X-KV-Epoch";
+const CALL: &str = "X-KV-Call";
+
+impl<'a> Epochs<'a> {
+    pub(super) fn kind(&self) -> u8 {
+        match self {
+            Epochs::Mark { .. } => MARK,
+            Epochs::Ask(_) => ASK,
+            Epochs::Answer(_) => ANSWER,
+        }
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Epochs::Mark { oldest, newest } => {
+                out.extend(oldest.to_le_bytes());
+                out.extend(newest.to_le_bytes());
+            }
+            Epochs::Ask(json) | Epochs::Answer(json) => put_prefixed(out, json),
+        }
+    }
+
+    /// `None`: the kind is none of these.
+    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<Epochs<'a>>, Malformed> {
+        Ok(Some(match kind {
+            MARK => Epochs::Mark {
+                oldest: cursor.u64()?,
+                newest: cursor.u64()?,
+            },
+            ASK => Epochs::Ask(read_bytes(cursor, QUESTION_BYTES_MAX)?),
+            ANSWER => Epochs::Answer(read_bytes(cursor, QUESTION_BYTES_MAX)?),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// Adds to either head the epoch of its sender.
+pub fn put_epoch(head: &mut Vec<u8>, number: u64) {
+    if number > 0 {
+        put_last(head, EPOCH, number);
+    }
+}
+
+#[must_use]
+pub fn epoch<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
+    field(fields, EPOCH).unwrap_or(0)
+}
+
+/// Adds to a request that it is a call.
+pub fn put_call(request_head: &mut Vec<u8>) {
+    put_last(request_head, CALL, "yes");
+}
+
+#[must_use]
+pub fn is_call<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
+    field::<String>(fields, CALL).is_some_and(|value| value == "yes")
+}
