@@ -303,6 +303,24 @@ fn three_nodes_that_were_stopped() {
     });
 }
 
+/// All three were killed while each was sent its third copy.
+#[test]
+fn three_nodes_in_the_middle_of_a_move() {
+    for_each_format("three-moving", |dir, mut rows| {
+        let _turn = turn();
+        let nodes = members(dir, "2");
+        for node in &nodes {
+            until("calm", || {
+                let (_, text) = get(node, "/metrics");
+                text.contains("\"epoch\":4").then_some(()).ok_or(text)
+            });
+            agrees(node, "?r=3", &rows);
+        }
+        write_on(&nodes[0], "?w=3", &mut rows);
+        agrees(&nodes[2], "?r=1", &rows);
+    });
+}
+
 /// Nothing but the hints can bring the third node what it has missed: there is no comparison, and no read of R copies.
 #[test]
 fn three_nodes_with_hints_for_one_that_was_down() {

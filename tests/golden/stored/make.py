@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format5
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format6
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -314,12 +314,33 @@ def three_hints(place):
     return "three members with three copies; the third was killed first, and the others keep hints for it", lines
 
 
+def three_moving(place):
+    def order(n):
+        status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"n": n}}))
+        assert status == 202, text
+
+    nodes = members(place, {})
+    order(2)
+    until("two copies", lambda: all(node.metric("epoch") == 2 and not node.metric("cleaning_bytes") for node in nodes))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    nodes = members(place, {"MOVE_RATE": "1KB"})
+    lines = found(PORTS[0], certain(fill(PORTS, random.Random(9), "three", 200)))
+    order(3)
+    until("rows move", lambda: all(node.metric("moved_bytes") > 0 for node in nodes))
+    assert all(node.metric("epoch") == 3 for node in nodes)
+    for node in nodes:
+        node.end(signal.SIGKILL)
+    return "three members in epoch 3, on the way from two copies to three, ended by SIGKILL", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
-    for make in [one_stopped, one_damaged, one_compressed, one_fields, one_killed, three_stopped, three_hints]:
+    ones = [one_stopped, one_damaged, one_compressed, one_fields, one_killed]
+    for make in [*ones, three_stopped, three_hints, three_moving]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue
