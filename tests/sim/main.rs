@@ -382,6 +382,32 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
     }
 }
 
+/// Many short moves, in which replicas miss writes that are read soon after.
+fn with_short_moves(plan: sim::plan::Plan) -> sim::plan::Plan {
+    sim::plan::Plan {
+        clients: 8,
+        contenders: 0,
+        bursts: 100,
+        keys: 8,
+        think_ms_max: 50,
+        fault_ms: 20,
+        rolling: false,
+        repair_every: None,
+        value_bytes_max: 0,
+        changes: plan.changes.map(|it| sim::plan::Changes {
+            pause_ms: 20,
+            move_rate: 64 << 20,
+            ..it
+        }),
+        faults: Faults {
+            resets: true,
+            cuts: true,
+            ..Faults::default()
+        },
+        ..plan
+    }
+}
+
 /// The same plan, changed so that the bug shows soon.
 fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
@@ -411,29 +437,7 @@ fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             },
             ..plan
         },
-        // Many short moves, in which replicas miss writes that are read soon after.
-        Bug::OneListWrites | Bug::UnionQuorum => sim::plan::Plan {
-            clients: 8,
-            contenders: 0,
-            bursts: 100,
-            keys: 8,
-            think_ms_max: 50,
-            fault_ms: 20,
-            rolling: false,
-            repair_every: None,
-            value_bytes_max: 0,
-            changes: plan.changes.map(|it| sim::plan::Changes {
-                pause_ms: 20,
-                move_rate: 64 << 20,
-                ..it
-            }),
-            faults: Faults {
-                resets: true,
-                cuts: true,
-                ..Faults::default()
-            },
-            ..plan
-        },
+        Bug::OneListWrites | Bug::UnionQuorum => with_short_moves(plan),
         // Broken links make several nodes lead the same key.
         _ if ORDER_BUGS.contains(&bug) => sim::plan::Plan {
             clients: 1,
