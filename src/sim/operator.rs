@@ -25,6 +25,8 @@ use crate::rt::Rt;
 /// Its number among the clients.
 const ID: u16 = 500;
 const PATIENCE: Duration = Duration::from_secs(20);
+/// So long after a move do requests that were planned during it last, if nothing disturbs them.
+const NEEDED_FOR: Duration = Duration::from_millis(250);
 /// A move that lasts longer is cancelled.
 const MOVES_WITHIN: Duration = Duration::from_secs(30);
 
@@ -229,16 +231,16 @@ impl Operator {
                 .get(node)
                 .is_some_and(|disk| disk.2.number() == epoch.number)
         };
-        let may_stop = 2 * self
-            .parted(town)
-            .0
-            .iter()
-            .filter(|node| has_it(node))
-            .count()
-            > epoch.list.seats.len();
-        if may_stop
-            && (!town.waits(node) || self.disks.get(&node).is_some_and(|disk| !disk.1.is_empty()))
-        {
+        let members = self.parted(town).0;
+        let may_stop = match self.plan.faults.are_none() {
+            // No request may fail for it.
+            true => members.iter().all(has_it) && town.world.now().since(self.since) > NEEDED_FOR,
+            false => {
+                2 * members.iter().filter(|node| has_it(node)).count() > epoch.list.seats.len()
+            }
+        };
+        let has_voted = self.disks.get(&node).is_some_and(|disk| !disk.1.is_empty());
+        if may_stop && (!town.waits(node) || has_voted || town.is_shut(node)) {
             town.start_waiting(node);
         }
         town.name(node)
@@ -292,7 +294,10 @@ impl Operator {
         self.next_at = now + Duration::from_millis(500);
         let (lost, spares) = (self.lost(town), self.parted(town).1);
         if self.latest().next.is_some() {
-            if !lost.is_empty() && now.since(self.since) > MOVES_WITHIN {
+            // A node with a damaged shard does not count as empty, so it lets nobody take it in.
+            let stays_out = |node| town.is_shut(node) && self.disks[&node].2.number() == 0;
+            let is_stuck = !lost.is_empty() || town.names().any(stays_out);
+            if is_stuck && now.since(self.since) > MOVES_WITHIN {
                 self.send(town, None);
             }
             return false;
@@ -300,6 +305,8 @@ impl Operator {
         let mut order = Order::default();
         if let Some(node) = lost.first() {
             order.replace = [(town.name(*node), town.name(*node))].into();
+            // It may have rows from an attempt that was cancelled.
+            order.force = true;
         } else if !spares.is_empty() {
             order.add = spares
                 .into_iter()

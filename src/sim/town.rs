@@ -150,6 +150,8 @@ impl Town {
     /// Ends a node, which comes back with a new disk.
     fn wipe(&mut self, node: u16) {
         self.end(node, false);
+        // Nothing that was on its way to the old disk comes back with a later loss of power.
+        self.world.crash(node);
         let disk = self.disk(node);
         for (path, _) in disk.files() {
             disk.remove(&path);

@@ -24,6 +24,8 @@ use crate::rt::plain::Clock;
 
 /// Pause between two looks at a move, or attempts of an order that must wait.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// So many looks does the last line wait for a member that is up and has not heard of the end.
+const LOOKS_AT_END_MAX: u32 = 40;
 /// The least time between two lines of progress, on a terminal and in a log.
 const TELL_EVERY: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
@@ -178,13 +180,14 @@ impl Talk {
         ))
     }
 
-    /// Tells the progress of a move. Returns the cluster once a majority has a later epoch on disk: until then the
-    /// members of before may be needed to vote.
+    /// Tells the progress of a move. Returns the cluster once a majority, and all that are up, have a later epoch on
+    /// disk: until then the members of before may be needed to vote, or for requests.
     fn follow(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
         let (every, mut told_at) = (
             TELL_EVERY[usize::from(!std::io::stdout().is_terminal())],
             clock.now(),
         );
+        let mut looks_at_end = 0;
         loop {
             self.nodes.rest(LOOK_EVERY);
             let now = match self.look() {
@@ -201,10 +204,13 @@ impl Talk {
             // The node that is asked may die, or leave.
             self.nodes.know(names(&now), now["not_member"].is_string());
             let has_it = |member: &&Value| member["epoch"].as_u64() > Some(epoch);
-            if has_it(&&now)
-                && 2 * all(&now["members"]).iter().filter(has_it).count()
-                    > all(&now["members"]).len()
-            {
+            let members = all(&now["members"]);
+            let lags = |member: &Value| member["state"] == "up" && !has_it(&member);
+            let is_known = 2 * members.iter().filter(has_it).count() > members.len();
+            looks_at_end += u32::from(has_it(&&now) && is_known);
+            if looks_at_end > 0 && !members.iter().any(lags) || looks_at_end > LOOKS_AT_END_MAX {
+                // For the requests that were planned during the move.
+                self.nodes.rest(LOOK_EVERY);
                 return Ok(now);
             }
             if now["change"].is_object() && clock.now() >= told_at + every {
