@@ -85,7 +85,9 @@ impl Operator {
                 continue;
             }
             let kept: Kept = sealed::decode(&bytes, u32::MAX).unwrap_or_default();
-            if known.is_some_and(|known| known.2.number() > kept.number()) {
+            // A write that has failed may be on the disk all the same. The node has told nobody of it.
+            let is_sound = !self.plan.faults.failing_disks && !self.plan.faults.full_disks;
+            if is_sound && known.is_some_and(|known| known.2.number() > kept.number()) {
                 self.book.broken(format!(
                     "node {node} has gone back to epoch {}",
                     kept.number()
@@ -240,7 +242,7 @@ impl Operator {
             }
         };
         let has_voted = self.disks.get(&node).is_some_and(|disk| !disk.1.is_empty());
-        if may_stop && (!town.waits(node) || has_voted || town.is_shut(node)) {
+        if may_stop && (!town.waits(node) || has_voted) {
             town.start_waiting(node);
         }
         town.name(node)
@@ -294,10 +296,7 @@ impl Operator {
         self.next_at = now + Duration::from_millis(500);
         let (lost, spares) = (self.lost(town), self.parted(town).1);
         if self.latest().next.is_some() {
-            // A node with a damaged shard does not count as empty, so it lets nobody take it in.
-            let stays_out = |node| town.is_shut(node) && self.disks[&node].2.number() == 0;
-            let is_stuck = !lost.is_empty() || town.names().any(stays_out);
-            if is_stuck && now.since(self.since) > MOVES_WITHIN {
+            if !lost.is_empty() && now.since(self.since) > MOVES_WITHIN {
                 self.send(town, None);
             }
             return false;

@@ -24,6 +24,7 @@ use crate::base::time::Instant;
 
 use crate::node::client::hosts::Door;
 
+use crate::node::peer::epoch_file;
 use crate::node::{self, Config, Started};
 use crate::rt::mesh::mesh;
 use crate::rt::room::Room;
@@ -150,12 +151,7 @@ impl Town {
     /// Ends a node, which comes back with a new disk.
     fn wipe(&mut self, node: u16) {
         self.end(node, false);
-        // Nothing that was on its way to the old disk comes back with a later loss of power.
-        self.world.crash(node);
-        let disk = self.disk(node);
-        for (path, _) in disk.files() {
-            disk.remove(&path);
-        }
+        self.disk(node).empty();
         self.furnish(node);
         self.node_mut(node).disks_lost += 1;
     }
@@ -470,6 +466,14 @@ impl Town {
     fn flip_at_rest(&mut self, node: u16) {
         let disk = self.disk(node);
         let mut files = disk.files();
+        // Nobody would fill it again.
+        if self.waits(node)
+            && !files
+                .iter()
+                .any(|(path, _)| path.ends_with(epoch_file::FILE))
+        {
+            return;
+        }
         files.retain(|(path, bytes)| {
             path.starts_with("/data/shards") && *bytes > 0 && !path.ends_with(RESERVE)
         });

@@ -217,6 +217,15 @@ impl Disk {
         })
     }
 
+    /// Removes all files, and all that a loss of power could bring back.
+    pub fn empty(&self) {
+        self.with(|drive| {
+            drive.changes.clear();
+            drive.kept.clear();
+            drive.names.clear();
+        });
+    }
+
     /// Removes a file, durably. False when there is none.
     pub fn remove(&self, path: &Path) -> bool {
         self.with(|drive| {

@@ -23,11 +23,6 @@ impl Town {
         self.node(node).waits
     }
 
-    /// Whether it has left a damaged shard closed.
-    pub(in crate::sim) fn is_shut(&self, node: u16) -> bool {
-        self.node(node).shut.get()
-    }
-
     /// Ends a node, which comes back with an empty disk and waits to be taken in.
     pub(in crate::sim) fn start_waiting(&mut self, node: u16) {
         self.step(&format!("node {node} is emptied to be added"));
