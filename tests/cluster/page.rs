@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
+use crate::fleet::Fleet;
 use crate::process::{Node, scratch};
 use crate::trio::{list, member, ports, put};
 
@@ -221,6 +222,30 @@ fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
     );
     answer(browser, &all, &json!({"role": "leaving", "state": "down"}));
     shows(browser, "#sentence", "b:1 and c:1 are down, so writes fail");
+}
+
+#[test]
+fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
+    let Some(mut browser) = Browser::start() else {
+        return;
+    };
+    let (mut fleet, browser) = (Fleet::start(&[("MOVE_RATE", "1KB")]), &mut browser);
+    fleet.begin(3);
+    browser.open(fleet.node(3).port, "/ui");
+    shows(
+        browser,
+        "#sentence",
+        "waits to be taken in: kvstore cluster add",
+    );
+    fleet.says(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    browser.open(fleet.node(1).port, "/ui");
+    shows(browser, "#sentence", "The members are changing (replace ");
+    shows(
+        browser,
+        "#change",
+        &format!("Still handing over: {}", fleet.name(2)),
+    );
+    fits(browser);
 }
 
 #[test]

@@ -179,6 +179,8 @@ const progress = (change) => (change.slices ? Math.floor((100 * (change.slices -
 
 function findings(cluster) {
   const { members, change } = cluster;
+  // What a node knows of the others is old, or nothing.
+  if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
   const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
