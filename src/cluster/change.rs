@@ -73,8 +73,9 @@ pub enum Declined {
 pub struct Plan {
     pub epoch: Epoch,
     pub transfers: Vec<Transfer>,
-    /// A calm epoch with the same list, which must come first. Lists in the flags leave rows with members that have given them
-    /// up, and those would come back with their slices, although they were deleted since. Any epoch has them removed.
+    /// A calm epoch with the same list, which must come first. Lists in the flags leave rows with members that have
+    /// given them up, and those would come back with their slices, although they were deleted since. Any epoch has them
+    /// removed.
     pub prelude: Option<Epoch>,
 }
 
@@ -447,7 +448,8 @@ impl Case<'_> {
                 ));
             };
             let bytes = report.data_bytes / kept[it.from.index()].max(1) as u64 * slices as u64;
-            Ok(Transfer { from: from.to_owned(), to: names[it.to.index()].to_owned(), slices, bytes })
+            let (from, to) = (from.to_owned(), names[it.to.index()].to_owned());
+            Ok(Transfer { from, to, slices, bytes })
         });
         transfers.collect()
     }

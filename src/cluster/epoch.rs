@@ -4,8 +4,8 @@
 //!  epoch 4  calm  a b c   ─▶   epoch 5  moving  a b c ─▶ a b c d   ─▶   epoch 6  calm  a b c d    or, cancelled, a b c
 //! ```
 //!
-//! Epoch 0 is the list in the flags. Each later one is voted on by the members of the one before (`vote`). The chain has
-//! a name, its era, which members compare in the handshake: the digest of the first list.
+//! Epoch 0 is the list in the flags. Each later one is voted on by the members of the one before (`vote`). The chain
+//! has a name, its era, which members compare in the handshake: the digest of the first list.
 //!
 //! These types are written as JSON, to other members and into the file `EPOCH`.
 

@@ -52,8 +52,8 @@ pub(super) async fn recall(rt: &Rt, router: &mut Router) -> Result<Version, Node
     Ok(floor)
 }
 
-/// Records a `-reform`, on core 0 and once all shards have marked what they owe. `EPOCH` comes last, so that a start that
-/// is interrupted is repeated in full.
+/// Records a `-reform`, on core 0 and once all shards have marked what they owe. `EPOCH` comes last, so that a start
+/// that is interrupted is repeated in full.
 pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
     let Some(cluster) = &mut router.cluster else {
         return Ok(());

@@ -1,8 +1,8 @@
 //! Changes the members while all else goes on: adds, removes, replaces, sets N, cancels, and gives two orders at once.
 //! Once all is healed it brings every node in, and the cluster must come to rest.
 //!
-//! It gives its orders over HTTP, but reads what was decided off the disks. There it also sees that no epoch has two texts,
-//! that no disk goes back, and that no two members stamp with one number.
+//! It gives its orders over HTTP, but reads what was decided off the disks. There it also sees that no epoch has two
+//! texts, that no disk goes back, and that no two members stamp with one number.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -22,8 +22,8 @@ pub(crate) struct Levels {
 /// A table of each level below level 0.
 type Lower<'a> = [Option<&'a Rc<Table>>; LEVELS - 1];
 
-/// How the smallest and the largest key of a table begin. They lie side by side, and nearly always decide without a look
-/// at the table.
+/// How the smallest and the largest key of a table begin. They lie side by side, and nearly always decide without a
+/// look at the table.
 struct Bounds {
     first: u128,
     last: u128,

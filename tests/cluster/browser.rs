@@ -1,4 +1,5 @@
-//! Headless Chromium with one tab, steered by its DevTools protocol over two pipes. It resolves no name but `localhost`.
+//! Headless Chromium with one tab, steered by its DevTools protocol over two pipes. It resolves no name but
+//! `localhost`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,5 @@
-//! The status page in Chromium: against real members, and against answers made up for states that are hard to bring about.
+//! The status page in Chromium: against real members, and against answers made up for states that are hard to bring
+//! about.
 
 use serde_json::{Value, json};
 

@@ -150,7 +150,9 @@ impl Talk {
         }
         let decided = self.order(order)?;
         let epoch = decided["epoch"].as_u64().unwrap_or(0);
-        self.say(&format!("epoch {epoch}: moving. kvstore cluster shows it, kvstore cluster cancel ends it; Ctrl-C does not"))?;
+        self.say(&format!(
+            "epoch {epoch}: moving. kvstore cluster shows it, kvstore cluster cancel ends it; Ctrl-C does not"
+        ))?;
         if !waits {
             return Ok(());
         }

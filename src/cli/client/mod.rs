@@ -1,5 +1,6 @@
 //! `kvstore get`, `put`, `del` and `scan`: reads and writes through a node that runs, for people and for scripts.
-//! `export`, `import` and `backup` do the same with all of the data, `watch` prints changes, and `cluster` changes members.
+//! `export`, `import` and `backup` do the same with all of the data, `watch` prints changes, and `cluster` changes
+//! members.
 //!
 //! ```text
 //!  flags ─▶ what to do, and whom to ask ─▶ nodes: one request after the other ─▶ answer: good, or which exit code

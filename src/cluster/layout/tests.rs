@@ -96,8 +96,8 @@ fn a_member_that_comes_is_sent_each_row_once() {
     assert!(layout.moves().iter().all(|it| it.to == NodeId(3)));
 }
 
-/// With the stayer 0 silent, 2 leaving and 3 coming: whether a write is answered without the comer; a read is; and a read
-/// shows what only the old list holds.
+/// With the stayer 0 silent, 2 leaving and 3 coming: whether a write is answered without the comer; a read is; and a
+/// read shows what only the old list holds.
 fn is_answered_by_the_old_list() -> [bool; 3] {
     let layout = moving(list(&[0, 1, 2], 3), list(&[0, 1, 3], 3), &[]).unwrap();
     let slice = Slice::of(0);

@@ -4,8 +4,9 @@
 //!  each shard:  promises are settled ─▶ a page ─▶ to each receiver its rows ─▶ all on their disks ─▶ rest ─▶ next page ..
 //! ```
 //!
-//! One walk serves all slices and receivers. Rows keep their versions, so what is sent twice changes nothing. Nothing is
-//! passed over: a receiver that is down, or rows that cannot be read until other replicas have sent them, hold it up.
+//! One walk serves all slices and receivers. Rows keep their versions, so what is sent twice changes nothing. Nothing
+//! is passed over: a receiver that is down, or rows that cannot be read until other replicas have sent them, hold it
+//! up.
 //!
 //! Promises do not travel. One that stands above its row may have a write on its way that nobody has seen. So the walk
 //! begins only when a later round, which both lists take part in, has left a row above it (`Router::sweep_promises`).

@@ -262,8 +262,8 @@ impl Changing {
         self.dialling = Some((comers, parts.shards.rt.now() + DIALLING_MAX));
     }
 
-    /// Goes on as far as it can. `heard`: the oldest mark on the links of members; `ahead`: those that know a later epoch.
-    /// Returns whether requests are planned by another layout from now on.
+    /// Goes on as far as it can. `heard`: the oldest mark on the links of members; `ahead`: those that know a later
+    /// epoch. Returns whether requests are planned by another layout from now on.
     pub(crate) fn look(&mut self, parts: &mut Parts<'_>, heard: u64, ahead: Vec<String>) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch(parts, now);

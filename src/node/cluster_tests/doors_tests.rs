@@ -1,5 +1,5 @@
-//! What a member does with a coordinator that lags behind a change, and with votes. The test plays that member, on a link
-//! of its own. Each promise is shown to break with the bug that is planted against it.
+//! What a member does with a coordinator that lags behind a change, and with votes. The test plays that member, on a
+//! link of its own. Each promise is shown to break with the bug that is planted against it.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Members come and go: the rows follow, flags count no more, and nobody serves from a directory that has been left behind.
+//! Members come and go: the rows follow, flags count no more, and nobody serves from a directory that has been left
+//! behind.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -89,7 +89,8 @@ impl Peers {
 }
 
 impl Membership {
-    /// For a scan: who reads which slices, so that each is read often enough by each list. `is_barred`: who is not asked.
+    /// For a scan: who reads which slices, so that each is read often enough by each list. `is_barred`: who is not
+    /// asked.
     pub(crate) fn cover(
         &mut self,
         need: Need,

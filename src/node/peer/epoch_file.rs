@@ -1,8 +1,8 @@
 //! `EPOCH` in the data directory: what the cluster has decided about its members, and this node's part in it.
 //!
 //! One file, replaced whole, so that an epoch, a vote and the progress of a move cannot contradict each other after a
-//! crash. There is none before the first vote. With it `NODE` gets format 2: earlier programs then refuse the directory,
-//! and this one refuses it without `EPOCH`, which would mean forgotten votes.
+//! crash. There is none before the first vote. With it `NODE` gets format 2: earlier programs then refuse the
+//! directory, and this one refuses it without `EPOCH`, which would mean forgotten votes.
 
 use std::collections::BTreeMap;
 use std::io;

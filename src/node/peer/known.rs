@@ -16,8 +16,8 @@
 //! secret, so anybody could dial under a member's name and lock the real one out.
 //!
 //! Invariants: only core 0 writes the file. One identity has one name among the members; names that are no longer
-//! members stay in the file without their identities: a directory that has missed that time would bring deleted keys back.
-//! From epoch 1 on, the identities in the epoch count instead.
+//! members stay in the file without their identities: a directory that has missed that time would bring deleted keys
+//! back. From epoch 1 on, the identities in the epoch count instead.
 
 use std::collections::BTreeMap;
 

@@ -164,8 +164,8 @@ impl Recalled {
 }
 
 impl Peers {
-    /// Restores what an earlier process has recorded. `is_decided`: an epoch counts, not the flags. Returns, by [`NodeId`],
-    /// what each member must be sent because the list in the flags has changed.
+    /// Restores what an earlier process has recorded. `is_decided`: an epoch counts, not the flags. Returns, by
+    /// [`NodeId`], what each member must be sent because the list in the flags has changed.
     pub(super) fn recall(
         &mut self,
         mut recalled: Recalled,
@@ -238,7 +238,8 @@ impl Peers {
         nodes.map(|node| moves.owed(node)).collect()
     }
 
-    /// After `-reform` nobody knows in which epoch the others were. So each sends all that it has, and waits for theirs.
+    /// After `-reform` nobody knows in which epoch the others were. So each sends all that it has, and waits for
+    /// theirs.
     pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
         let kept = |node| {
             Slice::all()

@@ -173,16 +173,18 @@ impl Membership {
     pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
         let roster = &self.peers.roster;
         let (code, why) = match self.peers.standing {
-_ if !self.peers.serves || self.is_partly_outside => (
-"not_member",
-roster.exclusion().unwrap_or_else(|| "this node is being taken in; try again".to_owned()),
-),
-Standing::Outvoted(node) => (
-"other_members",
-format!(
-"{} has another list of members, so data may be missing or old here; nothing was done; the log says \
-                     what differs", roster.name(node)),
-),
+            _ if !self.peers.serves || self.is_partly_outside => {
+                let soon = || "this node is being taken in; try again".to_owned();
+                ("not_member", roster.exclusion().unwrap_or_else(soon))
+            }
+            Standing::Outvoted(node) => (
+                "other_members",
+                format!(
+                    "{} has another list of members, so data may be missing or old here; nothing was done; the log \
+                     says what differs",
+                    roster.name(node)
+                ),
+            ),
             Standing::Good => match self.peers.clocks.fenced().filter(|_| write) {
                 Some(offset_ms) => ("clock_skew", told_of_skew(offset_ms)),
                 None => return Ok(()),
@@ -199,7 +201,8 @@ format!(
                     "{} knows this node with another data directory, so data may be missing here; nothing was done; \
                      correct its -dir or, to keep this directory, start each member that refuses it once with \
                      -accept-member {}",
-                    roster.name(node), self.config.own_name()
+                    roster.name(node),
+                    self.config.own_name()
                 ),
             ),
         };

@@ -235,11 +235,13 @@ impl Router {
         let members = &cluster.members;
         let (slice, me) = (Slice::of(hash.token()), members.config.me);
         let shard = hash.shard(self.shards.owners.shards());
-        needed.among(members.copies()) == 1 && after == Version::ZERO && members.layout.lists_of(slice, me) == [true; 2]
+        needed.among(members.copies()) == 1
+            && after == Version::ZERO
+            && members.layout.lists_of(slice, me) == [true; 2]
             && !members.is_partial(slice, me)
             && self.shards.has_rows(shard)
-// The only copy is a majority.
-&& (members.copies() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
+            // The only copy is a majority.
+            && (members.copies() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
             && cluster.chance.u32(..CHECK_ONE_IN) > 0
     }
 

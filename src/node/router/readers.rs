@@ -10,8 +10,8 @@
 //! fails if no replica that is up can take over. A member that could not read on after some key is not asked for that
 //! again, but it may be once others have come further: it was perhaps restarted, and now it is their turn.
 //!
-//! Pages are asked for by the latest layout only: with a new epoch all readers are chosen anew, and so they are when one
-//! is lost while rows move.
+//! Pages are asked for by the latest layout only: with a new epoch all readers are chosen anew, and so they are when
+//! one is lost while rows move.
 
 use super::streams::{Sources, Stream};
 use super::{Router, Waiting};

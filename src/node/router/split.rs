@@ -1,5 +1,5 @@
-//! A write of several rows that was put together in one epoch and is carried out in the next: its keys may have different
-//! replicas by then. It becomes several writes with one answer.
+//! A write of several rows that was put together in one epoch and is carried out in the next: its keys may have
+//! different replicas by then. It becomes several writes with one answer.
 
 use std::collections::BTreeMap;
 

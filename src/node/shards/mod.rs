@@ -454,7 +454,8 @@ impl Shards {
         }
     }
 
-    /// Bytes of all rows of this core, and of the tables that may have rows which were given up. A closed shard has some.
+    /// Bytes of all rows of this core, and of the tables that may have rows which were given up. A closed shard has
+    /// some.
     pub(crate) fn data_bytes(&self) -> (u64, u64) {
         self.open()
             .fold((self.closed().count() as u64, 0), |sum, (_, store)| {

@@ -54,7 +54,8 @@ const WRITES_MAX: usize = 32;
 /// The same for reads.
 const READS_MAX: usize = 64;
 const SLOTS: usize = WRITES_MAX + READS_MAX;
-/// Of the submission queue. The completion queue has twice as many: one for each read, two for each write and its flush.
+/// Of the submission queue. The completion queue has twice as many: one for each read, two for each write and its
+/// flush.
 const ENTRIES: u32 = (2 * WRITES_MAX + READS_MAX) as u32 / 2;
 /// Longer reads are those of merges and long values, beside which a turn of the reactor counts for little.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -340,9 +341,9 @@ impl Inner {
     }
 
     fn push(&mut self, entries: &[squeue::Entry]) {
-        // SAFETY: `transfers` keeps the buffer, which does not move its bytes, and the file until the kernel has answered;
-        // the ring waits for that when it is dropped. If a detached task holds the ring that holds its waker, both
-        // leak, and the buffer with them.
+        // SAFETY: `transfers` keeps the buffer, which does not move its bytes, and the file until the kernel has
+        // answered; the ring waits for that when it is dropped. If a detached task holds the ring that holds its waker,
+        // both leak, and the buffer with them.
         let pushed = unsafe { self.ring.submission().push_multiple(entries) };
         pushed.expect("room has been made");
         self.queued += entries.len();

@@ -1,5 +1,5 @@
-//! What the nodes of a simulated cluster are called, and the flags that they are started with. A founder always gets the
-//! first list of members, whatever has been decided since.
+//! What the nodes of a simulated cluster are called, and the flags that they are started with. A founder always gets
+//! the first list of members, whatever has been decided since.
 
 use std::time::Duration;
 

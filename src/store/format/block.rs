@@ -52,7 +52,8 @@ const PROLOGUE_BYTES: usize = 12;
 /// Most bytes of an entry besides key and value, its share of a restart point included.
 const ENTRY_OVERHEAD_MAX: usize = 40;
 
-/// Prefetched where a search or a cursor begins: the entries from one restart point to the next, with values of 100 bytes.
+/// Prefetched where a search or a cursor begins: the entries from one restart point to the next, with values of 100
+/// bytes.
 const PREFETCH_BYTES: usize = 2 << 10;
 
 const VALUE: u8 = 1;

@@ -14,8 +14,8 @@ const POLICY: (&str, &[u8]) = (
       form-action 'none'; frame-ancestors 'none'",
 );
 
-/// Leads a browser from `/` to the page. Unlike a redirection it leaves the answer a `200`, which balancers and monitors
-/// expect there; some of them ask for `text/html` too.
+/// Leads a browser from `/` to the page. Unlike a redirection it leaves the answer a `200`, which balancers and
+/// monitors expect there; some of them ask for `text/html` too.
 pub(super) const FROM_FRONT: (&str, &[u8]) = ("Refresh", b"0; url=ui");
 
 #[derive(Debug, PartialEq, Eq)]

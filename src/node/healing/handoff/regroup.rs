@@ -1,5 +1,5 @@
-//! What becomes of hints and marks when members change: marks end with the slices that two members share, and a hint for
-//! one that has given up its slice goes to those who keep it now.
+//! What becomes of hints and marks when members change: marks end with the slices that two members share, and a hint
+//! for one that has given up its slice goes to those who keep it now.
 
 use super::{Flight, Healing, Owed, ShardHints};
 use crate::base::hash::KeyHash;
@@ -65,8 +65,8 @@ pub(super) fn is_up(members: &Membership, node: NodeId) -> bool {
 }
 
 impl Healing {
-    /// If some of these hints are of slices that their target no longer keeps, they are kept for the replicas of today, and
-    /// only they are left in `hints`.
+    /// If some of these hints are of slices that their target no longer keeps, they are kept for the replicas of today,
+    /// and only they are left in `hints`.
     pub(super) fn pass_on(
         &mut self,
         shards: &Shards,

@@ -1,4 +1,5 @@
-//! Which shards a stream follows: one replica for each slice, this node where it is one. While rows move, one of the old list.
+//! Which shards a stream follows: one replica for each slice, this node where it is one. While rows move, one of the
+//! old list.
 
 use crate::base::follow::Keys;
 use crate::base::hash::KeyHash;
