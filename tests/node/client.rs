@@ -164,12 +164,15 @@ impl Connection {
 
     fn receive(&mut self) -> io::Result<()> {
         let mut buffer = [0; 16 << 10];
-        match self.stream.read(&mut buffer)? {
-            0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            count => {
+        match self.stream.read(&mut buffer) {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => {
                 self.received.extend(&buffer[..count]);
                 Ok(())
             }
+            // The kernel does not restart a read that has a time limit.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.receive(),
+            Err(error) => Err(error),
         }
     }
 }
