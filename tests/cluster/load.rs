@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use kvstore::judge::live::{self, Node, Plan, summary};
+use kvstore::judge::live::{self, Node, summary};
 use kvstore::rt::plain::Clock;
 use kvstore::rt::stop::Stop;
 
-use crate::trio::{Trio, get, is, log, until};
+use crate::trio::{Trio, get, is, log, plan, until};
 
 const ROUNDS: usize = 3;
 /// Requests that must arrive while a fault lasts: enough for every client to have run into it.
@@ -22,18 +22,7 @@ fn promises_are_kept_while_nodes_die_and_pause() {
         host: format!("localhost:{}", trio.port(at)),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, trio.port(at))),
     });
-    let plan = Plan {
-        clients: 6,
-        keys: 24,
-        copies: 3,
-        write_quorum: 2,
-        read_quorum: 2,
-        seed: 1,
-        // The faults end it sooner.
-        duration: Duration::from_secs(600),
-        prefix: "k".to_owned(),
-        authorization: None,
-    };
+    let plan = plan("k");
     let (clock, over) = (Clock::start(), Stop::default());
     let at_work = {
         let (plan, nodes, over) = (plan.clone(), nodes.clone(), over.clone());

@@ -9,7 +9,7 @@ use kvstore::rt::stop::Stop;
 
 use crate::fleet::Fleet;
 
-use crate::trio::{get, is};
+use crate::trio::{get, is, plan};
 
 /// So slow that the lasting keys never arrive.
 const CRAWL: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
@@ -19,15 +19,7 @@ const CRAWL: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
 fn watched(fleet: &mut Fleet, act: impl FnOnce(&mut Fleet)) {
     let plan = Plan {
         clients: 3,
-        keys: 24,
-        copies: 3,
-        write_quorum: 2,
-        read_quorum: 2,
-        seed: 1,
-        // The last change ends it sooner.
-        duration: Duration::from_secs(600),
-        prefix: "k".to_owned(),
-        authorization: None,
+        ..plan("k")
     };
     let (clock, over) = (Clock::start(), Stop::default());
     let at_work = {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+use kvstore::judge::live::Plan;
 use tempfile::TempDir;
 
 use crate::client::Connection;
@@ -113,6 +114,21 @@ pub(crate) fn put(node: &Node, target: &str, key: &str, value: &str) {
 pub(crate) fn get(node: &Node, target: &str) -> (u16, String) {
     let answer = node.connect().get(target).expect("an answer");
     (answer.status, answer.text())
+}
+
+/// What the clients of `kvstore verify` do with three copies and majorities, until the test stops them.
+pub(crate) fn plan(prefix: &str) -> Plan {
+    Plan {
+        clients: 6,
+        keys: 24,
+        copies: 3,
+        write_quorum: 2,
+        read_quorum: 2,
+        seed: 1,
+        duration: Duration::from_secs(600),
+        prefix: prefix.to_owned(),
+        authorization: None,
+    }
 }
 
 pub(crate) struct Trio {

@@ -10,14 +10,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kvstore::load::clients;
-use kvstore::load::verify::{Plan, summary};
+use kvstore::load::verify::summary;
 use kvstore::rt::plain::Clock;
 use kvstore::rt::stop::Stop;
 use tempfile::TempDir;
 
 use crate::authority::{Authority, settings};
 use crate::process::{Node, command, scratch};
-use crate::trio::{get, is, list, member, ports, put, until};
+use crate::trio::{get, is, list, member, plan, ports, put, until};
 
 /// Commits whose programs may still be members of a cluster.
 const RELEASED: [&str; 1] = ["7357970"];
@@ -158,21 +158,6 @@ fn metric(node: &Node, names: &[&str]) -> u64 {
     names.iter().map(count).sum()
 }
 
-fn plan() -> Plan {
-    Plan {
-        clients: 6,
-        keys: 24,
-        copies: 3,
-        write_quorum: 2,
-        read_quorum: 2,
-        seed: 1,
-        // The last replacement ends it sooner.
-        duration: Duration::from_secs(600),
-        prefix: "watched:".to_owned(),
-        authorization: None,
-    }
-}
-
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn upgrade_and_go_back(released: &Path) {
     let mut mixed = Mixed::start(released);
@@ -184,7 +169,7 @@ fn upgrade_and_go_back(released: &Path) {
         host: format!("localhost:{port}"),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
     });
-    let (plan, clock, over) = (plan(), Clock::start(), Stop::default());
+    let (plan, clock, over) = (plan("watched:"), Clock::start(), Stop::default());
     let at_work = {
         let (plan, servers, over) = (plan.clone(), servers.clone(), over.clone());
         // Not in a scope: a failed assertion would wait for the clients.
