@@ -267,22 +267,30 @@ impl Ring {
             .iter()
             .map(|member| zones.range(..member.zone.as_str()).count())
             .collect();
-        let walk = Walk {
+        let mut walk = Walk {
             zone_of,
             zones: zones.len(),
             copies: topology.copies,
+            rest: Vec::new(),
         };
         let mut replicas = Vec::with_capacity(SLICES * topology.copies);
-        let mut before = None;
+        let (mut first, mut before) = (0, None);
         for slice in Slice::all() {
-            let first = tokens.partition_point(|(token, _)| *token < slice.first_token());
+            while tokens
+                .get(first)
+                .is_some_and(|(token, _)| *token < slice.first_token())
+            {
+                first += 1;
+            }
             // Slices between the same two tokens have the same replicas.
             if before.replace(first) == Some(first) {
-                replicas.extend_from_within(replicas.len() - topology.copies..);
+                for _ in 0..topology.copies {
+                    replicas.push(replicas[replicas.len() - topology.copies]);
+                }
                 continue;
             }
             let clockwise = tokens[first..].iter().chain(&tokens[..first]);
-            replicas.extend(walk.choose(clockwise.map(|(_, node)| *node)));
+            walk.choose(clockwise.map(|(_, node)| *node), &mut replicas);
         }
         assert_eq!(
             replicas.len(),
@@ -367,35 +375,31 @@ struct Walk {
     zone_of: Vec<usize>,
     zones: usize,
     copies: usize,
+    /// What the second pass would find, in its order.
+    rest: Vec<NodeId>,
 }
 
 impl Walk {
-    /// Makes both passes in one walk: `spread` is what the first pass takes, `rest` what the second would find, in its
-    /// order. The walk may end once no further zone can be added and `rest` fills the remaining places.
-    fn choose(&self, clockwise: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
-        let mut met = vec![false; self.zone_of.len()];
-        let mut zone_used = vec![false; self.zones];
-        let mut spread = Vec::with_capacity(self.copies);
-        let mut rest = Vec::new();
+    /// Makes both passes in one walk, and appends what they take. The walk may end once no further zone can be added
+    /// and `rest` fills the remaining places.
+    fn choose(&mut self, clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
+        let from = replicas.len();
+        let zone = |node: &NodeId| self.zone_of[node.index()];
+        self.rest.clear();
         for node in clockwise {
-            if spread.len() == self.copies.min(self.zones)
-                && spread.len() + rest.len() >= self.copies
-            {
+            let spread = &replicas[from..];
+            let is_full = spread.len() + self.rest.len() >= self.copies;
+            if spread.len() == self.copies.min(self.zones) && is_full {
                 break;
             }
-            if std::mem::replace(&mut met[node.index()], true) {
-                continue;
-            }
-            let zone = &mut zone_used[self.zone_of[node.index()]];
-            if std::mem::replace(zone, true) {
-                rest.push(node);
-            } else {
-                spread.push(node);
+            if !spread.iter().any(|other| zone(other) == zone(&node)) {
+                replicas.push(node);
+            } else if !(is_full || spread.contains(&node) || self.rest.contains(&node)) {
+                self.rest.push(node);
             }
         }
-        spread.extend(rest);
-        spread.truncate(self.copies);
-        spread
+        replicas.extend_from_slice(&self.rest);
+        replicas.truncate(from + self.copies);
     }
 }
 
