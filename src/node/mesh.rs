@@ -79,6 +79,8 @@ pub(crate) enum Ask {
         shard: u16,
         rows: Vec<OwnedRow>,
         needed: Need,
+        /// The epoch in which they have one set of replicas.
+        epoch: u64,
     },
     /// Carry out a conditional write.
     Decide(Box<Motion>),

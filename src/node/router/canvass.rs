@@ -279,7 +279,12 @@ impl Router {
     }
 
     fn write_anew(&mut self, draft: Draft) {
-        self.write_for(draft.client, (draft.shard, draft.needed), draft.rows);
+        self.write_for(
+            draft.client,
+            (draft.shard, draft.needed),
+            draft.rows,
+            draft.epoch,
+        );
     }
 
     /// Goes on with the answers that there are. The ticket must be that of a canvass.

@@ -7,6 +7,7 @@
 //! Members are asked only while clients ask, and once per `INTERVAL` however many do. Of a silent one, the last words
 //! are shown with their age.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -158,7 +159,12 @@ impl Census {
 
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
         let (config, view, roster) = (&members.config, members.view(), &members.peers.roster);
-        let (epoch, layout) = (&roster.epoch, roster.layout());
+        let epoch = &roster.epoch;
+        // Requests are planned by a new epoch only once those who come have been dialled.
+        let layout = match members.layout.number == epoch.number {
+            true => Rc::clone(&members.layout),
+            false => Rc::new(roster.layout()),
+        };
         let is_me = |node| node == config.me && roster.own_seat().is_some();
         let told = |node| match is_me(node) {
             true => Some((Duration::ZERO, &self.own)),

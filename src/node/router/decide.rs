@@ -201,6 +201,7 @@ impl Router {
                     client: me,
                     hash: decision.hash,
                     shard: decision.shard,
+                    epoch: self.epoch(),
                     needed: self.at_least_majority(needed),
                     rows: vec![OwnedRow {
                         key: decision.key.clone(),

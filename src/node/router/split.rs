@@ -23,7 +23,9 @@ impl Router {
     /// Returns the write if all its rows have the same replicas, and carries it out otherwise.
     pub(super) fn unless_split(&mut self, draft: Draft) -> Option<Draft> {
         let layout = self.cluster.as_ref().map(|cluster| &cluster.members.layout);
-        let Some(layout) = layout.filter(|layout| layout.number > 0 && draft.rows.len() > 1) else {
+        let Some(layout) =
+            layout.filter(|layout| layout.number != draft.epoch && draft.rows.len() > 1)
+        else {
             return Some(draft);
         };
         let placement = |row: &OwnedRow| layout.placement(Slice::of(KeyHash::of(&row.key).token()));
@@ -35,6 +37,7 @@ impl Router {
         for row in draft.rows {
             parts.entry(placement(&row)).or_default().push(row);
         }
+        let epoch = layout.number;
         let split = Split {
             client: draft.client,
             left: parts.len(),
@@ -42,7 +45,7 @@ impl Router {
         };
         let asker = Asker::Split(self.waiting.insert(Waiting::Split(Box::new(split))));
         for rows in parts.into_values() {
-            self.write_for(asker, (draft.shard, draft.needed), rows);
+            self.write_for(asker, (draft.shard, draft.needed), rows, epoch);
         }
         None
     }

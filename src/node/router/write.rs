@@ -51,6 +51,8 @@ pub(super) struct Draft {
     pub hash: KeyHash,
     pub shard: u16,
     pub needed: Need,
+    /// In which the rows were found to share their replicas.
+    pub epoch: u64,
 }
 
 /// A write on its way to its replicas.
@@ -123,7 +125,7 @@ impl Router {
         }
         if is_ours {
             let rows = rows.iter().map(OwnedRow::of).collect();
-            self.write_for(asker, (shard, needed), rows);
+            self.write_for(asker, (shard, needed), rows, self.epoch());
             return Ok(());
         }
         let core = self.shards.way_to(shard)?;
@@ -131,6 +133,7 @@ impl Router {
             shard,
             rows: rows.iter().map(OwnedRow::of).collect(),
             needed,
+            epoch: self.epoch(),
         };
         self.shards.ask(core, asker, ask);
         Ok(())
@@ -142,6 +145,7 @@ impl Router {
         client: Asker,
         (shard, needed): (u16, Need),
         rows: Vec<OwnedRow>,
+        epoch: u64,
     ) {
         let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
         let draft = Draft {
@@ -150,6 +154,7 @@ impl Router {
             hash,
             shard,
             needed,
+            epoch,
         };
         if self.cluster.is_none() {
             return match self.holds_back(draft.rows.iter().map(|row| &row.key[..])) {
