@@ -108,6 +108,8 @@ pub(super) struct Book {
     pub(super) rolling: Cell<bool>,
     /// While members change: those that are members before and after.
     pub(super) stayers: RefCell<Vec<u16>>,
+    /// Until then a change of members may be under way, or not be known to all.
+    pub(super) changing_until: Cell<Instant>,
 }
 
 impl Book {

@@ -112,7 +112,8 @@ impl Contender {
             }
         );
         // With new replicas a key gets another leader, and for a moment it has two.
-        let is_excused = self.plan.changes.is_some() && reply.show().contains("were disturbed");
+        let is_excused =
+            invoke < self.book.changing_until.get() && reply.show().contains("were disturbed");
         let noted = match self.mind.note(bid, (invoke, complete), &reply) {
             _ if is_calm && !done && !is_excused => {
                 Err("refused although nothing is wrong".to_owned())

@@ -27,6 +27,8 @@ const ID: u16 = 500;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// So long after a move do requests that were planned during it last, if nothing disturbs them.
 const NEEDED_FOR: Duration = Duration::from_millis(250);
+/// Without faults, all members plan by an epoch so long after it was decided.
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 /// A move that lasts longer is cancelled.
 const MOVES_WITHIN: Duration = Duration::from_secs(30);
 
@@ -100,6 +102,11 @@ impl Operator {
             self.since = town.world.now();
         }
         let epoch = self.latest();
+        if self.open.get() > 0 || epoch.next.is_some() || epoch.number != latest {
+            self.book
+                .changing_until
+                .set(town.world.now() + KNOWN_WITHIN);
+        }
         let stays = |name: &str| {
             epoch.list.seat(name).is_some()
                 && epoch
@@ -269,6 +276,7 @@ impl Operator {
             Rc::clone(&self.open),
         );
         open.update(|open| open + 1);
+        book.changing_until.set(town.world.now() + KNOWN_WITHIN);
         self.rt.spawn(async move {
             let mut line = Line::new(&rt);
             let (reply, at) = line
