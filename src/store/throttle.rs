@@ -2,8 +2,11 @@
 //!
 //! ```text
 //! tables in level 0:   0 ............. 2 × MAX_L0_FILES ............ half-way ............ L0_FILES_WAIT: nobody writes
-//! rate of writes:      as they come  | twice what compactions take | the same            | a tenth
+//! rate of writes:      as they come  | twice what compactions take | the same            | a thirtieth
 //! ```
+//!
+//! The rate falls evenly to half-way, and from there by the same factor with each table: the last tables must outlast
+//! a compaction that takes several times as long as those before it.
 //!
 //! So a level 0 that grows finds the length at which as much comes as goes, and each write waits a little instead of a
 //! few for a whole compaction. What waits in memory for its flush counts as tables. Without a measurement, and while level
@@ -14,7 +17,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 /// The part that half-way and the end have of what compactions take, and the start.
-const RATES: [f64; 3] = [2.0, 1.0, 0.1];
+const RATES: [f64; 3] = [2.0, 1.0, 1.0 / 30.0];
 /// How much an older measurement counts beside the one after it.
 const MEMORY: f64 = 0.5;
 /// Shorter pauses are saved up: timers are no more exact than this.
@@ -78,7 +81,7 @@ impl Throttle {
         let part = if along < 0.5 {
             start + (middle - start) * along * 2.0
         } else {
-            middle + (end - middle) * (along.min(1.0) * 2.0 - 1.0)
+            middle * (end / middle).powf(along.min(1.0) * 2.0 - 1.0)
         };
         Some(self.left.get()? * self.log.get()? * part)
     }
@@ -136,14 +139,23 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_falls_evenly_and_only_while_level_0_is_long() {
+    fn the_rate_falls_only_while_level_0_is_long() {
         let throttle = measured();
         let rate = |tables| throttle.rate(tables, (8, 20)).map(f64::round);
         let rates = [7, 8, 11, 14, 17, 20, 30].map(rate);
-        let wanted = [20_000.0, 15_000.0, 10_000.0, 5500.0, 1000.0, 1000.0];
+        let wanted = [20_000.0, 15_000.0, 10_000.0, 1826.0, 333.0, 333.0];
         assert_eq!(rates[0], None);
         assert_eq!(rates[1..], wanted.map(Some));
         assert_eq!(Throttle::default().rate(20, (8, 20)), None);
+    }
+
+    /// Level 0 stays at the length where as much comes as goes, until a compaction is late.
+    #[test]
+    fn the_last_tables_outlast_three_compactions() {
+        let throttle = measured();
+        let rates = (14..20).filter_map(|tables| throttle.rate(tables, (8, 20)));
+        let seconds: f64 = rates.map(|rate| 1000.0 / rate).sum();
+        assert!(seconds > 3.0, "{seconds}");
     }
 
     #[test]
