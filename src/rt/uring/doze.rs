@@ -12,7 +12,7 @@
 //!
 //! A doze begins awake, polling, where its end is near: to sleep and be woken takes longer, and costs both sides more
 //! CPU time (docs/decisions/0010-awake.md):
-//! - while one short write is all that is in flight, so that few wait for it;
+//! - while one short write is all that is in flight, so that few wait for it, and the disk has been quick;
 //! - while the last waits were short ([`Habit`]): a client that goes on as soon as it has its answer is back within 20
 //!   µs. Not while a crowd arrives one by one: it is cheaper to sleep until there are several.
 //!
@@ -45,7 +45,10 @@ use crate::rt::epoll::Epoll;
 /// How long a doze may stay awake for the disk: twice what a healthy one takes, and little for a slow one.
 pub(super) const AWAKE_FOR_DISK_MAX: Duration = Duration::from_micros(200);
 
-/// The same for a client. One that goes on as soon as it has its answer is back within 20 µs.
+/// After a write that took longer, the core sleeps through the next. That leaves room for being woken twice.
+pub(super) const QUICK_WRITE_MAX: Duration = Duration::from_micros(300);
+
+/// How long it may stay awake for a client. One that goes on as soon as it has its answer is back within 20 µs.
 const AWAKE_FOR_CLIENT_MAX: Duration = Duration::from_micros(50);
 
 /// How long a core sleeps for such a client at most: two CPUs have to wake up in between.

@@ -46,8 +46,10 @@ use glommio::io::{DmaBuffer, DmaFile};
 use glommio::timer::Timer;
 use io_uring::{IoUring, opcode, squeue, types};
 
+use super::doze::QUICK_WRITE_MAX;
 use super::turn;
 use crate::base::limits::DISK_PAGE_BYTES;
+use crate::rt::plain::Clock;
 
 /// The most writes in flight; one shard has one. Any beyond that go through glommio.
 const WRITES_MAX: usize = 32;
@@ -78,6 +80,8 @@ struct Inner {
     reads: usize,
     writes: usize,
     write_bytes: usize,
+    /// The last write that ended took no longer than [`QUICK_WRITE_MAX`].
+    was_quick: bool,
     /// Entries not yet submitted to the kernel.
     queued: usize,
 }
@@ -85,7 +89,8 @@ struct Inner {
 /// A read or a write.
 struct Transfer {
     buf: DmaBuffer,
-    is_read: bool,
+    /// Runs since a write was begun; `None`: it is a read.
+    write: Option<Clock>,
     /// Keeps the descriptor open until the kernel has looked it up.
     _file: Rc<DmaFile>,
     /// The kernel's answers to the transfer and to its flush: the bytes moved, or zero, or a negative error number.
@@ -125,6 +130,7 @@ impl Ring {
                 reads: 0,
                 writes: 0,
                 write_bytes: 0,
+                was_quick: true,
                 queued: 0,
             }),
             watched: Cell::new(0),
@@ -239,6 +245,11 @@ impl Ring {
         inner.writes == 1 && inner.write_bytes <= DISK_PAGE_BYTES
     }
 
+    /// Whether the disk was quick at the last write, and so may be at the next.
+    pub(super) fn was_quick(&self) -> bool {
+        self.inner.borrow().was_quick
+    }
+
     /// Whether any write is in flight.
     pub(super) fn is_writing(&self) -> bool {
         self.inner.borrow().writes > 0
@@ -313,7 +324,7 @@ impl Inner {
         self.write_bytes += buf.len();
         self.transfers[slot] = Some(Transfer {
             buf,
-            is_read: false,
+            write: Some(Clock::start()),
             _file: Rc::clone(file),
             moved: None,
             flushed: forced.then_some(0),
@@ -331,7 +342,7 @@ impl Inner {
         self.reads += 1;
         self.transfers[slot] = Some(Transfer {
             buf,
-            is_read: true,
+            write: None,
             _file: Rc::clone(file),
             moved: None,
             flushed: Some(0),
@@ -374,11 +385,12 @@ impl Inner {
 
     fn vacate(&mut self, slot: usize) {
         let transfer = self.transfers[slot].take().expect("it is taken");
-        if transfer.is_read {
-            self.reads -= 1;
-        } else {
+        if let Some(clock) = transfer.write {
             self.writes -= 1;
             self.write_bytes -= transfer.buf.len();
+            self.was_quick = Duration::from_nanos(clock.now().0) <= QUICK_WRITE_MAX;
+        } else {
+            self.reads -= 1;
         }
         self.free.push(slot);
     }

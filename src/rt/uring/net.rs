@@ -391,11 +391,12 @@ impl Net {
             Dozed::Events(0)
         } else {
             self.set.happened.clear();
-            let is_lone = self.core.ring().is_some_and(|ring| ring.is_lone());
-            let awake = match is_lone {
-                true => AWAKE_FOR_DISK_MAX,
-                false if self.few => self.habit.awake(),
-                false => Duration::ZERO,
+            let lone = self.core.ring().filter(|ring| ring.is_lone());
+            let is_lone = lone.is_some();
+            let awake = match lone {
+                Some(ring) if ring.was_quick() => AWAKE_FOR_DISK_MAX,
+                None if self.few => self.habit.awake(),
+                _ => Duration::ZERO,
             };
             let awake = awake.min(pause);
             let began = self.core.now();
