@@ -85,6 +85,11 @@ impl Shared {
         self.queue_bytes_max.set(rt.room().size() as usize);
     }
 
+    /// What the log of a store that is opened now may queue.
+    pub(crate) fn queue_bytes_max(&self) -> usize {
+        self.queue_bytes_max.get()
+    }
+
     /// Limits the cache together with the indexes and filters of all tables. These take what they need.
     pub fn limit_tables(&self, bytes: u64) {
         self.table_bytes.set(bytes);

@@ -31,7 +31,6 @@ use super::hint_row::{
     DIRTY, END, HINTS, Hint, client_key, has_fields, hint_row, row_state, section, tag_of,
 };
 use crate::base::hash::KeyHash;
-use crate::base::limits::WAL_QUEUE_BYTES_MAX;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::slices::{Slice, Slices};
@@ -268,7 +267,7 @@ impl HintLog {
         match &inner.place {
             Place::Closed => return Err(Refused::Closed),
             Place::Open(_) => inner.write(ops, ticket, self.rt.wall_ms())?,
-            Place::Opening { .. } => inner.wait(ops, ticket)?,
+            Place::Opening { .. } => inner.wait(ops, ticket, self.shared.queue_bytes_max())?,
             Place::Absent { not_before } if self.rt.now() < *not_before => {
                 return Err(Refused::Busy);
             }
@@ -277,7 +276,7 @@ impl HintLog {
                     waiting: Vec::new(),
                     bytes: 0,
                 };
-                inner.wait(ops, ticket)?;
+                inner.wait(ops, ticket, self.shared.queue_bytes_max())?;
             }
         }
         inner.last_ticket = ticket;
@@ -453,14 +452,15 @@ impl Inner {
         store.write_as(&stamped.collect::<Vec<_>>(), ticket, has_fields)
     }
 
-    fn wait(&mut self, ops: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
+    /// Keeps a record until the store is open: no more than `bytes_max`, which its queue will take.
+    fn wait(&mut self, ops: &[Row<'_>], ticket: u64, bytes_max: usize) -> Result<(), Refused> {
         let Place::Opening { waiting, bytes } = &mut self.place else {
             return Err(Refused::Busy);
         };
         let value_bytes = |op: &Row<'_>| op.entry.value().map_or(0, <[u8]>::len);
         let cost = |op: &Row<'_>| WAITING_OVERHEAD_BYTES + op.key.len() + value_bytes(op);
         let cost: usize = ops.iter().map(cost).sum();
-        if *bytes + cost > WAL_QUEUE_BYTES_MAX {
+        if *bytes > 0 && *bytes + cost > bytes_max {
             return Err(Refused::Busy);
         }
         *bytes += cost;

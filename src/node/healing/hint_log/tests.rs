@@ -225,6 +225,23 @@ fn a_restart_finds_every_byte_and_the_dirty_slices() {
     }
 }
 
+/// When a member is found to hang, all that was on its way there becomes hints at once.
+#[test]
+fn no_more_hints_wait_for_their_store_than_it_will_take() {
+    let world = World::new(6);
+    let rt = world.boot(NODE, 1).remove(0);
+    rt.room().resize(8 << 20);
+    let value = vec![0xfe; 100_000];
+    world.run(&rt, async {
+        let (log, _) = open(&rt).await;
+        let hints = (1..=100).map(|n| hint(n, &format!("{n}"), Some(&value)));
+        let taken: Vec<Hint> = hints.filter(|hint| add(&log, A, hint).is_ok()).collect();
+        assert_eq!(taken.len(), 10, "an eighth of the room");
+        assert!(everything(&log, A).await == taken);
+        log.close().await;
+    });
+}
+
 #[test]
 fn the_longest_keys_and_values_fit() {
     let world = World::new(6);
