@@ -1,6 +1,6 @@
 //! Clusters of real processes on one machine: several nodes as a user runs them, and the faults they meet.
 //!
-//! `trio` starts, kills, pauses and observes three nodes on loopback; `namespaces` gives each a network of its own. No
+//! `trio` starts, kills, pauses and observes three nodes on loopback; `networks` gives each a network of its own. No
 //! test waits for a fixed time: each looks until the expected state is there, and gives up after a minute.
 
 #![expect(
@@ -28,6 +28,8 @@ mod fleet;
 mod load;
 mod members;
 mod namespaces;
+mod networks;
+mod ordeal;
 mod order;
 mod page;
 mod quorum;

@@ -14,23 +14,27 @@ use crate::trio::{get, is, plan};
 /// So slow that the lasting keys never arrive.
 const CRAWL: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
 
+fn watched(fleet: &mut Fleet, act: impl FnOnce(&mut Fleet)) {
+    verified(&fleet.servers(), || act(fleet));
+}
+
 /// Runs the clients of `kvstore verify` against all nodes while `act` runs, and judges what they have seen.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
-fn watched(fleet: &mut Fleet, act: impl FnOnce(&mut Fleet)) {
+pub(crate) fn verified(servers: &[live::Node], act: impl FnOnce()) {
     let plan = Plan {
         clients: 3,
         ..plan("k")
     };
     let (clock, over) = (Clock::start(), Stop::default());
     let at_work = {
-        let (plan, nodes, over) = (plan.clone(), fleet.servers(), over.clone());
+        let (plan, nodes, over) = (plan.clone(), servers.to_vec(), over.clone());
         // Not in a scope: a failed assertion would wait for the clients.
         std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
     };
-    act(fleet);
+    act();
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
-    let (_, nodes) = live::present(&fleet.servers(), None);
+    let (_, nodes) = live::present(servers, None);
     let (stop, patience) = (Stop::default(), Duration::from_secs(60));
     let settled = live::settle(&plan, &nodes, clock, &stop, patience, &mut watched);
     let settled = settled.expect("sockets");

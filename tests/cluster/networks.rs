@@ -1,0 +1,298 @@
+//! Nodes, each in a network namespace of its own, joined by a bridge in another, and network cuts between them.
+//!
+//! ```text
+//!  kvt-<pid>-1       kvt-<pid>-2       kvt-<pid>-3        namespaces; nothing leads out of them
+//!   10.77.0.1         10.77.0.2         10.77.0.3         one node each, clients beside it
+//!       └─ v1 ─────────── v2 ─────────── v3 ─ bridge in kvt-<pid>-sw, where frames are dropped
+//! ```
+//!
+//! Nodes 1 to 3 found the cluster. Needs root, `ip`, `nft` and `curl`; without them a test is skipped and says why.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kvstore::judge::live;
+use tempfile::TempDir;
+
+use crate::process::{Node, scratch};
+use crate::trio::{LOOKS, until};
+
+const PORT: u16 = 8081;
+/// All rules of the bridge are in one table, so that deleting it heals the network.
+const TABLE: &str = "part";
+
+/// The namespaces and their nodes. Dropping this removes them.
+pub(crate) struct Networks {
+    prefix: String,
+    count: usize,
+    nodes: BTreeMap<usize, Node>,
+    dir: TempDir,
+}
+
+impl Networks {
+    /// Creates so many namespaces, or says why the test is skipped.
+    #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
+    pub(crate) fn unless_skipped(count: usize) -> Option<Networks> {
+        let made = Networks::new(count);
+        made.inspect_err(|why| println!("skipped: {why}")).ok()
+    }
+
+    fn new(count: usize) -> Result<Networks, String> {
+        static MADE: AtomicUsize = AtomicUsize::new(0);
+        for (tool, ask) in [("ip", "-V"), ("nft", "-v"), ("curl", "-V")] {
+            let found = Command::new(tool).arg(ask).output();
+            found.map_err(|error| format!("{tool}: {error}"))?;
+        }
+        let networks = Networks {
+            prefix: format!(
+                "kvt-{}.{}",
+                std::process::id(),
+                MADE.fetch_add(1, Ordering::Relaxed)
+            ),
+            count,
+            nodes: BTreeMap::new(),
+            dir: scratch(),
+        };
+        let switch = networks.name("sw");
+        // These may be forbidden: creating a namespace, a bridge, and rules for it.
+        try_run("ip", &["netns", "add", &switch])?;
+        try_run(
+            "ip",
+            &["-n", &switch, "link", "add", "br0", "type", "bridge"],
+        )?;
+        networks.try_nft("add table bridge probe")?;
+        run("ip", &["-n", &switch, "link", "set", "br0", "up"]);
+        for at in 1..=count {
+            networks.join(&switch, at);
+        }
+        Ok(networks)
+    }
+
+    fn join(&self, switch: &str, at: usize) {
+        let (own, port) = (self.name(&at.to_string()), format!("v{at}"));
+        let ip = |words: &str| run("ip", &words.split(' ').collect::<Vec<_>>());
+        ip(&format!("netns add {own}"));
+        ip(&format!(
+            "-n {switch} link add {port} type veth peer name eth0 netns {own}"
+        ));
+        ip(&format!("-n {switch} link set {port} master br0 up"));
+        ip(&format!("-n {own} addr add 10.77.0.{at}/24 dev eth0"));
+        ip(&format!("-n {own} link set eth0 up"));
+        ip(&format!("-n {own} link set lo up"));
+    }
+
+    fn name(&self, part: &str) -> String {
+        format!("{}-{part}", self.prefix)
+    }
+
+    /// Returns a command that will run in the namespace of a node.
+    fn inside(&self, at: usize, program: &str) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.name(&at.to_string()), program]);
+        command
+    }
+
+    /// Moves this thread into a namespace for good, and the threads that it starts. Returns the nodes before that one.
+    #[expect(unsafe_code, reason = "setns has no safe wrapper")]
+    pub(crate) fn enter(&self, at: usize) -> Vec<live::Node> {
+        let space = File::open(format!("/run/netns/{}", self.name(&at.to_string())));
+        let space = space.expect("it was made");
+        // SAFETY: no pointers, and the descriptor is open.
+        let code = unsafe { libc::setns(space.as_raw_fd(), libc::CLONE_NEWNET) };
+        assert_eq!(code, 0, "{}", std::io::Error::last_os_error());
+        let server = |host: String| live::Node {
+            address: host.parse().expect("an address"),
+            host,
+        };
+        (1..at).map(name_of).map(server).collect()
+    }
+
+    /// Starts the founders.
+    pub(crate) fn start(&mut self) {
+        (1..=3).for_each(|at| self.begin(at, &[]));
+        (1..=3).for_each(|at| self.is(at, "ok", &[]));
+    }
+
+    pub(crate) fn begin(&mut self, at: usize, settings: &[(&str, &str)]) {
+        let cwd = self.dir.path().join(format!("node{at}"));
+        std::fs::create_dir_all(&cwd).expect("scratch is writable");
+        let mut program = self.inside(at, env!("CARGO_BIN_EXE_kvstore"));
+        program
+            .current_dir(&cwd)
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .env("CLUSTER_WRITE_QUORUM", "2")
+            .env("CLUSTER_READ_QUORUM", "2")
+            .envs(settings.iter().copied());
+        let (own, advertise, peers) = (
+            format!("10.77.0.{at}"),
+            name_of(at),
+            [1, 2, 3].map(name_of).join(","),
+        );
+        let flags = [
+            "-listen",
+            &own,
+            "-insecure-no-auth",
+            "-advertise",
+            &advertise,
+            "-peers",
+            &peers,
+        ];
+        match Node::try_run(program, &cwd, PORT, &flags) {
+            Ok(node) => self.nodes.insert(at, node),
+            Err(text) => panic!("node {at} does not start:\n{text}"),
+        };
+    }
+
+    /// `kill -9`.
+    pub(crate) fn kill(&mut self, at: usize) {
+        self.nodes.remove(&at).expect("it runs").kill();
+    }
+
+    /// Kills a node, and removes all that it had.
+    pub(crate) fn lose(&mut self, at: usize) {
+        self.kill(at);
+        std::fs::remove_dir_all(self.dir.path().join(format!("node{at}"))).expect("it had data");
+    }
+
+    /// Starts a command of the program in a namespace. `@3` stands for the name of node 3.
+    pub(crate) fn spawn(&self, at: usize, words: &str) -> Child {
+        let words = (1..=self.count).fold(words.to_owned(), |words, at| {
+            words.replace(&format!("@{at}"), &name_of(at))
+        });
+        let mut program = self.inside(at, env!("CARGO_BIN_EXE_kvstore"));
+        program.args(words.split(' ')).current_dir(self.dir.path());
+        program.stdout(Stdio::piped()).stderr(Stdio::piped());
+        program.spawn().expect("ip runs")
+    }
+
+    fn try_nft(&self, rule: &str) -> Result<Output, String> {
+        let words = ["netns", "exec", &self.name("sw"), "nft"];
+        let words: Vec<&str> = words.into_iter().chain(rule.split(' ')).collect();
+        try_run("ip", &words)
+    }
+
+    fn nft(&self, rule: &str) {
+        if let Err(error) = self.try_nft(rule) {
+            panic!("{error}");
+        }
+    }
+
+    /// Drops all frames from one node to another from now on, for each pair of `ways`.
+    pub(crate) fn cut(&self, ways: &[(usize, usize)]) {
+        self.nft(&format!("add table bridge {TABLE}"));
+        self.nft(&format!(
+            "add chain bridge {TABLE} cut {{ type filter hook forward priority 0 ; policy accept ; }}"
+        ));
+        for (from, to) in ways {
+            self.nft(&format!(
+                "add rule bridge {TABLE} cut iifname v{from} oifname v{to} drop"
+            ));
+        }
+    }
+
+    pub(crate) fn mend(&self) {
+        self.nft(&format!("delete table bridge {TABLE}"));
+    }
+
+    /// Mends the network, and waits until the founders have noticed.
+    pub(crate) fn heal(&self) {
+        self.mend();
+        (1..=3).for_each(|at| self.is(at, "ok", &[]));
+    }
+
+    /// Sends a request from within the node's namespace, and returns status and body.
+    pub(crate) fn ask(&self, at: usize, target: &str, body: Option<&str>) -> (u16, String) {
+        let mut curl = self.inside(at, "curl");
+        curl.args(["-s", "--max-time", "20", "-w", "\n%{http_code}"]);
+        if let Some(body) = body {
+            curl.args(["-X", "POST", "-d", body]);
+        }
+        let url = format!("http://10.77.0.{at}:{PORT}{target}");
+        let output = curl.arg(url).output().expect("ip runs");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let (body, code) = text.rsplit_once('\n').expect("a code behind the body");
+        (code.parse().expect("a code"), body.to_owned())
+    }
+
+    pub(crate) fn put(&self, at: usize, target: &str, key: &str, value: &str) -> (u16, String) {
+        let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+        self.ask(at, target, Some(&body))
+    }
+
+    /// Waits until all cores of a node report this health status, and exactly these peers as down.
+    pub(crate) fn is(&self, at: usize, status: &str, down: &[usize]) {
+        let mut wanted = vec![format!("\"status\":\"{status}\"")];
+        for other in (1..=3).filter(|other| *other != at) {
+            let state = if down.contains(&other) { "down" } else { "up" };
+            wanted.push(format!(
+                "{{\"name\":\"10.77.0.{other}:{PORT}\",\"state\":\"{state}\"}}"
+            ));
+        }
+        until(&format!("{status}: node {at}"), || {
+            for _ in 0..LOOKS {
+                let (_, text) = self.ask(at, "/health", None);
+                if !wanted.iter().all(|words| text.contains(words)) {
+                    return Err(text);
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Waits until each node, asked for its own copy, gives this answer.
+    pub(crate) fn all_have(&self, key: &str, want: (u16, &str)) {
+        for at in 1..=3 {
+            until(&format!("{want:?}: {key} on node {at}"), || {
+                let found = self.ask(at, &format!("/get?key={key}&r=1"), None);
+                let so = (found.0, found.1.as_str()) == want;
+                so.then_some(()).ok_or(format!("{found:?}"))
+            });
+        }
+    }
+}
+
+impl Drop for Networks {
+    fn drop(&mut self) {
+        self.nodes.clear();
+        for part in (1..=self.count)
+            .map(|at| at.to_string())
+            .chain(["sw".to_owned()])
+        {
+            // This fails for those that were never created.
+            try_run("ip", &["netns", "del", &self.name(&part)]).ok();
+        }
+    }
+}
+
+fn name_of(at: usize) -> String {
+    format!("10.77.0.{at}:{PORT}")
+}
+
+/// Waits for the end of a command, and returns all that it said.
+pub(crate) fn said_by(running: Child) -> String {
+    let ended = running.wait_with_output().expect("it ends");
+    String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
+}
+
+fn try_run(program: &str, words: &[&str]) -> Result<Output, String> {
+    let output = Command::new(program).args(words).output();
+    let output = output.map_err(|error| format!("{program}: {error}"))?;
+    match output.status.success() {
+        true => Ok(output),
+        false => Err(format!(
+            "{program} {}: {}",
+            words.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        )),
+    }
+}
+
+fn run(program: &str, words: &[&str]) {
+    if let Err(error) = try_run(program, words) {
+        panic!("{error}");
+    }
+}

@@ -1,0 +1,154 @@
+//! Every kind of change, one after the other, each with a cut network and a `kill -9` in the middle of its move.
+//! The clients of `kvstore verify` are at work all the time, in a namespace from which they reach every node.
+
+use crate::members::verified;
+
+use crate::networks::{Networks, said_by};
+use crate::trio::until;
+
+/// The namespace of clients and operator; those before it have a node.
+const OUTSIDE: usize = 7;
+/// Keys that nobody changes after the start. Every fifth is deleted.
+const LASTING: usize = 100;
+
+const USUAL: [(&str, &str); 2] = [("KVSTORE_JOIN", "true"), ("KVSTORE_CORES", "1")];
+/// So slow that the lasting keys never arrive.
+const CRAWLING: [(&str, &str); 3] = [USUAL[0], USUAL[1], ("MOVE_RATE", "1KB")];
+
+struct Step {
+    order: &'static str,
+    /// It has rows to hand over: the move cannot end before it has been killed and started again.
+    killed: usize,
+    /// It is cut off from all other nodes.
+    cut: usize,
+    /// After the step.
+    members: &'static [usize],
+}
+
+const fn step(order: &'static str, killed: usize, cut: usize, members: &'static [usize]) -> Step {
+    Step {
+        order,
+        killed,
+        cut,
+        members,
+    }
+}
+
+const STEPS: [Step; 8] = [
+    step("add @4", 1, 2, &[1, 2, 3, 4]),
+    step("add @5", 2, 5, &[1, 2, 3, 4, 5]),
+    step("set n=5", 3, 3, &[1, 2, 3, 4, 5]),
+    step("set n=3", 4, 1, &[1, 2, 3, 4, 5]),
+    step("remove @1", 1, 4, &[2, 3, 4, 5]),
+    step("remove @5", 5, 5, &[2, 3, 4]),
+    step("replace @2 @6", 2, 3, &[3, 4, 6]),
+    step(LOST_DISK, 4, 6, &[3, 4, 6]),
+];
+const LOST_DISK: &str = "replace @3";
+
+#[test]
+fn members_change_in_every_way_among_cuts_and_kills() {
+    let Some(mut networks) = Networks::unless_skipped(OUTSIDE) else {
+        return;
+    };
+    (1..OUTSIDE).for_each(|at| networks.begin(at, &USUAL));
+    are_whole(&networks, &[1, 2, 3]);
+    fill(&networks);
+    let outside = std::thread::spawn(move || {
+        verified(&networks.enter(OUTSIDE), || go_through(&mut networks));
+    });
+    outside.join().expect("it has passed");
+}
+
+fn go_through(networks: &mut Networks) {
+    let mut members: &[usize] = &[1, 2, 3];
+    for (done, step) in STEPS.iter().enumerate() {
+        networks.kill(step.killed);
+        networks.begin(step.killed, &CRAWLING);
+        are_whole(networks, members);
+        if step.order == LOST_DISK {
+            networks.lose(3);
+            networks.begin(3, &USUAL);
+        }
+        disturb(networks, step);
+        let calm = format!("epoch {}: {} members", 2 * done + 2, step.members.len());
+        step.members
+            .iter()
+            .for_each(|at| shows(networks, *at, &calm));
+        members = step.members;
+        are_whole(networks, members);
+        members.iter().for_each(|at| has_all(networks, *at));
+    }
+}
+
+/// Begins a move, and leaves it free to end.
+fn disturb(networks: &mut Networks, step: &Step) {
+    let Step {
+        order, killed, cut, ..
+    } = *step;
+    // It waits for copies that are being filled, and for rows that are being removed.
+    until(order, || {
+        let text =
+            said_by(networks.spawn(OUTSIDE, &format!("cluster -at @{killed} {order} -detach")));
+        text.contains(": moving").then_some(()).ok_or(text)
+    });
+    shows(networks, cut, "moving: ");
+    let others = (1..OUTSIDE).filter(|at| *at != cut);
+    networks.cut(
+        &others
+            .flat_map(|at| [(at, cut), (cut, at)])
+            .collect::<Vec<_>>(),
+    );
+    let text = said_by(networks.spawn(OUTSIDE, &format!("cluster -at @{cut} cancel")));
+    assert!(text.contains("nothing was changed: "), "{order}: {text}");
+    shows(networks, killed, "moving: ");
+    networks.kill(killed);
+    networks.mend();
+    networks.begin(killed, &USUAL);
+}
+
+fn shows(networks: &Networks, at: usize, wanted: &str) {
+    until(wanted, || {
+        let text = said_by(networks.spawn(OUTSIDE, &format!("cluster -at @{at}")));
+        text.contains(wanted).then_some(()).ok_or(text)
+    });
+}
+
+fn are_whole(networks: &Networks, members: &[usize]) {
+    for at in members {
+        until(&format!("whole: node {at}"), || {
+            let (_, text) = networks.ask(*at, "/health", None);
+            text.contains(r#""status":"ok""#).then_some(()).ok_or(text)
+        });
+    }
+}
+
+fn row(at: usize) -> (String, String) {
+    (
+        format!("lasting:{at:03}"),
+        format!("value {at:03} ").repeat(100),
+    )
+}
+
+fn fill(networks: &Networks) {
+    let rows = (0..LASTING).map(row);
+    let puts = rows
+        .clone()
+        .map(|(key, value)| serde_json::json!({"key": key, "value": value}));
+    let deletions = rows
+        .step_by(5)
+        .map(|(key, _)| serde_json::json!({"key": key, "delete": true}));
+    for items in [puts.collect::<Vec<_>>(), deletions.collect()] {
+        let body = serde_json::json!({"items": items}).to_string();
+        let (status, text) = networks.ask(1, "/batch?w=3", Some(&body));
+        assert_eq!(status, 200, "{text}");
+    }
+}
+
+/// Expects the lasting keys from a single copy of each, and no deleted one.
+fn has_all(networks: &Networks, at: usize) {
+    let wanted: serde_json::Value = (0..LASTING).filter(|at| at % 5 != 0).map(row).collect();
+    let (status, text) = networks.ask(at, "/scan?prefix=lasting:&r=1", None);
+    let found: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    assert!(found == wanted, "node {at}: {status} {text:.300}");
+}
