@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # What a move costs: three members of one core, W = R = 2, take a fourth in and give it up again, without clients and
-# with clients at half of what the cluster can serve. One line for each move.
+# with clients at half of what the machine can serve. One line for each move.
 #
 #   benches/moving.sh [-keys 400000] [-rounds 3] [-rate N]      values have 1000 bytes; KVSTORE_BIN names another program
 #
-# The clients' p99 is that of the seconds of the move, beside that of 8 calm seconds before it.
+# The clients' p99 is that of the seconds of the move, beside that of 8 calm seconds before it. A second cluster with
+# clients of its own stays calm all the time: what its p99 gains comes from sharing CPUs and disk with a move.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,7 +24,10 @@ export KVSTORE_JOIN=true KVSTORE_CORES=1 CLUSTER_WRITE_QUORUM=2 CLUSTER_READ_QUO
 . tests/scripts/lib.sh
 
 name() { printf 'localhost:%s' "${ports[$1]}"; }
-peers_of() { printf '%s,%s,%s' "$(name 1)" "$(name 2)" "$(name 3)"; }
+peers_of() {
+    local first=$(($1 < 5 ? 1 : 5))
+    printf '%s,%s,%s' "$(name "$first")" "$(name $((first + 1)))" "$(name $((first + 2)))"
+}
 cluster() { "$binary" cluster -q -at "$(name 1)" "$@"; }
 ticks() { awk '{ print $14 + $15 }' "/proc/${pids[$1]}/stat"; }
 is_clean() { [ "$(metric 1 cleaning_bytes)$(metric 2 cleaning_bytes)$(metric 3 cleaning_bytes)" = 000 ]; }
@@ -43,38 +47,49 @@ add() {
     bytes=$(metric 4 wal_bytes)
 }
 
-start_spare() {
-    start_node 4
-    await_node 4
-}
-
 remove() {
     within 300 is_clean
     cluster remove "$(name 4)"
     crash_node 4
     rm -r "$work/node4"
-    start_spare
+    start_node 4
+    await_node 4
+}
+
+with_clients() { # file for the report, command
+    local report=$work/$1
+    shift
+    # In the background a command would ignore SIGINT.
+    env --default-signal=INT "${bench[@]}" -rate "$rate" -z 10m "${ours[@]}" >"$report" &
+    pids[8]=$!
+    env --default-signal=INT "${bench[@]}" -rate "$rate" -z 10m "${theirs[@]}" >"$report.other" &
+    pids[9]=$!
+    "$@"
+    kill -INT "${pids[8]}" "${pids[9]}"
+    wait "${pids[8]}" "${pids[9]}" || true
+    unset "pids[8]" "pids[9]"
 }
 
 prepare
 start_cluster
-ports[4]=$((ports[3] + 1))
-start_spare
-bench=("$binary" bench -quiet -cpus 1 -workload mixed -keys "$keys" -value-size 1000 -c 48 "$(name 1)" "$(name 2)" "$(name 3)")
-"${bench[@]}" -load -n 1 >/dev/null 2>&1
-[ -n "$rate" ] || rate=$("${bench[@]}" -z 5s | awk '/Requests\/sec/ { printf "%d", $2 / 2 }')
+for at in 4 5 6 7; do ports[at]=$((ports[at - 1] + 1)); done
+for at in 4 5 6 7; do start_node "$at"; done
+for at in 4 5 6 7; do await_node "$at"; done
+bench=("$binary" bench -quiet -cpus 1 -workload mixed -keys "$keys" -value-size 1000 -c 48)
+ours=("$(name 1)" "$(name 2)" "$(name 3)") theirs=("$(name 5)" "$(name 6)" "$(name 7)")
+"${bench[@]}" -load -n 1 "${ours[@]}" >/dev/null 2>&1
+"${bench[@]}" -load -n 1 "${theirs[@]}" >/dev/null 2>&1
+[ -n "$rate" ] || rate=$("${bench[@]}" -z 5s "${ours[@]}" | awk '/Requests\/sec/ { printf "%d", $2 / 4 }')
 for _ in $(seq "$rounds"); do
     add
     echo "no clients: $((bytes >> 20)) MB in $ms ms, $((ms * 1073742 / bytes)) s per GB, busiest sender $share % of a core"
     remove
-    "${bench[@]}" -rate "$rate" -z 8s >"$work/calm"
-    # In the background a command would ignore SIGINT.
-    env --default-signal=INT "${bench[@]}" -rate "$rate" -z 10m >"$work/moving" &
-    pids[0]=$!
-    add
-    kill -INT "${pids[0]}"
-    wait "${pids[0]}" || true
-    echo "$rate requests/s: $((bytes >> 20)) MB in $ms ms, $((ms * 1073742 / bytes)) s per GB," \
-        "p99 $(p99 "$work/moving") ms, calm $(p99 "$work/calm") ms; answers:" "$(grep -o '\[[0-9]*\].*responses' "$work/moving" | xargs)"
+    with_clients calm sleep 8
+    with_clients moving add
+    echo "$rate requests/s: $((bytes >> 20)) MB in $ms ms, $((ms * 1073742 / bytes)) s per GB;" \
+        "p99 $(p99 "$work/calm") -> $(p99 "$work/moving") ms," \
+        "of the other cluster $(p99 "$work/calm.other") -> $(p99 "$work/moving.other") ms;" \
+        "answers:" "$(grep -o '\[[0-9]*\].*responses' "$work/moving" | xargs)," \
+        "$(grep -o '\[[0-9]*\].*responses' "$work/moving.other" | xargs)"
     remove
 done
