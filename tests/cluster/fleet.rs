@@ -31,8 +31,8 @@ impl Fleet {
         };
         (0..3).for_each(|at| fleet.begin(at));
         fleet.is_whole(&[0, 1, 2]);
-        let item = |at| format!(r#"{{"key":"lasting:{at:03}","value":"{}"}}"#, value(at));
-        let items: Vec<String> = (0..LASTING).map(item).collect();
+        let item = |(key, value)| format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+        let items: Vec<String> = (0..LASTING).map(lasting_row).map(item).collect();
         let mut client = fleet.node(0).connect();
         let mut post = |target: &str, body: String| {
             let answer = client.post(target, body.as_bytes()).expect("an answer");
@@ -169,18 +169,24 @@ impl Fleet {
     /// Expects the lasting keys through each of these nodes, from a single copy of each, and no deleted one.
     pub(crate) fn has_all(&self, members: &[usize]) {
         self.is_whole(members);
-        let kept = (0..LASTING).filter(|at| at % 5 != 0);
-        let wanted: serde_json::Value = kept
-            .map(|at| (format!("lasting:{at:03}"), value(at)))
-            .collect();
         for at in members {
-            let (status, text) = get(self.node(*at), "/scan?prefix=lasting:&r=1");
-            let found: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-            assert!(found == wanted, "node {at}: {status} {text:.300}");
+            has_lasting(LASTING, *at, |target| get(self.node(*at), target));
         }
     }
 }
 
-fn value(at: usize) -> String {
-    format!("value {at} ").repeat(100)
+pub(crate) fn lasting_row(at: usize) -> (String, String) {
+    (
+        format!("lasting:{at:03}"),
+        format!("value {at} ").repeat(100),
+    )
+}
+
+/// Expects so many lasting keys but for every fifth, from a single copy of each. `get` asks that node.
+pub(crate) fn has_lasting(count: usize, node: usize, get: impl FnOnce(&str) -> (u16, String)) {
+    let kept = (0..count).filter(|at| at % 5 != 0);
+    let wanted: serde_json::Value = kept.map(lasting_row).collect();
+    let (status, text) = get("/scan?prefix=lasting:&r=1");
+    let found: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    assert!(found == wanted, "node {node}: {status} {text:.300}");
 }

@@ -1,6 +1,6 @@
 //! What three nodes do while the network between them is cut.
 
-use crate::networks::{Networks, said_by};
+use crate::networks::Networks;
 use crate::trio::until;
 
 #[test]
@@ -33,9 +33,10 @@ fn conditions_hold_with_two_leaders(networks: &Networks) {
             .ok_or(text)
     });
     networks.heal();
-    let text = said_by(running);
+    let ended = running.wait_with_output().expect("it ends");
+    let text = String::from_utf8_lossy(&ended.stdout);
     assert!(
-        text.contains("all promises kept") && text.contains("linearizability"),
+        ended.status.success() && text.contains("linearizability"),
         "{text}"
     );
 }

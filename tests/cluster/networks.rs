@@ -228,9 +228,8 @@ impl Networks {
         let mut wanted = vec![format!("\"status\":\"{status}\"")];
         for other in (1..=3).filter(|other| *other != at) {
             let state = if down.contains(&other) { "down" } else { "up" };
-            wanted.push(format!(
-                "{{\"name\":\"10.77.0.{other}:{PORT}\",\"state\":\"{state}\"}}"
-            ));
+            let name = name_of(other);
+            wanted.push(format!("{{\"name\":\"{name}\",\"state\":\"{state}\"}}"));
         }
         until(&format!("{status}: node {at}"), || {
             for _ in 0..LOOKS {

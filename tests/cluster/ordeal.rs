@@ -1,8 +1,8 @@
 //! Every kind of change, one after the other, each with a cut network and a `kill -9` in the middle of its move.
 //! The clients of `kvstore verify` are at work all the time, in a namespace from which they reach every node.
 
+use crate::fleet::{has_lasting, lasting_row};
 use crate::members::verified;
-
 use crate::networks::{Networks, said_by};
 use crate::trio::until;
 
@@ -77,7 +77,9 @@ fn go_through(networks: &mut Networks) {
             .for_each(|at| shows(networks, *at, &calm));
         members = step.members;
         are_whole(networks, members);
-        members.iter().for_each(|at| has_all(networks, *at));
+        for at in members {
+            has_lasting(LASTING, *at, |target| networks.ask(*at, target, None));
+        }
     }
 }
 
@@ -123,15 +125,8 @@ fn are_whole(networks: &Networks, members: &[usize]) {
     }
 }
 
-fn row(at: usize) -> (String, String) {
-    (
-        format!("lasting:{at:03}"),
-        format!("value {at:03} ").repeat(100),
-    )
-}
-
 fn fill(networks: &Networks) {
-    let rows = (0..LASTING).map(row);
+    let rows = (0..LASTING).map(lasting_row);
     let puts = rows
         .clone()
         .map(|(key, value)| serde_json::json!({"key": key, "value": value}));
@@ -143,12 +138,4 @@ fn fill(networks: &Networks) {
         let (status, text) = networks.ask(1, "/batch?w=3", Some(&body));
         assert_eq!(status, 200, "{text}");
     }
-}
-
-/// Expects the lasting keys from a single copy of each, and no deleted one.
-fn has_all(networks: &Networks, at: usize) {
-    let wanted: serde_json::Value = (0..LASTING).filter(|at| at % 5 != 0).map(row).collect();
-    let (status, text) = networks.ask(at, "/scan?prefix=lasting:&r=1", None);
-    let found: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
-    assert!(found == wanted, "node {at}: {status} {text:.300}");
 }

@@ -14,17 +14,14 @@ const PEAK_BYTES_MAX: u64 = 256 << 20;
 
 const MB: usize = 1_000_000;
 
-/// The most memory that the process has had so far, without the program's code: that of a debug build is much longer.
+/// The most memory that the process has had so far.
 fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()));
     let status = status.expect("the process runs");
-    let bytes = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
-        let kilobytes = kilobytes.and_then(|it| it.parse::<u64>().ok());
-        kilobytes.expect("a number of kB") << 10
-    };
-    bytes("VmHWM:") - bytes("RssFile:")
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
+    let kilobytes = kilobytes.and_then(|it| it.parse::<u64>().ok());
+    kilobytes.expect("a number of kB") << 10
 }
 
 fn check_peak(node: &Node) {
