@@ -39,6 +39,7 @@ fn the_files_need_no_token_and_may_load_nothing_foreign() {
         ("/ui/page.js", "text/javascript"),
         ("/ui/page.css", "text/css"),
         ("/ui/icon.svg", "image/svg+xml"),
+        ("/favicon.ico", "image/svg+xml"),
     ] {
         let answer = get(path);
         assert_eq!(answer.status, 200, "{path}");
@@ -76,7 +77,7 @@ fn a_node_with_tokens_is_shown_to_who_enters_one() {
     fits(browser);
     let kept = "[location.pathname + location.search, document.cookie, localStorage.length + sessionStorage.length, token.value]";
     assert_eq!(browser.run(kept), json!(["/ui", "", 0, ""]));
-    // The browser notes each refusal, and the icon that it looks for while it is at `/`.
+    // The browser notes each refusal.
     browser
         .complaints
         .retain(|it| !it.contains("status of 401"));

@@ -68,6 +68,7 @@ pub(super) const ROUTES: &[Route] = &[
     // A browser has no token until the page has asked for one.
     route(b"/ui", Target::Page, READS, None),
     route(b"/ui/", Target::Page, READS, None),
+    route(b"/favicon.ico", Target::Page, READS, None),
 ];
 
 // The parameters of the query; `Route::parameters` says where each list holds.

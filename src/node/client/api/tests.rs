@@ -266,6 +266,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/ready", None),
     ("GET", "/ui", None),
     ("GET", "/ui/", None),
+    ("GET", "/favicon.ico", None),
     ("GET", "/internal/peer", None),
     ("GET", "/get", Some(Right::Read)),
     ("GET", "/mget", Some(Right::Read)),

@@ -26,11 +26,15 @@ pub(crate) struct File {
     body: &'static str,
 }
 
+const ICON: &str = include_str!("icon.svg");
+
 const FILES: &[File] = &[
     file("/ui", Kind::Html, include_str!("page.html")),
     file("/ui/page.js", Kind::Script, include_str!("page.js")),
     file("/ui/page.css", Kind::Style, include_str!("page.css")),
-    file("/ui/icon.svg", Kind::Svg, include_str!("icon.svg")),
+    file("/ui/icon.svg", Kind::Svg, ICON),
+    // Browsers ask for it wherever an answer is no page, as at `/` and `/ui/`.
+    file("/favicon.ico", Kind::Svg, ICON),
     File {
         field: ("Refresh", b"0; url=../ui"),
         ..file("/ui/", Kind::Text, "the status page is at /ui\n")
