@@ -88,6 +88,8 @@ pub(crate) struct Core<'r> {
     /// Set while shutting down: until when connections are accepted, and when the remaining ones are cut.
     pub(super) notice_until: Instant,
     pub(super) cut_at: Option<Instant>,
+    /// Set at its end: when members are no longer waited for.
+    pub(super) leave_at: Option<Instant>,
     /// Set while shutting down: no connection is accepted any more, and idle ones are closed.
     pub(super) closing: bool,
     /// The number of cores that will ask nothing more of others, this one included once `drained`.
@@ -147,6 +149,7 @@ impl<'r> Core<'r> {
             accept_warn_at: rt.now(),
             notice_until: rt.now(),
             cut_at: None,
+            leave_at: None,
             closing: false,
             cores_drained: 0,
             drained: false,
@@ -211,6 +214,7 @@ impl<'r> Core<'r> {
             self.accept_at,
             notice.map(|_| self.notice_until),
             self.cut_at,
+            self.leave_at.filter(|at| *at > self.now),
             self.router.wake_at(),
         ]
         .into_iter()

@@ -19,6 +19,8 @@ use crate::rt::net::Token;
 
 /// A link on which a member has sent nothing for this long, not even a heartbeat, is dead.
 const SERVED_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A node that stops waits so long for a member to hang up after its farewell.
+const FAREWELL_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Core<'_> {
     pub(super) fn on_ready(&mut self, token: Token, readable: bool, writable: bool) {
@@ -137,6 +139,19 @@ impl Core<'_> {
             let most = self.rt.room().size() as usize / 4 / cores;
             memory.members.set(most.min(2 * peers.asked_bytes()));
         }
+    }
+
+    /// Bids farewell on the links that members have dialled; true once they have hung up, or have had time to.
+    pub(super) fn take_leave(&mut self) -> bool {
+        let until = *self.leave_at.get_or_insert(self.now + FAREWELL_PATIENCE);
+        self.served.retain(|token, served| {
+            let stays = served.take_leave(&mut self.net).is_ok();
+            if !stays {
+                self.net.close(*token);
+            }
+            stays
+        });
+        self.served.is_empty() || self.now >= until
     }
 
     /// Closes the links to other members and theirs to this core. What was sent before still arrives.

@@ -6,7 +6,9 @@
 //!     it is the last one         idle ones end
 //! ```
 //!
-//! Without connections the notice is skipped, and `SHUTDOWN_GRACE` limits all of it.
+//! Without connections the notice is skipped, and `SHUTDOWN_GRACE` limits all of it. The last step is a farewell to the
+//! members. Without it they could not tell a stop from a crash, and a write that they have just passed on to this node
+//! would be `unknown`.
 
 use super::client::context::Fate;
 use super::core::Core;
@@ -74,6 +76,6 @@ impl Core<'_> {
         let all_drained = self.cores_drained >= self.router.shards.owners.cores();
         let is_overdue = self.cut_at.is_some_and(|cut_at| self.now >= cut_at);
         let is_idle = all_drained && !self.router.is_busy();
-        self.drained && (is_overdue || is_idle && self.save_all_marks())
+        self.drained && (is_overdue || is_idle && self.save_all_marks() && self.take_leave())
     }
 }

@@ -21,7 +21,7 @@
 //! it claims have come or, if they never do, by the silence of the connection. A second checksum was rejected: TCP has
 //! one, and ours is for what slips past it.
 
-use super::message::{Malformed, Message};
+use super::message::{Malformed, Message, Why};
 use super::proof::Mac;
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
@@ -42,6 +42,13 @@ pub struct Frame<'a> {
     pub id: u64,
     pub message: Message<'a>,
 }
+
+/// The last frame of an answerer that stops: no `Decide` that it has left unanswered was begun. No request has this id,
+/// so diallers before 0.7.1 pass over it.
+pub const FAREWELL: Frame<'static> = Frame {
+    id: u64::MAX,
+    message: Message::Refused { why: Why::Closed },
+};
 
 /// The bytes are not frames: close the connection; the outcome of everything in flight on it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

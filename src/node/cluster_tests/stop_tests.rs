@@ -1,6 +1,6 @@
 //! A node that is stopped in order, or that has no room for more: the others lose nothing by it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -170,6 +170,47 @@ fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
             }
         }
     }
+}
+
+/// B passes them on to the first replica of each key, which ends while some are on their way.
+#[test]
+fn conditional_writes_through_other_nodes_do_not_notice_a_stop() {
+    for seed in 0..60 {
+        let mut town = Town::new(seed);
+        town.quorum = 2;
+        let town = town.started();
+        let answers = Rc::new(RefCell::new(Vec::new()));
+        for writer in 0..8 {
+            let (rt, answers) = (town.client.clone(), answers.clone());
+            town.client.spawn(async move {
+                let mut client = Client::connect(&rt, address(B), seed);
+                for n in 0..12 {
+                    let request = put(&format!("k{writer}.{n}"), "v");
+                    let answer = client
+                        .ask(&request.replace("/put ", "/put?if=absent "))
+                        .await;
+                    answers.borrow_mut().push(answer);
+                }
+            });
+        }
+        while answers.borrow().len() < 24 {
+            town.world.run_for(Duration::from_millis(1));
+        }
+        town.stop(A);
+        let mut answers = answers.take();
+        assert_eq!(answers.len(), 96, "SEED={seed}");
+        answers.dedup();
+        assert_eq!(answers, ["200 OK"], "SEED={seed}");
+    }
+}
+
+#[test]
+fn a_member_that_hangs_holds_up_a_stop_only_briefly() {
+    let town = Town::whole(1);
+    town.world.pause(ip_of(B));
+    town.world.stop(ip_of(A));
+    town.world.run_for(Duration::from_secs(1));
+    assert_eq!(town.setup(A).ended.borrow().len(), town.setup(A).cores);
 }
 
 /// Rows of 2 KB, enough for many pages of each shard, on all three nodes.

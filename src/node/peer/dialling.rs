@@ -194,7 +194,11 @@ impl Peers {
             peer.links.swap(from, to);
         }
         let link = &mut peer.links[to];
-        link.phase = Phase::Open { token, heard: now };
+        link.phase = Phase::Open {
+            token,
+            heard: now,
+            has_stopped: false,
+        };
         link.failures = 0;
         for (core, link) in peer.links.iter().enumerate() {
             if let Some(token) = link.phase.token() {

@@ -79,6 +79,8 @@ pub(super) enum Phase {
     Open {
         token: Token,
         heard: Instant,
+        /// It has sent [`crate::wire::frame::FAREWELL`].
+        has_stopped: bool,
     },
 }
 
@@ -160,6 +162,13 @@ impl Peer {
             spared_until: Instant::default(),
             asked_bytes: 0,
         }
+    }
+
+    /// Whether its farewell has come on this connection.
+    pub(super) fn has_stopped_on(&self, connection: Token) -> bool {
+        self.links.iter().any(
+            |link| matches!(link.phase, Phase::Open { token, has_stopped: true, .. } if token == connection),
+        )
     }
 
     /// The link for a key: that of the core which owns it or, while that one is being dialled, any that is open.

@@ -45,7 +45,7 @@ use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::wire::frame;
 use crate::wire::hello::SPEAKS_ORDER;
-use crate::wire::message::Message;
+use crate::wire::message::{Message, Why};
 
 /// A dial and its handshake may take this long.
 const GREETING_PATIENCE: Duration = Duration::from_secs(2);
@@ -474,6 +474,11 @@ impl Peers {
         let mut used = 0;
         while let Some((frame, count)) = frame::next(&bytes[used..])? {
             used += count;
+            if frame == frame::FAREWELL
+                && let Phase::Open { has_stopped, .. } = &mut self.link(spot).phase
+            {
+                *has_stopped = true;
+            }
             // An answer counts only on the link that its request went out on.
             let asked = self.requests.get_mut(frame.id);
             if asked.is_none_or(|request| Some(request.token) != token) {
@@ -531,10 +536,11 @@ impl Peers {
         }
     }
 
-    /// Closes a connection; requests in flight on it are answered with `Lost`.
+    /// Closes a connection; requests in flight on it are answered with `Lost`, unless a farewell has told more.
     pub(super) fn hang_up(&mut self, net: &mut Net, node: NodeId, token: Token) {
         self.by_token.remove(&token);
         net.close(token);
+        let has_stopped = self.peers[node.index()].has_stopped_on(token);
         let arrived = &mut self.arrived;
         let asked_bytes = &mut self.peers[node.index()].asked_bytes;
         self.requests.retain(|request| {
@@ -545,7 +551,10 @@ impl Peers {
                     ticket: request.ticket,
                     node,
                     what: request.what,
-                    heard: Heard::Lost,
+                    heard: match request.what {
+                        What::Decide if has_stopped => Heard::Refused(Why::Closed),
+                        _ => Heard::Lost,
+                    },
                 });
             }
             stays

@@ -52,6 +52,7 @@ pub(crate) struct Served {
     /// It has said whether it owes this node anything. Until then its reads are refused, because a key that is absent
     /// here may exist elsewhere.
     told: bool,
+    stage: Stage,
     interest: (bool, bool),
     /// Bytes of answers that the member may leave unread.
     unsent_bytes_max: usize,
@@ -61,6 +62,16 @@ pub(crate) struct Served {
     pongs: u8,
     /// The oldest epoch in which what follows may have been planned, and the latest that the member knows.
     pub epochs: (u64, u64),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Serving,
+    /// The farewell is the last of what waits to be sent. What comes is read and dropped: to close with bytes unread
+    /// would reset the connection, and the farewell could be lost.
+    Leaving,
+    /// It is sent, and the member is to hang up.
+    Left,
 }
 
 /// Where the answer to one request goes.
@@ -109,6 +120,7 @@ impl Served {
             token,
             proven: secret.is_none(),
             told: false,
+            stage: Stage::Serving,
             guest,
             interest: (true, false),
             unsent_bytes_max: PEER_UNSENT_BYTES_MAX.min(room as usize / 8),
@@ -148,6 +160,7 @@ impl Served {
         if readable && self.interest.0 {
             match context.net.read(self.token, buffer) {
                 Ok(0) => return Err(Ended::Gone),
+                Ok(_) if self.stage != Stage::Serving => {}
                 Ok(count) => self.take_in(context, &buffer[..count])?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => return Err(Ended::Gone),
@@ -158,7 +171,21 @@ impl Served {
 
     /// Adds an answer that had to be waited for; `push_out` sends it.
     pub(crate) fn answer(&mut self, id: u64, message: &Message<'_>) {
-        self.answers(id).give(message);
+        if self.stage == Stage::Serving {
+            self.answers(id).give(message);
+        }
+    }
+
+    /// Tells the member, once, that this core has answered all that it has begun, and begins nothing more.
+    pub(crate) fn take_leave(&mut self, net: &mut Net) -> Result<(), Ended> {
+        if !(self.is_link() && self.proven) {
+            return Err(Ended::Gone);
+        }
+        if self.stage == Stage::Serving {
+            self.answer(frame::FAREWELL.id, &frame::FAREWELL.message);
+            self.stage = Stage::Leaving;
+        }
+        self.push_out(net)
     }
 
     fn answers(&mut self, id: u64) -> Answers<'_> {
@@ -177,6 +204,10 @@ impl Served {
     pub(crate) fn push_out(&mut self, net: &mut Net) -> Result<(), Ended> {
         let out = &mut self.guest.unsent;
         out.send(net, self.token).map_err(|_| Ended::Gone)?;
+        if self.stage == Stage::Leaving && out.is_empty() {
+            self.stage = Stage::Left;
+            net.shutdown_write(self.token);
+        }
         let interest = (out.len() < self.unsent_bytes_max, !out.is_empty());
         if interest != self.interest {
             self.interest = interest;
