@@ -393,7 +393,7 @@ impl Bench<'_> {
         let (read, written) = disk_bytes();
         let at = |quantile| meter.0.value_at_quantile(quantile) as f64 / 1e3;
         println!(
-            "{phase:<8}{:>10.0}{:>8.2}{:>8.1}{:>9.1}{:>9.1}{:>9.0}{:>10.0}{:>10.0}",
+            "{phase:<8} {:>9.0} {:>7.2} {:>7.1} {:>8.1} {:>8.1} {:>8.0} {:>9.0} {:>9.0}",
             operations / seconds,
             cpu.as_secs_f64() * 1e6 / operations,
             at(0.5),
