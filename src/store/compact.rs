@@ -216,6 +216,9 @@ impl Store {
 /// A table ends before it overlaps this many times its target size in the level below: few tombstones spread over many
 /// keys would make a small table whose own compaction rewrites a whole level at once.
 const OVERLAP_MAX: u64 = 25;
+/// From this part of its target size on, a table ends where one of the level below does. When it goes down in its turn,
+/// no table there is then written again for a few keys at its edge.
+const ALIGNED_PART: u64 = 3;
 
 /// The tables a compaction writes, one after the other.
 struct Outputs<'a> {
@@ -236,14 +239,21 @@ struct Outputs<'a> {
 impl Outputs<'_> {
     async fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) -> Result<(), JobError> {
         let target = self.store.table_bytes_target();
+        let passed_before = self.passed;
         while let Some(table) = self.below.get(self.passed)
             && table.meta().largest.as_slice() < key
         {
             self.overlap_bytes += table.meta().bytes;
             self.passed += 1;
         }
+        let is_aligned = self.passed > passed_before;
+        let enough = if is_aligned {
+            target / ALIGNED_PART
+        } else {
+            target
+        };
         let ends = |writer: &TableWriter| {
-            writer.bytes() >= target || self.overlap_bytes > OVERLAP_MAX * target
+            writer.bytes() >= enough || self.overlap_bytes > OVERLAP_MAX * target
         };
         if self.writer.as_ref().is_some_and(ends) {
             self.cut().await?;

@@ -23,6 +23,7 @@ mod field_tests;
 mod gap_tests;
 mod rescue_tests;
 mod room_tests;
+mod shape_tests;
 mod throttle_tests;
 mod trouble_tests;
 

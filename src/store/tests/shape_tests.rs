@@ -1,0 +1,42 @@
+//! Where compactions end their tables.
+
+use std::time::Duration;
+
+use super::{Shard, options, world};
+use crate::store::options::Options;
+
+#[test]
+fn most_tables_end_where_one_of_the_level_below_does() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    let options = Options {
+        memtable_bytes: 64 << 10,
+        l0_files_max: 4,
+        ..options()
+    };
+    let mut rng = fastrand::Rng::with_seed(1);
+    let (aligned, all) = world.run(&rt, async {
+        let mut shard = Shard::open(&rt, options, 0).await;
+        let (mut aligned, mut all) = (0, 0);
+        for _ in 0..12 {
+            for _ in 0..1500 {
+                let key = format!("{:06}", rng.u32(..1_000_000));
+                shard.pour(&key, 100).await.expect("there is room");
+            }
+            shard.settle(0).await;
+            rt.sleep(Duration::from_secs(1)).await;
+            let levels = shard.store.levels();
+            for pair in levels.level(1).windows(2) {
+                let between = &pair[0].meta().largest..&pair[1].meta().smallest;
+                let mut below = levels.level(2).iter().map(|table| &table.meta().largest);
+                // Two that are no neighbours any more have the tables between them in the level below.
+                if below.clone().filter(|end| between.contains(end)).count() <= 1 {
+                    aligned += usize::from(below.any(|end| between.contains(&end)));
+                    all += 1;
+                }
+            }
+        }
+        (aligned, all)
+    });
+    assert!(all >= 10 && 2 * aligned > all, "{aligned} of {all}");
+}
