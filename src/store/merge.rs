@@ -37,14 +37,30 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    async fn seek(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+    /// The three steps of a seek, as [`TableCursor`] has them.
+    fn aim(&mut self, from: &[u8]) {
         match self {
-            Source::Memtable(cursor) => {
-                cursor.seek(Bound::Included(from));
-                Ok(())
-            }
-            Source::Table(cursor) => cursor.seek(from).await,
-            Source::Level(cursor) => cursor.seek(from).await,
+            Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
+            Source::Table(cursor) => cursor.aim(from),
+            Source::Level(cursor) => cursor.aim(from),
+        }
+    }
+
+    fn land(&mut self, from: &[u8]) -> Result<bool, Unreadable> {
+        match self {
+            Source::Table(cursor)
+            | Source::Level(LevelCursor {
+                open: Some(cursor), ..
+            }) => cursor.land(from),
+            Source::Memtable(_) | Source::Level(_) => Ok(true),
+        }
+    }
+
+    async fn reach(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+        match self {
+            Source::Memtable(_) => Ok(()),
+            Source::Table(cursor) => cursor.reach(from).await,
+            Source::Level(cursor) => cursor.reach(from).await,
         }
     }
 
@@ -265,10 +281,10 @@ type Seek<'a> = Pin<Box<dyn Future<Output = Result<(), Unreadable>> + 'a>>;
 /// Positions all sources, and waits for the first block of each at the same time.
 async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), Unreadable> {
     let mut waiting: Vec<Seek<'_>> = Vec::new();
+    sources.iter_mut().for_each(|source| source.aim(from));
     for source in sources {
-        match source {
-            Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
-            source => waiting.push(Box::pin(source.seek(from))),
+        if !source.land(from)? {
+            waiting.push(Box::pin(source.reach(from)));
         }
     }
     poll_fn(|cx| {
@@ -396,33 +412,41 @@ impl LevelCursor {
         }
     }
 
-    async fn seek(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+    fn aim(&mut self, from: &[u8]) {
         self.next.pass(from);
-        self.open_next(from).await
+        self.open = self.next_cursor();
+        if let Some(cursor) = &mut self.open {
+            cursor.aim(from);
+        }
+    }
+
+    async fn reach(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+        if let Some(cursor) = &mut self.open {
+            cursor.reach(from).await?;
+        }
+        self.leave_ended().await
     }
 
     async fn advance(&mut self) -> Result<(), Unreadable> {
-        let Some(cursor) = &mut self.open else {
-            return Ok(());
-        };
-        cursor.advance().await?;
-        if cursor.head().is_some() {
-            Ok(())
-        } else {
-            self.open_next(b"").await
+        if let Some(cursor) = &mut self.open {
+            cursor.advance().await?;
         }
+        self.leave_ended().await
     }
 
-    async fn open_next(&mut self, from: &[u8]) -> Result<(), Unreadable> {
-        self.open = None;
-        while let Some(table) = self.next.take() {
-            let mut cursor = table.cursor(self.cache.clone()).expecting(self.rows);
-            cursor.seek(from).await?;
-            if cursor.head().is_some() {
-                self.open = Some(cursor);
-                break;
+    /// Goes on with the next table if the open one is at its end.
+    async fn leave_ended(&mut self) -> Result<(), Unreadable> {
+        while self.open.as_ref().is_some_and(|it| it.key().is_none()) {
+            self.open = self.next_cursor();
+            if let Some(cursor) = &mut self.open {
+                cursor.seek(b"").await?;
             }
         }
         Ok(())
+    }
+
+    fn next_cursor(&mut self) -> Option<TableCursor> {
+        let table = self.next.take()?;
+        Some(table.cursor(self.cache.clone()).expecting(self.rows))
     }
 }

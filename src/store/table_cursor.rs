@@ -83,21 +83,40 @@ impl TableCursor {
         self
     }
 
-    /// Goes to the first key >= `key`. After an error, or if the future is dropped half-way, the cursor has no head.
-    pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<(), Unreadable> {
-        self.at = None;
+    /// Begins a seek, and has the processor fetch the block if that is cached. Meanwhile other cursors can do the same.
+    pub(super) fn aim(&mut self, key: &[u8]) {
         self.ahead.next_bytes = self.first_bytes;
         self.next = None;
         self.number = self.table.index().find(key);
-        let Some(block) = self.block().await? else {
-            return Ok(());
+        self.at = self.cached().map(BlockCursor::new);
+    }
+
+    /// After `aim`, goes to the first key >= `key` if that needs no I/O. False: `reach` is needed.
+    pub(super) fn land(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
+        let Some(at) = &mut self.at else {
+            return Ok(false);
         };
-        let mut at = BlockCursor::new(block);
-        let found = at.seek(key).map_err(|why| self.damaged(why))?;
-        self.at = Some(at);
-        match found {
+        at.seek(key).map_err(|why| self.damaged(why))
+    }
+
+    /// Ends a seek that `land` could not. After an error, or if the future is dropped half-way, the cursor has no head.
+    pub(super) async fn reach(&mut self, key: &[u8]) -> Result<(), Unreadable> {
+        if self.at.is_none() {
+            self.at = self.load().await?.map(BlockCursor::new);
+            if self.land(key)? {
+                return Ok(());
+            }
+        }
+        // Every key of the block is smaller: the next one starts above.
+        self.advance().await
+    }
+
+    /// Goes to the first key >= `key`.
+    pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<(), Unreadable> {
+        self.aim(key);
+        match self.land(key)? {
             true => Ok(()),
-            false => self.advance().await, // every key of the block is smaller: the next one starts above
+            false => self.reach(key).await,
         }
     }
 
@@ -110,7 +129,11 @@ impl TableCursor {
             return Ok(());
         };
         self.number += 1;
-        if let Some(block) = self.block().await? {
+        let block = match self.cached() {
+            None => self.load().await?,
+            cached => cached,
+        };
+        if let Some(block) = block {
             at.enter(block);
             if !at.step().map_err(|why| self.damaged(why))? {
                 return Err(self.damaged(Corrupt("an empty block")));
@@ -141,15 +164,17 @@ impl TableCursor {
         self.at.as_ref()?.key()
     }
 
-    /// Block `self.number`, from the cache, from what was read ahead, or from the file. `None` after the last.
-    async fn block(&mut self) -> Result<Option<Rc<Block>>, Unreadable> {
+    /// Block `self.number`, if it is in the cache.
+    fn cached(&self) -> Option<Rc<Block>> {
+        let handle = self.table.index().handle(self.number)?;
+        self.cache.as_ref()?.get(self.table.block_id(handle.offset))
+    }
+
+    /// Block `self.number`, from what was read ahead or from the file. `None` after the last.
+    async fn load(&mut self) -> Result<Option<Rc<Block>>, Unreadable> {
         let Some(handle) = self.table.index().handle(self.number) else {
             return Ok(None);
         };
-        let id = self.table.block_id(handle.offset);
-        if let Some(block) = self.cache.as_ref().and_then(|cache| cache.get(id)) {
-            return Ok(Some(block));
-        }
         if self.ahead.get(handle).is_none() {
             self.read_ahead(handle).await?;
         }
@@ -160,7 +185,7 @@ impl TableCursor {
             self.ahead.bytes = Vec::new();
         }
         if let Some(cache) = &self.cache {
-            cache.insert(id, block.clone());
+            cache.insert(self.table.block_id(handle.offset), block.clone());
         }
         Ok(Some(block))
     }

@@ -288,6 +288,9 @@ struct Here {
 impl BlockCursor {
     #[must_use]
     pub fn new(block: Rc<Block>) -> BlockCursor {
+        // A search begins with the restart points, at the end.
+        prefetch(&block.payload[block.entries_end()..], 1);
+        prefetch(&block.payload, PREFETCH_BYTES);
         BlockCursor {
             block,
             key: Vec::new(),
