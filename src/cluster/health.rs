@@ -48,7 +48,7 @@ const REFUSED_MAX: u8 = 2;
 /// Pongs in a row that bring a Down peer back. A single one may be the last sign of a dying connection.
 pub const PONGS_TO_RETURN: u8 = 2;
 /// The same for a flapping peer: each return costs a replay of hints, and each fall costs clients timeouts.
-const PONGS_TO_RETURN_FLAPPING: u8 = 2 * PONGS_TO_RETURN;
+pub(crate) const PONGS_TO_RETURN_FLAPPING: u8 = 2 * PONGS_TO_RETURN;
 /// A peer that goes Down this many times within `FLAP_WINDOW` is flapping.
 const FLAP_DOWNS: usize = 3;
 const FLAP_WINDOW: Duration = Duration::from_secs(30);

@@ -172,6 +172,27 @@ fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
     }
 }
 
+/// The others take longer to trust a member that falls again and again.
+#[test]
+fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
+    for seed in 0..4 {
+        let mut town = Town::new(seed);
+        town.quorum = 2;
+        let town = town.started();
+        for _ in 0..3 {
+            town.world.kill(ip_of(A));
+            town.world.run_for(Duration::from_secs(1));
+            town.launch(A);
+            while !town.ask(A, &get("/ready")).starts_with("200") {
+                town.world.run_for(Duration::from_millis(50));
+            }
+        }
+        town.world.kill(ip_of(B));
+        town.world.run_for(Duration::from_millis(100));
+        assert_eq!(town.ask(C, &put("k", "v")), "200 OK", "SEED={seed}");
+    }
+}
+
 /// B passes them on to the first replica of each key, which ends while some are on their way.
 #[test]
 fn conditional_writes_through_other_nodes_do_not_notice_a_stop() {

@@ -13,7 +13,7 @@ use std::io;
 
 use crate::base::limits::PEER_UNSENT_BYTES_MAX;
 use crate::base::time::Instant;
-use crate::cluster::health::PONGS_TO_RETURN;
+use crate::cluster::health::PONGS_TO_RETURN_FLAPPING;
 use crate::node::mailbox::Job;
 use crate::node::mesh::{Guest, Heed, Motion};
 use crate::node::peer::membership::Membership;
@@ -58,7 +58,7 @@ pub(crate) struct Served {
     unsent_bytes_max: usize,
     /// When the last whole frame came.
     pub heard: Instant,
-    /// Pings answered, up to [`PONGS_TO_RETURN`].
+    /// Pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
     pongs: u8,
     /// The oldest epoch in which what follows may have been planned, and the latest that the member knows.
     pub epochs: (u64, u64),
@@ -140,8 +140,9 @@ impl Served {
     }
 
     /// The core of the member that uses this link, once it has been answered often enough to count this node as up.
+    /// This node cannot know how often it has been down there, so it reckons with the worst.
     pub(crate) fn user(&self) -> Option<Option<u16>> {
-        (self.pongs >= PONGS_TO_RETURN).then_some(self.guest.core)
+        (self.pongs >= PONGS_TO_RETURN_FLAPPING).then_some(self.guest.core)
     }
 
     /// Handles what came with the request, and sends what is ready.
@@ -320,7 +321,7 @@ impl Served {
                     .members
                     .pong(&self.guest.name, context.shards.wall_ms),
             );
-            self.pongs = PONGS_TO_RETURN.min(self.pongs + 1);
+            self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
             return Ok(());
         }
         let (told, to) = (self.told, &mut self.answers(id));
