@@ -36,6 +36,8 @@ const MARKS_PATIENCE: Duration = Duration::from_secs(8);
 const LINKS_PATIENCE: Duration = Duration::from_millis(500);
 /// How often the progress of a hand-over is written.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
+/// How soon the file is written anew after a write has failed.
+const RESTORE_AFTER: Duration = Duration::from_secs(1);
 /// How often a change looks whether the write before it has ended.
 const POLL: Duration = Duration::from_millis(1);
 
@@ -50,6 +52,9 @@ pub(super) struct Desk {
     /// As it is on the disk.
     pub kept: RefCell<Kept>,
     is_writing: Cell<bool>,
+    /// The last write has failed, and may be on the disk all the same. The next start would then complete a vote that
+    /// everybody has taken for lost, however long ago that was.
+    is_unsure: Cell<bool>,
     pub facts: RefCell<Facts>,
     lead: RefCell<Lead>,
     /// What tasks are doing, so that none is begun twice.
@@ -105,6 +110,7 @@ impl Desk {
             shards: shards.owners.shards(),
             kept: RefCell::new(kept),
             is_writing: Cell::new(false),
+            is_unsure: Cell::new(false),
             facts: RefCell::default(),
             lead: RefCell::new(lead),
             chores: RefCell::default(),
@@ -123,7 +129,9 @@ impl Desk {
     }
 
     async fn write(&self, kept: &Kept) -> Result<(), String> {
-        kept.write(&self.rt, &self.dir).await.map_err(|error| {
+        let written = kept.write(&self.rt, &self.dir).await;
+        self.is_unsure.set(written.is_err());
+        written.map_err(|error| {
             let why = format!(
                 "{} cannot be written: {error}",
                 self.dir.join(FILE).display()
@@ -140,10 +148,9 @@ impl Desk {
         }
         let mut kept = self.kept.borrow().clone();
         let result = change(&mut kept);
-        let is_same = kept == *self.kept.borrow();
+        let is_same = kept == *self.kept.borrow() && !self.is_unsure.get();
         let written = match is_same {
             true => Ok(()),
-
             false => self.write(&kept).await,
         };
         self.is_writing.set(false);
@@ -389,6 +396,12 @@ impl Desk {
         self.facts.replace(facts);
         self.lead_on();
         self.tend();
+        if self.is_unsure.get() {
+            self.chore("restore".to_owned(), RESTORE_AFTER, async |desk| {
+                // It was logged, and is tried again.
+                desk.change(|_| ()).await.ok();
+            });
+        }
     }
 
     fn lead_on(self: &Rc<Self>) {

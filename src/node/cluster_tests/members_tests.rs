@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::super::tests::{get, post, put};
 use super::{A, B, C, SOON, Town, fill, ip_of};
+use crate::rt::sim::disk::Fault;
 
 const KEYS: usize = 400;
 pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
@@ -158,6 +159,32 @@ fn a_directory_from_before_a_change_serves_nobody() {
             town.refuses(node, words);
         }
     }
+}
+
+/// A write that fails after its file has got its name is on the disk, and the node does not know.
+#[test]
+fn an_order_that_failing_disks_have_dropped_does_not_come_back_with_a_restart() {
+    let mut dropped = 0;
+    for op in 0..30 {
+        let town = Town::whole(op);
+        town.change(A, r#"{"set":{"virtual_nodes":3}}"#);
+        let before = town.metric(A, "epoch");
+        let disks = [A, B, C].map(|node| town.world.disk(ip_of(node)));
+        for disk in &disks {
+            disk.fail_at(disk.ops() + op, Fault::Io);
+        }
+        let answer = town.ask(A, &post("/cluster", r#"{"set":{"virtual_nodes":5}}"#));
+        disks.iter().for_each(|disk| disk.heal());
+        town.world.run_for(SOON);
+        if !answer.contains("not known yet") || town.metric(A, "epoch") != before {
+            continue;
+        }
+        dropped += 1;
+        (A..=C).for_each(|node| town.boot(node));
+        town.world.run_for(SOON);
+        assert_eq!(town.metric(A, "epoch"), before, "SEED={op}");
+    }
+    assert!(dropped > 0);
 }
 
 #[test]
