@@ -127,7 +127,7 @@ fn cover<'a>(
 ) -> Result<Vec<Stream>, NoCover> {
     let rank = |slice, node| match state(slice, node) {
         PeerState::Down => None,
-        _ if node == me => Some(Rank::Here),
+        PeerState::Up if node == me => Some(Rank::Here),
         PeerState::Up => Some(Rank::Up),
         PeerState::Suspect => Some(Rank::Suspect),
     };
@@ -412,12 +412,12 @@ mod tests {
                         .filter(|node| state(slice, **node) == PeerState::Up && **node != ME)
                         .count()
                 };
-                let here = replicas.contains(&ME) && state(slice, ME) != PeerState::Down;
+                let here = replicas.contains(&ME) && state(slice, ME) == PeerState::Up;
                 let here = usize::from(here);
                 assert_eq!(readers.len(), needed, "seed {seed} {slice:?}");
                 assert!(readers.iter().all(|node| replicas.contains(node)));
                 assert!(readers.iter().all(|n| state(slice, *n) != PeerState::Down));
-                assert_eq!(readers.contains(&ME), here == 1);
+                assert!(readers.contains(&ME) || here == 0);
                 assert_eq!(up_in(&readers), up_in(replicas).min(needed - here));
             }
         }

@@ -147,6 +147,35 @@ fn damage_to_a_second_copy_is_no_dead_end() {
     }
 }
 
+/// Scans avoid a damaged copy for a while, unless they need it.
+#[test]
+fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
+    let town = filled(5);
+    let disk = town.world.disk(ip_of(A));
+    assert!(disk.flip(&files(&town, A, ".sst")[0].0, 100, 1));
+    town.boot(A);
+    sees(&town, B, A, "up");
+    // Any core may answer.
+    let scans = |node| {
+        (0..6)
+            .map(move |_| node)
+            .map(|node| town.ask(node, &get("/scan?r=3")))
+    };
+    for refused in scans(A) {
+        assert!(refused.starts_with("500 "), "{refused}");
+    }
+    for refused in scans(B) {
+        assert_eq!(
+            refused,
+            "503 too few replicas can be read: 2 of the 3 needed\n"
+        );
+    }
+    town.world.run_for(SOON);
+    for rows in scans(A).chain(scans(B)) {
+        assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
+    }
+}
+
 /// The same bit is wrong on all three. Returns how many of them have been emptied after a while.
 fn emptied(seed: u64) -> usize {
     let town = filled(seed);

@@ -28,7 +28,7 @@ use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::sight::View;
 use crate::wire::message::Message;
 
-/// How long scans leave out a copy that is damaged. Then one of them finds out whether it still is.
+/// How long scans prefer other copies to one that is damaged. Then one of them finds out whether it still is.
 const SPARED_FOR: Duration = Duration::from_secs(30);
 
 impl Peers {
@@ -66,7 +66,8 @@ impl Peers {
         self.judge_standing();
     }
 
-    /// For a scan: by [`NodeId`], the state of each member and the slices that its copy lacks.
+    /// For a scan: by [`NodeId`], the state of each member and the slices that its copy lacks. One that is spared
+    /// counts as Suspect, also this node: its damage may lie elsewhere, or be mended by now.
     pub(crate) fn readers(
         &self,
     ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
@@ -74,15 +75,18 @@ impl Peers {
         nodes.map(move |node| {
             let peer = &self.peers[node.index()];
             let lacks = match node == self.config.me {
-                _ if peer.spared_until > now => Some(&Slices::ALL),
                 true => self.catch_up.lacking(),
                 false => peer.lacks.as_deref(),
             };
-            (self.state(node), lacks)
+            match self.state(node) {
+                PeerState::Up if peer.spared_until > now => (PeerState::Suspect, lacks),
+                state => (state, lacks),
+            }
         })
     }
 
-    /// Leaves this member out of scans for a while, or this node itself, because its copy is damaged somewhere.
+    /// Leaves this member, or this node itself, out of the scans that can do without it, for a while: its copy is damaged
+    /// somewhere.
     pub(crate) fn spare_scans(&mut self, node: NodeId) {
         self.peers[node.index()].spared_until = self.rt.now() + SPARED_FOR;
     }

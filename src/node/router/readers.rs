@@ -71,6 +71,15 @@ impl Readers {
         late.map(|asked| asked.node)
     }
 
+    /// How the scan fails if nobody can read in place of one of so many copies.
+    pub(super) fn one_short(&self, copies: u16) -> Failure {
+        let needed = self.needed.among(copies);
+        Failure::Unavailable {
+            alive: needed - 1,
+            needed,
+        }
+    }
+
     fn lose(&mut self, node: NodeId, after: Option<Box<[u8]>>) {
         self.asked.retain(|asked| asked.node != node);
         self.lost.retain(|(lost, _)| *lost != node);

@@ -215,17 +215,16 @@ impl Router {
         if !run.readers.answered(at) {
             return;
         }
-        if matches!(heard, Heard::Refused(Why::Unreadable | Why::Partial))
-            && let Some(cluster) = &mut self.cluster
-        {
-            cluster.members.peers.spare_scans(node);
-        }
-        let added = match heard {
-            Heard::Page { rows, resume } => {
+        let added = match (heard, &mut self.cluster) {
+            (Heard::Page { rows, resume }, _) => {
                 let added = run.scan.add(at, rows, resume);
                 added.map_err(|Disorder| Failure::Lost)
             }
-            Heard::Refused(Why::Busy) => Err(Failure::Busy),
+            (Heard::Refused(Why::Unreadable | Why::Partial), Some(cluster)) => {
+                cluster.members.peers.spare_scans(node);
+                Err(run.readers.one_short(cluster.members.copies()))
+            }
+            (Heard::Refused(Why::Busy), _) => Err(Failure::Busy),
             _ => Err(Failure::Lost),
         };
         if let Err(failure) = added {
