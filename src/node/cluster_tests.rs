@@ -80,7 +80,7 @@ fn a_member_with_a_new_disk_is_refused_until_it_is_accepted_and_then_sent_everyt
             );
         }
         // Of the writes that a refused member misses, only the slice is noted.
-        let one = put("k40", "v").replace("/put ", "/put?consistency=one ");
+        let one = put_with("consistency=one", "k40", "v");
         assert_eq!(town.ask(A, &one), "200 OK", "SEED={seed}");
         town.world.run_for(Duration::from_secs(5));
         let noted = ["hints_kept", "hint_bytes", "dirty_slices"].map(|name| town.metric(A, name));
@@ -221,7 +221,7 @@ fn a_member_that_dies_while_it_is_sent_everything_gets_the_rest() {
 fn a_new_data_directory_answers_nobody_before_the_members_are_heard() {
     for seed in 0..6 {
         let town = Town::whole(seed);
-        let all = put("k", "v").replace("/put ", "/put?consistency=all ");
+        let all = put_with("consistency=all", "k", "v");
         assert_eq!(town.ask(A, &all), "200 OK", "SEED={seed}");
         town.wipe(B, 201);
         for other in [A, C] {
@@ -264,7 +264,7 @@ fn what_an_accepted_member_lacks_is_noted_before_it_is_known() {
     let mut missing = 0;
     for seed in 0..6 {
         let town = Town::whole(seed);
-        let request = put("k", "v").replace("/put ", "/put?consistency=all ");
+        let request = put_with("consistency=all", "k", "v");
         assert_eq!(town.ask(A, &request), "200 OK", "SEED={seed}");
         for node in [A, C] {
             town.stop(node);

@@ -50,7 +50,7 @@ fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
         }
         town.boot(A);
         for (node, value) in [(A, "1"), (B, "2")] {
-            let all = put("k", value).replace("/put ", "/put?consistency=all ");
+            let all = put_with("consistency=all", "k", value);
             while !town.ask(node, &all).starts_with("200") {
                 town.world.run_for(Duration::from_millis(20));
             }
@@ -64,7 +64,7 @@ fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
 fn a_restart_does_not_follow_a_clock_gone_wild() {
     for seed in 0..8 {
         let town = Town::whole(seed);
-        let all = |key, value| put(key, value).replace("/put ", "/put?consistency=all ");
+        let all = |key, value| put_with("consistency=all", key, value);
         town.hide(B);
         town.world.set_skew_ms(ip_of(C), 3_600_000);
         let wild = all("wild", "1").replace("all", "quorum");
@@ -87,7 +87,7 @@ fn a_restart_does_not_follow_a_clock_gone_wild() {
 fn a_clock_that_leaps_and_comes_back_leaves_nothing_behind() {
     for seed in 0..8 {
         let town = Town::whole(seed);
-        let all = |value| put("k", value).replace("/put ", "/put?consistency=all ");
+        let all = |value| put_with("consistency=all", "k", value);
         town.world.set_skew_ms(ip_of(A), 3_600_000);
         let refused = town.ask(A, &all("0"));
         assert!(refused.starts_with("503"), "SEED={seed}: {refused}");
@@ -109,7 +109,7 @@ fn a_clock_that_leaps_and_comes_back_leaves_nothing_behind() {
 fn a_node_whose_clock_is_far_from_the_others_takes_no_writes() {
     for (seed, skew_ms) in [(0, 3_600_000), (1, -3_600_000), (2, 700), (3, -700)] {
         let town = Town::whole(seed);
-        let all = |value: &str| put("k", value).replace("/put ", "/put?consistency=all ");
+        let all = |value: &str| put_with("consistency=all", "k", value);
         assert_eq!(town.ask(A, &all("1")), "200 OK", "SEED={seed}");
         town.world.set_skew_ms(ip_of(A), skew_ms);
         town.until(A, "\"status\":\"clock_skew\"");
@@ -186,7 +186,7 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
         town.world.crash(ip_of(B));
         town.boot(B);
         for (node, value) in [(B, "1"), (A, "2")] {
-            let all = put("k", value).replace("/put ", "/put?consistency=all ");
+            let all = put_with("consistency=all", "k", value);
             while !town.ask(node, &all).starts_with("200") {
                 town.world.run_for(Duration::from_millis(20));
             }

@@ -265,7 +265,7 @@ fn silent_replicas_delay_nobody_who_does_not_need_them() {
         silence(B);
         quick(&get("/get?r=2&key=k"), "200 v");
         quick(&get("/get?r=2&key=miss"), "404 Not Found\n");
-        quick(&put("k2", "v").replace("/put ", "/put?w=2 "), "200 OK");
+        quick(&put_with("w=2", "k2", "v"), "200 OK");
         silence(C);
         for n in 0..20 {
             quick(&get("/get?r=1&key=k"), "200 v");

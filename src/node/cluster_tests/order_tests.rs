@@ -2,16 +2,6 @@
 
 use super::*;
 
-fn put_with(query: &str, key: &str, value: &str) -> String {
-    put(key, value).replace("/put ", &format!("/put?{query} "))
-}
-
-fn with_majorities(seed: u64) -> Town {
-    let mut town = Town::new(seed);
-    town.quorum = 2;
-    town
-}
-
 #[test]
 fn a_later_write_wins_over_a_clock_that_is_an_hour_ahead_and_takes_no_other_key_along() {
     for seed in 0..4 {

@@ -33,7 +33,7 @@ fn a_client_of_a_cluster_that_was_just_started_waits_and_is_answered() {
 fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
     for seed in 0..12 {
         let town = Town::whole(seed);
-        let all = put("k", "v").replace("/put ", "/put?w=3 ");
+        let all = put_with("w=3", "k", "v");
         assert_eq!(town.ask(A, &all), "200 OK", "SEED={seed}");
         for node in [A, B, C] {
             town.world.kill(ip_of(node));

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::tests::{Client, get, post, put};
-use super::{A, B, C, SOON, Town, address, ip_of};
+use super::{A, B, C, SOON, Town, address, ip_of, put_with, with_majorities};
 use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net};
@@ -73,8 +73,7 @@ fn what_was_noted_just_before_a_stop_is_known_after_it() {
 /// It could stamp a write like one of an earlier run: the bound of its clocks is written when the others are heard.
 #[test]
 fn a_node_that_stops_before_it_has_heard_the_others_writes_nothing() {
-    let mut town = Town::new(1);
-    town.quorum = 2;
+    let town = with_majorities(1);
     town.launch(A);
     town.world.run_for(Duration::from_millis(50));
     let answer = town.world.run(&town.client, async {
@@ -140,9 +139,7 @@ fn a_member_that_is_overloaded_is_down_and_nothing_else() {
 #[test]
 fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
     for seed in 0..8 {
-        let mut town = Town::new(seed);
-        town.quorum = 2;
-        let town = town.started();
+        let town = with_majorities(seed).started();
         let mut asked = 0;
         let mut serve = |town: &Town, down: u16| {
             for node in [A, B, C].into_iter().filter(|node| *node != down) {
@@ -176,9 +173,7 @@ fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
 #[test]
 fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
     for seed in 0..4 {
-        let mut town = Town::new(seed);
-        town.quorum = 2;
-        let town = town.started();
+        let town = with_majorities(seed).started();
         for _ in 0..3 {
             town.world.kill(ip_of(A));
             town.world.run_for(Duration::from_secs(1));
@@ -197,19 +192,15 @@ fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
 #[test]
 fn conditional_writes_through_other_nodes_do_not_notice_a_stop() {
     for seed in 0..60 {
-        let mut town = Town::new(seed);
-        town.quorum = 2;
-        let town = town.started();
+        let town = with_majorities(seed).started();
         let answers = Rc::new(RefCell::new(Vec::new()));
         for writer in 0..8 {
             let (rt, answers) = (town.client.clone(), answers.clone());
             town.client.spawn(async move {
                 let mut client = Client::connect(&rt, address(B), seed);
                 for n in 0..12 {
-                    let request = put(&format!("k{writer}.{n}"), "v");
-                    let answer = client
-                        .ask(&request.replace("/put ", "/put?if=absent "))
-                        .await;
+                    let request = put_with("if=absent", &format!("k{writer}.{n}"), "v");
+                    let answer = client.ask(&request).await;
                     answers.borrow_mut().push(answer);
                 }
             });
@@ -274,9 +265,7 @@ fn end_scan(town: &Town, mut client: Client, rows: usize) {
 fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
     const ROWS: usize = 3_000;
     for seed in 0..4 {
-        let mut town = Town::new(seed);
-        town.quorum = 2;
-        let town = town.started();
+        let town = with_majorities(seed).started();
         fill(&town, ROWS);
         let mut client = town.world.run(&town.client, begin_scan(&town));
         for (round, node) in [B, C, B, C].into_iter().enumerate() {
@@ -297,9 +286,7 @@ fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
 #[test]
 fn a_scan_goes_on_without_a_replica_that_hangs() {
     for seed in 0..4 {
-        let mut town = Town::new(seed);
-        town.quorum = 2;
-        let town = town.started();
+        let town = with_majorities(seed).started();
         fill(&town, 200);
         town.world.pause(ip_of(B));
         let client = town.world.run(&town.client, begin_scan(&town));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::super::Config;
 use super::super::peer::cluster::{Cluster, Comparing};
 use super::super::peer::config::Changes;
-use super::super::tests::{Client, Ended, Log, PORT, config, get, start, until_announced};
+use super::super::tests::{Client, Ended, Log, PORT, config, get, put, start, until_announced};
 use crate::base::member::NodeId;
 use crate::cluster::ring::{Member, Topology};
 use crate::rt::Rt;
@@ -284,6 +284,16 @@ impl Town {
     pub(super) fn seed(&self) -> String {
         format!("SEED={}", self.world.seed())
     }
+}
+
+pub(super) fn put_with(query: &str, key: &str, value: &str) -> String {
+    put(key, value).replace("/put ", &format!("/put?{query} "))
+}
+
+pub(super) fn with_majorities(seed: u64) -> Town {
+    let mut town = Town::new(seed);
+    town.quorum = 2;
+    town
 }
 
 /// Nodes of a world count from 1.
