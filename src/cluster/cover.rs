@@ -417,7 +417,10 @@ mod tests {
                 assert_eq!(readers.len(), needed, "seed {seed} {slice:?}");
                 assert!(readers.iter().all(|node| replicas.contains(node)));
                 assert!(readers.iter().all(|n| state(slice, *n) != PeerState::Down));
-                assert!(readers.contains(&ME) || here == 0);
+                // Among Suspects that are needed, any may be chosen.
+                if state(slice, ME) != PeerState::Suspect || up_in(replicas) >= needed {
+                    assert_eq!(readers.contains(&ME), here == 1);
+                }
                 assert_eq!(up_in(&readers), up_in(replicas).min(needed - here));
             }
         }

@@ -156,11 +156,7 @@ fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
     town.boot(A);
     sees(&town, B, A, "up");
     // Any core may answer.
-    let scans = |node| {
-        (0..6)
-            .map(move |_| node)
-            .map(|node| town.ask(node, &get("/scan?r=3")))
-    };
+    let scans = |node| [node; 6].map(|node| town.ask(node, &get("/scan?r=3")));
     for refused in scans(A) {
         assert!(refused.starts_with("500 "), "{refused}");
     }
@@ -171,7 +167,7 @@ fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
         );
     }
     town.world.run_for(SOON);
-    for rows in scans(A).chain(scans(B)) {
+    for rows in [A, B].map(scans).concat() {
         assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
     }
 }
