@@ -350,6 +350,16 @@ mod tests {
         }
     }
 
+    /// The replicas of each slice.
+    fn random_ring(rng: &mut fastrand::Rng, members: u16, copies: usize) -> Vec<Vec<NodeId>> {
+        let mut nodes: Vec<NodeId> = (0..members).map(NodeId).collect();
+        let draw = |_| {
+            rng.shuffle(&mut nodes);
+            nodes[..copies].to_vec()
+        };
+        (0..SLICES).map(draw).collect()
+    }
+
     /// Random rings and states: every slice is read exactly `needed` times, by its replicas, never by one that is Down,
     /// here first, by Suspects last; and there is no cover only where some slice has too few replicas.
     #[test]
@@ -360,13 +370,7 @@ mod tests {
             let members = rng.u16(1..9);
             let copies = rng.usize(1..=usize::from(members).min(5));
             let needed = rng.usize(1..=copies);
-            let mut nodes: Vec<NodeId> = (0..members).map(NodeId).collect();
-            let ring: Vec<Vec<NodeId>> = (0..SLICES)
-                .map(|_| {
-                    rng.shuffle(&mut nodes);
-                    nodes[..copies].to_vec()
-                })
-                .collect();
+            let ring = random_ring(&mut rng, members, copies);
             let states: Vec<PeerState> = (0..members)
                 .map(|_| match rng.u8(0..8) {
                     0 => PeerState::Down,
