@@ -152,6 +152,12 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+/// The number of bytes that [`put_prefixed`] appends.
+#[must_use]
+pub fn prefixed_len(bytes: &[u8]) -> usize {
+    (bytes.len() | 1).ilog2() as usize / 7 + 1 + bytes.len()
+}
+
 /// Appends a varint length and the bytes.
 pub fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);

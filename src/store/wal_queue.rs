@@ -88,36 +88,20 @@ impl Queue {
         if self.closed {
             return Err(Refused::Closed);
         }
-        if self.bytes >= self.bytes_max {
+        let added = record::encoded_len(rows);
+        if self.bytes > 0 && self.bytes + added > self.bytes_max {
             return Err(Refused::Busy);
         }
         let mut group = match self.groups.pop_back() {
-            Some(group) if self.has_room(&group) => group,
+            Some(group) if self.has_room(&group, added) => group,
             full => {
                 self.groups.extend(full);
                 self.idle.pop().unwrap_or_default()
             }
         };
-        let before = group.body.len();
+        group.body.reserve(added);
         record::encode(rows, &mut group.body);
-        let added = group.body.len() - before;
-        if self.bytes > 0 && self.bytes + added > self.bytes_max {
-            group.body.truncate(before);
-            if group.tickets.is_empty() {
-                self.recycle(group);
-            } else {
-                self.groups.push_back(group);
-            }
-            return Err(Refused::Busy);
-        }
         self.bytes += added;
-        if before > 0 && group.body.len() > GROUP_BYTES_MAX {
-            let mut next = self.idle.pop().unwrap_or_default();
-            next.body.extend_from_slice(&group.body[before..]);
-            group.body.truncate(before);
-            self.groups.push_back(group);
-            group = next;
-        }
         group.tickets.push(ticket);
         self.groups.push_back(group);
         Ok(())
@@ -165,8 +149,9 @@ impl Queue {
         std::mem::take(&mut self.groups)
     }
 
-    fn has_room(&self, group: &Pending) -> bool {
-        group.tickets.len() < self.records_per_group_max && group.body.len() < GROUP_BYTES_MAX
+    fn has_room(&self, group: &Pending, bytes: usize) -> bool {
+        group.tickets.len() < self.records_per_group_max
+            && group.body.len() + bytes <= GROUP_BYTES_MAX
     }
 
     fn recycle(&mut self, mut group: Pending) {
@@ -214,6 +199,21 @@ mod tests {
             put(&mut queue, value, ticket).unwrap();
         }
         assert_eq!(tickets(&mut queue), [[0], [1], [2], [3]]);
+    }
+
+    #[test]
+    fn records_are_counted_exactly_and_large_ones_take_no_more_memory() {
+        for length in [0, 127, 128, 16_383, 16_384, 1_000_000, 2 << 20] {
+            let mut queue = Queue::new(1000);
+            (0..4).for_each(|ticket| put(&mut queue, &vec![0; length], ticket).unwrap());
+            let sum = |of: fn(&Vec<u8>) -> usize| -> usize {
+                queue.groups.iter().map(|it| of(&it.body)).sum()
+            };
+            assert_eq!(queue.bytes, sum(Vec::len), "{length}");
+            if length > GROUP_BYTES_MAX / 2 {
+                assert_eq!(queue.bytes, sum(Vec::capacity), "{length}");
+            }
+        }
     }
 
     #[test]

@@ -18,13 +18,23 @@
 //! file, not rot.
 
 use super::Corrupt;
-use crate::base::codec::{Cursor, put_prefixed, put_version};
+use crate::base::codec::{Cursor, prefixed_len, put_prefixed, put_version};
 use crate::base::limits::{STORED_KEY_BYTES_MAX, STORED_VALUE_BYTES_MAX};
 use crate::base::record::{Entry, Row, State};
 
 const LIVE: u8 = 1;
 const TEXT: u8 = 2;
 const MORE: u8 = 4;
+/// The flags and the version of an op.
+const HEAD_BYTES: usize = 13;
+
+/// The number of bytes that [`encode`] appends.
+#[must_use]
+pub fn encoded_len(rows: &[Row<'_>]) -> usize {
+    let value = |row: &Row<'_>| row.entry.value().map_or(0, prefixed_len);
+    let op = |row| HEAD_BYTES + value(row) + prefixed_len(row.key);
+    rows.iter().map(op).sum()
+}
 
 /// Appends one record of all `rows`.
 pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
