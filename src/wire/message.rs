@@ -29,7 +29,7 @@
 //! meaning therefore needs a new kind, which nodes that do not know it answer with `Refused`. Bit 7 tells them which
 //! kinds are answers, as those must not be answered.
 
-use crate::base::codec::{Cursor, Short, put_prefixed, put_varint, put_version};
+use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX,
     STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
@@ -431,6 +431,9 @@ pub(super) fn read_slices(
         .transpose()
 }
 
+/// The state and the version of an entry.
+const ENTRY_HEAD_BYTES: usize = 13;
+
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     assert!(
         rows.len() <= MESSAGE_ROWS_MAX,
@@ -439,6 +442,9 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     );
     put_varint(out, rows.len() as u64);
     for row in rows {
+        // In one step: the key would otherwise double a buffer that a long value has just filled.
+        let value = row.entry.value().unwrap_or_default();
+        out.reserve(ENTRY_HEAD_BYTES + prefixed_len(value) + prefixed_len(row.key));
         put_entry(out, &row.entry);
         put_prefixed(out, row.key);
     }
