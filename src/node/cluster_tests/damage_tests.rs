@@ -172,6 +172,28 @@ fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
     }
 }
 
+#[test]
+fn scans_that_can_do_without_a_damaged_copy_leave_it_alone_for_a_while() {
+    let town = filled(5);
+    let disk = town.world.disk(ip_of(A));
+    assert!(disk.flip(&files(&town, A, ".sst")[0].0, 100, 1));
+    town.boot(A);
+    town.until(A, "\"status\":\"ok\"");
+    let blocks_read = || {
+        let before = town.metric(A, "cache_misses");
+        // Any core may answer.
+        for rows in [A; 6].map(|node| town.ask(node, &get("/scan?r=1"))) {
+            assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
+        }
+        town.metric(A, "cache_misses") - before
+    };
+    assert!(blocks_read() > 0);
+    town.world.run_for(SOON);
+    assert_eq!(blocks_read(), 0);
+    town.world.run_for(SOON);
+    assert!(blocks_read() > 0);
+}
+
 /// The same bit is wrong on all three. Returns how many of them have been emptied after a while.
 fn emptied(seed: u64) -> usize {
     let town = filled(seed);
