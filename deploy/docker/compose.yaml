@@ -4,7 +4,7 @@
 # podman-compose 1.0 and lower `ulimits`.
 
 x-node: &node
-  image: kvstore:0.7.1
+  image: kvstore:0.7.2
   build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
   restart: on-failure
   stop_grace_period: 30s

@@ -108,6 +108,8 @@ pub enum Bug {
     NumberReused,
     /// A leaver hands over although it has promised more than it holds.
     PromisesLeft,
+    /// A member on an old copy of its directory serves, unless members have changed since it was made.
+    OldCopyServes,
 }
 
 /// Bugs that show on a single node.

@@ -24,6 +24,7 @@ mod healing_tests;
 mod members_tests;
 mod moves_tests;
 mod order_tests;
+mod pulse_tests;
 mod start_tests;
 mod stop_tests;
 mod town;

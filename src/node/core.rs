@@ -304,7 +304,7 @@ impl<'r> Core<'r> {
                         }
                     }
                 }
-                kind @ (Kind::Met(..) | Kind::Saw(_) | Kind::Changing(_)) => {
+                kind @ (Kind::Met(..) | Kind::Pulse(_) | Kind::Saw(_) | Kind::Changing(_)) => {
                     self.on_news_of_members(from, kind)
                 }
                 // Both belong to the start, which is over.

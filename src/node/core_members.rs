@@ -230,6 +230,7 @@ impl Core<'_> {
     pub(super) fn on_news_of_members(&mut self, from: usize, kind: Kind) {
         self.with_changing(|changing, parts| match kind {
             Kind::Met(name, node) => parts.members.met(&name, node),
+            Kind::Pulse(pulse) => parts.members.peers.take_pulse(pulse),
             Kind::Saw(view) => parts.members.saw(from, view),
             Kind::Changing(word) => changing.on_word(parts, from, *word),
             _ => {}

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::backups::{Order, Report};
 use super::counters::Snapshot;
 use super::outgoing::Outgoing;
-use super::sight::{Reach, View};
+use super::sight::{Pulse, Reach, View};
 use super::stage::Word;
 use crate::base::condition::Proposal;
 use crate::base::follow::{Follow, Followed};
@@ -57,6 +57,8 @@ pub(crate) enum Kind {
     HandOver(HandOver),
     /// From core 0: the member with this name has been met, and has this identity.
     Met(String, u128),
+    /// From core 0.
+    Pulse(Pulse),
     /// How the sender sees the cluster now.
     Saw(View),
     Changing(Box<Word>),

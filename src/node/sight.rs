@@ -1,6 +1,20 @@
 //! Pure. How one core sees the other members, and the view of the node: the worst that any of its cores sees.
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::member::NodeId;
+use crate::wire::epochs::Beat;
+
+/// What a data directory knows of its own age (`peer::pulse`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pulse {
+    /// `None`: it has not begun to count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beat: Option<Beat>,
+    /// A member has heard a later beat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outrun: bool,
+}
 
 /// What one core sees, or all of them together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -41,7 +41,9 @@ pub(super) async fn recall(rt: &Rt, router: &mut Router) -> Result<Version, Node
         return Ok(Version::ZERO);
     };
     let members = &mut cluster.members;
-    let floor = Version::at_ms(ceiling::read(rt, &members.dir).await?);
+    let clock = ceiling::read(rt, &members.dir).await?;
+    let floor = Version::at_ms(clock.ceiling_ms);
+    members.peers.pulse = clock.pulse;
     router.shards.clock.observe(floor);
     let recalled = Recalled::open(rt, &members.dir).await?;
     if !members.config.changes.reforms {

@@ -43,10 +43,12 @@ pub struct Frame<'a> {
     pub message: Message<'a>,
 }
 
-/// The last frame of an answerer that stops: no `Decide` that it has left unanswered was begun. No request has this id,
-/// so diallers before 0.7.1 pass over it.
+/// No request has this id, so a dialler that does not expect such an answer passes over it.
+pub const UNASKED: u64 = u64::MAX;
+
+/// The last frame of an answerer that stops, from 0.7.1 on: no `Decide` that it has left unanswered was begun.
 pub const FAREWELL: Frame<'static> = Frame {
-    id: u64::MAX,
+    id: UNASKED,
     message: Message::Refused { why: Why::Closed },
 };
 

@@ -11,7 +11,7 @@
 //! 06 Compare                                  87 Same, 88 Heads: see `compare`
 //! 10 to 14                                    90 to 92: see `order`
 //! 18 to 1f                                    98 to 9f: see `observe`
-//! 20, 21                                      a1: see `epochs`
+//! 20, 21                                      a1, a2: see `epochs`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state

@@ -1,5 +1,6 @@
 //! `kvstore cluster` as an operator uses it, while clients are at work and nodes are killed.
 
+use std::process::Command;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use kvstore::rt::stop::Stop;
 
 use crate::fleet::Fleet;
 
-use crate::trio::{get, is, plan};
+use crate::trio::{get, is, plan, tells, until};
 
 /// So slow that the lasting keys never arrive.
 const CRAWL: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
@@ -207,6 +208,42 @@ fn one_member_goes_back_to_its_backup_after_a_change() {
     fleet.begin(2);
     fleet.says(0, "replace @2", 1, "of its own");
     fleet.says(0, "replace @2 -force", 0, "done after ");
+    fleet.has_all(&[0, 1, 2]);
+}
+
+#[test]
+fn a_member_on_a_plain_copy_of_its_directory_serves_nobody_until_it_is_replaced() {
+    let mut fleet = Fleet::start(&[]);
+    let (data, copy) = (fleet.data(2), fleet.data(2).with_extension("copy"));
+    let beat_from = |least: u64| {
+        let mut beat = None;
+        until("a later beat", || {
+            let text = std::fs::read_to_string(data.join("CLOCK")).unwrap_or_default();
+            let line = serde_json::from_str(text.lines().next().unwrap_or_default());
+            beat = line
+                .ok()
+                .and_then(|it: serde_json::Value| it["beat"].as_u64());
+            (beat >= Some(least)).then_some(()).ok_or(text)
+        });
+        beat.expect("it was waited for")
+    };
+    beat_from(0);
+    fleet.kill(2);
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.expect("cp starts").success());
+    let beat = beat_from(0);
+    fleet.begin(2);
+    fleet.is_whole(&[0, 1, 2]);
+    beat_from(beat_from(beat + 1) + 2);
+    fleet.lose(2);
+    std::fs::rename(&copy, &data).expect("one file system");
+    fleet.begin(2);
+    tells(fleet.node(2), "has heard this node in a later state");
+    let (status, text) = get(fleet.node(2), "/get?key=any&r=1");
+    assert!(status == 503 && text.contains("old copy"), "{text}");
+    fleet.lose(2);
+    fleet.begin(2);
+    fleet.says(0, "replace @2", 0, "done after ");
     fleet.has_all(&[0, 1, 2]);
 }
 

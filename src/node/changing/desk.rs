@@ -72,6 +72,8 @@ pub(super) struct Facts {
     /// Why this node serves no clients.
     pub doubt: Option<String>,
     pub is_confirmed: bool,
+    /// A member has heard this node in a later state than its directory has.
+    pub is_outrun: bool,
 }
 
 /// How far the cores are in the latest epoch.
@@ -177,7 +179,8 @@ impl Desk {
     }
 
     fn role_of(&self, kept: &Kept) -> Role {
-        Role::of(&self.config, &self.epoch_of(kept), self.node, kept.is_stale)
+        let is_stale = kept.is_stale || self.facts.borrow().is_outrun;
+        Role::of(&self.config, &self.epoch_of(kept), self.node, is_stale)
     }
 
     pub(super) fn role(&self) -> Role {

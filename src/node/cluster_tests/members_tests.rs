@@ -8,8 +8,10 @@ use super::super::tests::{get, post, put};
 use super::{A, B, C, SOON, Town, fill, ip_of};
 use crate::rt::sim::disk::Fault;
 
-const KEYS: usize = 400;
+pub(super) const KEYS: usize = 400;
 pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
+
+pub(super) type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// A and B are members with so many copies of each key, and C waits.
 pub(super) fn pair(seed: u64, copies: usize) -> Town {
@@ -31,7 +33,7 @@ impl Town {
     }
 
     /// Has the order carried out to its end.
-    fn change(&self, node: u16, order: &str) {
+    pub(super) fn change(&self, node: u16, order: &str) {
         let before = self.metric(node, "epoch");
         self.order(node, order);
         self.world.run_for(SOON);
@@ -43,7 +45,7 @@ impl Town {
         );
     }
 
-    fn has_all(&self, node: u16, level: &str) {
+    pub(super) fn has_all(&self, node: u16, level: &str) {
         let scan = self.ask(node, &get(&format!("/scan?prefix=k&{level}")));
         assert_eq!(
             scan.matches("\"k").count(),
@@ -53,7 +55,7 @@ impl Town {
         );
     }
 
-    fn refuses(&self, node: u16, words: &str) {
+    pub(super) fn refuses(&self, node: u16, words: &str) {
         for request in [get("/get?key=k1&r=1"), get("/scan?r=1"), put("k1", "new")] {
             let answer = self.ask(node, &request);
             assert!(
@@ -65,8 +67,13 @@ impl Town {
         assert!(self.ask(node, &get("/ready")).starts_with("503 "));
     }
 
-    fn copy_of(&self, node: u16) -> Vec<(PathBuf, Vec<u8>)> {
+    pub(super) fn copy_of(&self, node: u16) -> Files {
         self.stop(node);
+        self.snapshot(node)
+    }
+
+    /// What a loss of power would leave at this moment.
+    pub(super) fn snapshot(&self, node: u16) -> Files {
         let disk = self.world.disk(ip_of(node));
         let files = disk
             .files()
@@ -75,11 +82,15 @@ impl Town {
         files.collect()
     }
 
-    fn restore(&self, node: u16, files: &[(PathBuf, Vec<u8>)]) {
+    pub(super) fn put_back(&self, node: u16, files: &Files) {
         self.wipe(node, self.setup(node).uuid.get());
         files
             .iter()
             .for_each(|(path, bytes)| self.world.disk(ip_of(node)).write(path, bytes));
+    }
+
+    pub(super) fn restore(&self, node: u16, files: &Files) {
+        self.put_back(node, files);
         self.boot(node);
     }
 }

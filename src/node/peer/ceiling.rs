@@ -22,6 +22,8 @@
 //! moment, without a single write. After a crash the next start waits until the wall clock has reached the ceiling:
 //! clocks that began ahead of it would stamp versions that beat later writes of other members. Only if the wall clock
 //! was set back, so that the wait would be long, do clocks begin ahead of it.
+//!
+//! The node's `pulse` is kept in the same file, because that is written every second anyway.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,6 +36,7 @@ use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::sealed::{self, Bad};
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::node::sight::Pulse;
 use crate::rt::Rt;
 
 /// Name of the file in the data directory.
@@ -66,10 +69,13 @@ pub(crate) struct Ceiling {
     renew_at: Instant,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Line {
+/// The content of the file.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Line {
     format: u32,
-    ceiling_ms: u64,
+    pub ceiling_ms: u64,
+    #[serde(flatten)]
+    pub pulse: Pulse,
 }
 
 impl Ceiling {
@@ -92,17 +98,17 @@ impl Ceiling {
         self.wall_ms.max(self.begun_ms)
     }
 
-    /// Raises the ceiling; returns the new content of the file.
-    fn raise(&mut self, now: Instant) -> Vec<u8> {
+    /// Raises the ceiling; returns it.
+    fn raise(&mut self, now: Instant) -> u64 {
         self.begun_ms += millis(GAIN);
         self.ms = self.least_ms() + millis(AHEAD);
         self.renew_at = now + RENEWAL;
-        encode(self.ms)
+        self.ms
     }
 }
 
-/// Reads the ceiling that an earlier process left; 0 if there is none.
-pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<u64, BadFile> {
+/// Reads what an earlier process left; the ceiling is 0 if there is none.
+pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<Line, BadFile> {
     small_file::read(rt, &dir.join(FILE), decode).await
 }
 
@@ -114,16 +120,17 @@ pub(crate) async fn wait_for_wall(rt: &Rt, ceiling: Version) {
     }
 }
 
-fn encode(ceiling_ms: u64) -> Vec<u8> {
+fn encode(ceiling_ms: u64, pulse: Pulse) -> Vec<u8> {
     let line = Line {
         format: FORMAT,
         ceiling_ms,
+        pulse,
     };
     sealed::encode(&line)
 }
 
-fn decode(bytes: &[u8]) -> Result<u64, Bad> {
-    sealed::decode(bytes, FORMAT).map(|line: Line| line.ceiling_ms)
+fn decode(bytes: &[u8]) -> Result<Line, Bad> {
+    sealed::decode(bytes, FORMAT)
 }
 
 fn millis(span: Duration) -> u64 {
@@ -137,12 +144,14 @@ impl Membership {
         let rt = self.rt.clone();
         let mut ceiling = Ceiling::new(newest.wall_ms() + 1);
         ceiling.look(rt.now(), self.stamping_ms(rt.wall_ms()));
-        let bytes = ceiling.raise(rt.now());
+        let pulse = self.peers.next_pulse();
+        let bytes = encode(ceiling.raise(rt.now()), pulse);
         self.ceiling = Some(ceiling);
         // Only logged: a full disk must not keep a node from serving reads, and harm would also take a crash and a
         // clock set back.
-        if let Err(why) = self.clock_file.write_now(&rt, &bytes).await {
-            self.logger.warn(&why);
+        match self.clock_file.write_now(&rt, &bytes).await {
+            Ok(()) => self.peers.pulse = pulse,
+            Err(why) => self.logger.warn(&why),
         }
     }
 
@@ -155,10 +164,16 @@ impl Membership {
         if ceiling.look(now, stamping_ms) {
             self.clock_file.want(now);
         }
-        let written = self
-            .clock_file
-            .write_if_due(&self.rt, || ceiling.raise(now));
+        if let Some(beat) = self.unwritten.take_if(|_| self.clock_file.is_idle()) {
+            self.peers.pulse.beat = Some(beat);
+        }
+        let written = self.clock_file.write_if_due(&self.rt, || {
+            let pulse = self.peers.next_pulse();
+            self.unwritten = pulse.beat;
+            encode(ceiling.raise(now), pulse)
+        });
         if let Err(why) = written {
+            self.unwritten = None;
             self.logger.warn_once_a_minute(FILE, &why);
         }
     }
@@ -177,7 +192,7 @@ impl Membership {
         let reached_ms = reached.wall_ms() + millis(GAIN);
         let least_ms = reached_ms.max(self.stamping_ms(wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(ceiling) = &self.ceiling {
-            let bytes = encode(least_ms.max(ceiling.begun_ms));
+            let bytes = encode(least_ms.max(ceiling.begun_ms), self.peers.pulse);
             if let Err(why) = self.clock_file.write_now(&self.rt, &bytes).await {
                 self.logger.warn(&why);
             }
@@ -188,6 +203,7 @@ impl Membership {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::epochs::Beat;
 
     fn at(seconds: u64) -> Instant {
         Instant(seconds * 1_000_000_000)
@@ -233,12 +249,23 @@ mod tests {
 
     #[test]
     fn the_bytes_are_golden_and_read_back() {
-        let bytes = encode(1_764_000_005_500);
+        let bytes = encode(1_764_000_005_500, Pulse::default());
         assert_eq!(
             String::from_utf8_lossy(&bytes),
             "{\"format\":1,\"ceiling_ms\":1764000005500}\ncrc32:9015f5aa\n"
         );
-        assert_eq!(decode(&bytes), Ok(1_764_000_005_500));
+        let read = |bytes| decode(bytes).map(|line| (line.ceiling_ms, line.pulse));
+        assert_eq!(read(&bytes), Ok((1_764_000_005_500, Pulse::default())));
         assert!(decode(&bytes[..20]).is_err());
+        let pulse = Pulse {
+            beat: Some(Beat::first(u64::MAX).next()),
+            outrun: true,
+        };
+        let bytes = encode(5, pulse);
+        assert_eq!(
+            String::from_utf8_lossy(&bytes),
+            "{\"format\":1,\"ceiling_ms\":5,\"beat\":18446744069414584321,\"outrun\":true}\ncrc32:9983c101\n"
+        );
+        assert_eq!(read(&bytes), Ok((5, pulse)));
     }
 }

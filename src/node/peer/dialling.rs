@@ -23,7 +23,7 @@ use crate::http::status::Status;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::{Net, Token};
 use crate::rt::tls::is_tls_failure;
-use crate::wire::epochs::{epoch, put_epoch};
+use crate::wire::epochs::{epoch, heard, put_epoch, put_heard};
 use crate::wire::frame;
 use crate::wire::hello::{Answer, BACKED, DIFFERS, is_replaced, put_dialler, put_speaks, speaks};
 use crate::wire::message::Message;
@@ -65,6 +65,7 @@ impl Peers {
         put_dialler(&mut head, self.rt.core() as u16);
         put_speaks(&mut head);
         put_epoch(&mut head, self.roster.epoch.number);
+        put_heard(&mut head, self.beat_of(name));
         let link = self.link(spot);
         link.phase = Phase::Greeting {
             token,
@@ -136,6 +137,11 @@ impl Peers {
         let accepted = accepted.map_err(|refusal| refusal.to_string());
         let node = answer.hello.node;
         match accepted.and_then(|proof| self.meet(&name, node, theirs).map(|()| proof)) {
+            Ok(_) if self.is_behind(heard(fields::pairs(head.fields()))) => {
+                self.fall_behind(&name);
+                self.lose(net, spot, "it has heard this node in a later state");
+                None
+            }
             Ok(proof) => {
                 self.take_in_remarks(spot, head.fields());
                 let (cores, shards) = (answer.cores, answer.shards);

@@ -53,6 +53,7 @@ impl Membership {
             epochs::is_call(pairs.iter().copied()),
             epochs::epoch(pairs.iter().copied()),
         );
+        let heard = epochs::heard(pairs.iter().copied());
         let theirs =
             Hello::read_request(pairs).map_err(|bad| TurnedAway::NoPeer(bad.to_string()))?;
         let (config, identity) = (&*self.config, &*self.identity);
@@ -68,6 +69,11 @@ impl Membership {
                 .map_err(|mismatch| self.turn_away(theirs.from, mismatch.to_string()))?;
         } else {
             self.admit(&mine, &theirs, epoch)?;
+            // The dialler has proven nothing yet, so this concerns its link alone.
+            if self.peers.is_behind(heard) {
+                let why = "it may run on an old copy of its data directory";
+                return Err(TurnedAway::Later(why.to_owned()));
+            }
         }
         let mut head = mine.answer_head(
             &theirs,
@@ -77,6 +83,7 @@ impl Membership {
         );
         hello::put_speaks(&mut head);
         epochs::put_epoch(&mut head, self.peers.roster.epoch.number);
+        epochs::put_heard(&mut head, self.peers.beat_of(theirs.from));
         if self.peers.replaced.contains(theirs.from) {
             hello::put_replaced(&mut head);
         }
@@ -163,6 +170,11 @@ impl Peers {
     }
 
     pub(crate) fn role_in(&self, epoch: &Epoch, is_stale: bool) -> Role {
-        Role::of(&self.config, epoch, self.node(), is_stale)
+        Role::of(
+            &self.config,
+            epoch,
+            self.node(),
+            is_stale || self.pulse.outrun,
+        )
     }
 }

@@ -16,6 +16,7 @@ use crate::cluster::read::Digest;
 use crate::node::outgoing::Outgoing;
 use crate::rt::net::Token;
 use crate::wire::compare::Head;
+use crate::wire::epochs::Beat;
 use crate::wire::message::{Message, Why};
 use crate::wire::observe::Observe;
 use crate::wire::order::Order;
@@ -53,6 +54,8 @@ pub(super) struct Peer {
     pub spared_until: Instant,
     /// Bytes of requests that it has not answered, on all links.
     pub asked_bytes: usize,
+    /// The latest that it has told (`pulse`).
+    pub beat: Option<Beat>,
 }
 
 pub(super) struct Link {
@@ -161,6 +164,7 @@ impl Peer {
             lacks: None,
             spared_until: Instant::default(),
             asked_bytes: 0,
+            beat: None,
         }
     }
 

@@ -21,8 +21,9 @@ use crate::cluster::epoch::Epoch;
 use crate::cluster::layout::Layout;
 use crate::cluster::{REPLICAS_MAX, Target};
 use crate::node::journal::Logger;
-use crate::node::sight::View;
+use crate::node::sight::{Pulse, View};
 use crate::rt::Rt;
+use crate::wire::epochs::Beat;
 
 pub(crate) struct Membership {
     pub(super) rt: Rt,
@@ -52,6 +53,10 @@ pub(crate) struct Membership {
     pub(super) clock_file: SmallFile,
     /// Set on core 0 only, just before the node serves.
     pub(super) ceiling: Option<Ceiling>,
+    /// The beat that is on its way into `CLOCK`.
+    pub(super) unwritten: Option<Beat>,
+    /// The pulse that the other cores were last told.
+    pub(super) shared_pulse: Pulse,
 }
 
 impl Membership {
@@ -81,6 +86,8 @@ impl Membership {
             members_file: SmallFile::new(dir.join(members_file::FILE)),
             clock_file: SmallFile::new(dir.join(ceiling::FILE)),
             ceiling: None,
+            unwritten: None,
+            shared_pulse: Pulse::default(),
         }
     }
 

@@ -8,6 +8,7 @@
 //!  links when that changes                  regroup
 //!  who dials, and is it the one we met      greet, known; on disk members_file
 //!  may this node answer clients             standing
+//!  is its directory an old copy             pulse
 //!  whose copies are incomplete yet          catching_up
 //!  versions rise, always                    ceiling
 //!  what all cores see, what is logged       view, news
@@ -29,6 +30,7 @@ pub(crate) mod members_file;
 pub(super) mod membership;
 mod news;
 pub(super) mod peers;
+mod pulse;
 mod regroup;
 pub(super) mod roster;
 pub(super) mod small_file;

@@ -41,8 +41,10 @@ use crate::cluster::catchup::CatchUp;
 use crate::cluster::clock::Clocks;
 use crate::cluster::health::{self, Detector, PING_INTERVAL};
 use crate::node::journal::Logger;
+use crate::node::sight::Pulse;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
+use crate::wire::epochs::Epochs;
 use crate::wire::frame;
 use crate::wire::hello::SPEAKS_ORDER;
 use crate::wire::message::{Message, Why};
@@ -90,6 +92,8 @@ pub(crate) struct Peers {
     asked_bytes_max: usize,
     pub(super) detector: Detector,
     pub(super) standing: Standing,
+    /// As far as it is on the disk, and this core has heard.
+    pub pulse: Pulse,
     /// Set once the other members have been heard after the start, or are out of reach ([`Peers::look_around`]).
     pub(super) looked_around: bool,
     pub(super) started: Instant,
@@ -158,6 +162,7 @@ impl Peers {
             asked_bytes_max: rt.room().size() as usize / 2 / usize::from(identity.cores),
             detector: Detector::new(members, config.me, now),
             standing: Standing::default(),
+            pulse: Pulse::default(),
             looked_around: false,
             started: now,
             clocks: Clocks::new(members),
@@ -478,6 +483,9 @@ impl Peers {
                 && let Phase::Open { has_stopped, .. } = &mut self.link(spot).phase
             {
                 *has_stopped = true;
+            }
+            if let Message::Epochs(Epochs::Beat(beat)) = frame.message {
+                self.hear_beat(spot.node, beat);
             }
             // An answer counts only on the link that its request went out on.
             let asked = self.requests.get_mut(frame.id);

@@ -79,6 +79,11 @@ impl SmallFile {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
+    /// Whether no write is on its way, and no failure is left to report.
+    pub(crate) fn is_idle(&self) -> bool {
+        *self.write.borrow() == Write::Idle
+    }
+
     /// Begins a write if one is due. The error is that of the previous write.
     pub(crate) fn write_if_due(
         &mut self,

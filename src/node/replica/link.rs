@@ -271,6 +271,15 @@ impl Served {
         Ok(())
     }
 
+    fn pong(&mut self, context: &Context<'_>, id: u64) {
+        let members = context.members;
+        if let Some(beat) = members.peers.pulse.beat {
+            self.answer(frame::UNASKED, &Message::Epochs(Epochs::Beat(beat)));
+        }
+        self.answer(id, &members.pong(&self.guest.name, context.shards.wall_ms));
+        self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
+    }
+
     fn carry_out(
         &mut self,
         context: &mut Context<'_>,
@@ -315,13 +324,7 @@ impl Served {
         }
         self.told = self.told || context.members.may_answer(&self.guest.name);
         if let Message::Ping = message {
-            self.answer(
-                id,
-                &context
-                    .members
-                    .pong(&self.guest.name, context.shards.wall_ms),
-            );
-            self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
+            self.pong(context, id);
             return Ok(());
         }
         let (told, to) = (self.told, &mut self.answers(id));

@@ -509,6 +509,7 @@ impl Router {
         };
         cluster.members.introduce(&mut self.shards.port);
         cluster.members.keep_ceiling(self.shards.wall_ms);
+        cluster.members.share_pulse(&mut self.shards.port);
         let mut worked = false;
         while let Some(arrived) = self.next_heard() {
             worked = true;

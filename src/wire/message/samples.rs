@@ -7,6 +7,7 @@ use crate::base::condition::Condition;
 use crate::base::follow::{Follow, Followed, Keys, Position};
 use crate::base::slices::Slice;
 use crate::wire::compare::{Sum, Window};
+use crate::wire::epochs::Beat;
 
 fn version(hlc: u64) -> Version {
     Version { hlc, origin: 7 }
@@ -275,6 +276,7 @@ pub(crate) fn all() -> Vec<Message<'static>> {
         .map(Message::Epochs)
         .to_vec(),
         vec![Message::Refused { why: Why::Outdated }],
+        vec![Message::Epochs(Epochs::Beat(Beat::first(7).next()))],
     ]
     .concat()
 }

@@ -115,6 +115,7 @@ messages += [
     ("Ask", 0x21, text(b"{}")),
     ("Answer", 0xA1, text(b"{}")),
     ("Refused: Outdated", 0x83, b"\x09"),
+    ("Beat", 0xA2, struct.pack("<II", 1, 7)),
 ]
 
 for at, (title, kind, body) in enumerate(messages):
