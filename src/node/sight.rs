@@ -31,6 +31,8 @@ pub(crate) struct View {
     pub refused: bool,
     /// Clients' writes are refused because this node's clock is wrong.
     pub skewed: bool,
+    /// So they are because nothing on the disk is above this node's clocks (`peer::ceiling`). Core 0 alone knows.
+    pub unbounded: bool,
     /// How far this node's clock is ahead of most members', in tenths of a second.
     pub ahead_tenths: i64,
     /// Which cores of the other members use a link to that core; `None`: one of them, but it does not say which. Told only

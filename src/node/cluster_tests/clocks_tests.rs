@@ -1,6 +1,7 @@
 //! Clocks that are wrong, are set, or were wrong before a restart.
 
 use super::*;
+use crate::rt::sim::disk::Fault;
 
 /// With one copy of each key, a node keeps no copy of most writes it stamps, so only `CLOCK` tells what it has stamped.
 #[test]
@@ -32,6 +33,40 @@ fn stamps_go_on_above_all_before_when_the_wall_clock_is_set_back() {
                 assert_eq!(got, format!("200 {value}"), "SEED={seed} round {round}");
             }
         }
+    }
+}
+
+/// The next start would begin at the same ceiling, and give the same versions to other writes.
+#[test]
+fn clocks_that_began_ahead_stamp_nothing_that_the_disk_does_not_bound() {
+    for seed in 0..4 {
+        let town = Town::whole(seed);
+        assert_eq!(town.ask(A, &put_with("w=3", "k", "0")), "200 OK");
+        town.world.crash(ip_of(A));
+        for node in [A, B, C] {
+            town.world.set_skew_ms(ip_of(node), -3_600_000);
+        }
+        // The first ceiling is written when the others have been heard.
+        for node in [B, C] {
+            town.world.partition(ip_of(A), ip_of(node));
+        }
+        town.launch(A);
+        town.world.run_for(Duration::from_secs(1));
+        let disk = town.world.disk(ip_of(A));
+        disk.fail_from(disk.ops(), Fault::Io);
+        town.world.heal();
+        town.world.run_for(SOON);
+        // Any core may answer.
+        for answer in [A; 6].map(|node| town.ask(node, &put("k", "1"))) {
+            assert!(
+                answer.starts_with("503 ") && answer.contains("refuses the file CLOCK"),
+                "SEED={seed}: {answer}"
+            );
+        }
+        assert_eq!(town.ask(A, &get("/get?key=k")), "200 0");
+        disk.heal();
+        town.until(A, "\"status\":\"ok\"");
+        assert_eq!(town.ask(A, &put("k", "2")), "200 OK", "SEED={seed}");
     }
 }
 

@@ -16,7 +16,8 @@
 //! either because it follows others, by at most `CLOCK_SKEW_MAX`, or because it began ahead; then it gains one
 //! millisecond per 65536 stamps. Each renewal allows for both. A wall clock that other members have found wrong counts
 //! for nothing, as it stamps nothing. Not covered: a wall clock that leaps ahead and a crash within the same turn, and a
-//! disk that refuses the file.
+//! disk that refuses the file while the clocks follow the wall clock: a full disk must still take deletions. Clocks that
+//! began ahead stamp nothing before their first ceiling is written, because the next start would begin at the same place.
 //!
 //! An orderly stop lowers the ceiling to what was really reached: the wall clock may have been hours ahead for a
 //! moment, without a single write. After a crash the next start waits until the wall clock has reached the ceiling:
@@ -147,11 +148,12 @@ impl Membership {
         let pulse = self.peers.next_pulse();
         let bytes = encode(ceiling.raise(rt.now()), pulse);
         self.ceiling = Some(ceiling);
-        // Only logged: a full disk must not keep a node from serving reads, and harm would also take a crash and a
-        // clock set back.
         match self.clock_file.write_now(&rt, &bytes).await {
             Ok(()) => self.peers.pulse = pulse,
-            Err(why) => self.logger.warn(&why),
+            Err(why) => {
+                self.logger.warn(&why);
+                self.peers.is_unbounded = newest.wall_ms() > rt.wall_ms();
+            }
         }
     }
 
@@ -164,12 +166,13 @@ impl Membership {
         if ceiling.look(now, stamping_ms) {
             self.clock_file.want(now);
         }
-        if let Some(beat) = self.unwritten.take_if(|_| self.clock_file.is_idle()) {
-            self.peers.pulse.beat = Some(beat);
+        if let Some(pulse) = self.unwritten.take_if(|_| self.clock_file.is_idle()) {
+            (self.peers.pulse.beat, self.peers.is_unbounded) = (pulse.beat, false);
         }
+        self.peers.is_unbounded &= wall_ms < ceiling.begun_ms;
         let written = self.clock_file.write_if_due(&self.rt, || {
             let pulse = self.peers.next_pulse();
-            self.unwritten = pulse.beat;
+            self.unwritten = Some(pulse);
             encode(ceiling.raise(now), pulse)
         });
         if let Err(why) = written {

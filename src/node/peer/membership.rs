@@ -23,7 +23,6 @@ use crate::cluster::{REPLICAS_MAX, Target};
 use crate::node::journal::Logger;
 use crate::node::sight::{Pulse, View};
 use crate::rt::Rt;
-use crate::wire::epochs::Beat;
 
 pub(crate) struct Membership {
     pub(super) rt: Rt,
@@ -53,8 +52,8 @@ pub(crate) struct Membership {
     pub(super) clock_file: SmallFile,
     /// Set on core 0 only, just before the node serves.
     pub(super) ceiling: Option<Ceiling>,
-    /// The beat that is on its way into `CLOCK`.
-    pub(super) unwritten: Option<Beat>,
+    /// The pulse that is on its way into `CLOCK`.
+    pub(super) unwritten: Option<Pulse>,
     /// The pulse that the other cores were last told.
     pub(super) shared_pulse: Pulse,
 }

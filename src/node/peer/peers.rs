@@ -94,6 +94,8 @@ pub(crate) struct Peers {
     pub(super) standing: Standing,
     /// As far as it is on the disk, and this core has heard.
     pub pulse: Pulse,
+    /// The clocks have begun ahead of the wall clock, and no ceiling above them could be written.
+    pub(super) is_unbounded: bool,
     /// Set once the other members have been heard after the start, or are out of reach ([`Peers::look_around`]).
     pub(super) looked_around: bool,
     pub(super) started: Instant,
@@ -163,6 +165,7 @@ impl Peers {
             detector: Detector::new(members, config.me, now),
             standing: Standing::default(),
             pulse: Pulse::default(),
+            is_unbounded: false,
             looked_around: false,
             started: now,
             clocks: Clocks::new(members),

@@ -185,6 +185,12 @@ impl Membership {
                     roster.name(node)
                 ),
             ),
+            Standing::Good if write && self.peers.is_unbounded => (
+                "clock_skew",
+                "this node's clock was set back, and its disk refuses the file CLOCK, without which versions could \
+                 repeat; nothing was done; write through another node"
+                    .to_owned(),
+            ),
             Standing::Good => match self.peers.clocks.fenced().filter(|_| write) {
                 Some(offset_ms) => ("clock_skew", told_of_skew(offset_ms)),
                 None => return Ok(()),

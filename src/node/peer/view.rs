@@ -50,6 +50,9 @@ impl Membership {
 
     /// Takes in the view of another core.
     pub(crate) fn saw(&mut self, core: usize, view: View) {
+        if core == 0 {
+            self.peers.is_unbounded = view.unbounded;
+        }
         self.views[core] = view;
         let mut others = self
             .views
@@ -123,7 +126,8 @@ impl Peers {
                     .is_some_and(|next| next.seat(me).is_none()),
             joining: self.standing == Standing::Unsure || !self.looked_around,
             refused: matches!(self.standing, Standing::Refused(_) | Standing::Outvoted(_)),
-            skewed: self.clocks.fenced().is_some(),
+            skewed: self.clocks.fenced().is_some() || self.is_unbounded,
+            unbounded: self.is_unbounded,
             ahead_tenths: -self.clocks.offset_ms() / 100,
             users: Vec::new(),
             unlinked: false,
