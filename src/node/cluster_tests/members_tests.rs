@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::super::tests::{get, post, put};
-use super::{A, B, C, SOON, Town, fill, ip_of};
+use super::super::tests::{Client, get, post, put};
+use super::{A, B, C, SOON, Town, address, fill, ip_of};
+use crate::http::request::Method;
 use crate::rt::sim::disk::Fault;
 
 pub(super) const KEYS: usize = 400;
@@ -128,6 +129,43 @@ fn rows_move_to_who_comes_and_from_who_goes_and_are_removed_where_they_were() {
                 .into_iter()
                 .for_each(|node| town.has_all(node, "r=1"));
         }
+    }
+}
+
+/// One core sorts a batch by replicas, and another writes the parts. They hear of a new epoch one after the other.
+#[test]
+fn batches_that_are_under_way_when_an_epoch_begins_are_written_whole() {
+    const BATCHES: usize = 200;
+    const ITEMS: usize = 24;
+    let batch = |at: usize| {
+        let items = (0..ITEMS).map(|n| format!(r#"{{"key":"k{at}.{n}","value":"v"}}"#));
+        let items = items.collect::<Vec<_>>().join(",");
+        post("/batch", &format!(r#"{{"items":[{items}]}}"#))
+    };
+    // With these seeds A has two cores.
+    for seed in [1, 3, 5, 7] {
+        let town = pair(seed, 1);
+        let rt = &town.client;
+        town.world.run(rt, async {
+            let mut operator = Client::connect(rt, address(A), seed);
+            operator.send(post("/cluster", ADD_C).as_bytes()).await;
+            let mut clients = Vec::new();
+            for at in 0..BATCHES {
+                let mut client = Client::connect(rt, address(A), seed);
+                client.send(batch(at).as_bytes()).await;
+                clients.push(client);
+                rt.sleep(Duration::from_micros(100)).await;
+            }
+            assert!(operator.answer(Method::Get).await.starts_with("202 "));
+            for mut client in clients {
+                let answer = client.answer(Method::Get).await;
+                assert_eq!(answer, "200 Batch Processed", "SEED={seed}");
+            }
+        });
+        town.world.run_for(SOON);
+        assert_eq!(town.metric(A, "epoch"), 2, "SEED={seed}");
+        let scan = town.ask(C, &get("/scan?prefix=k"));
+        assert_eq!(scan.matches("\"k").count(), BATCHES * ITEMS, "SEED={seed}");
     }
 }
 
