@@ -36,26 +36,33 @@ fn stamps_go_on_above_all_before_when_the_wall_clock_is_set_back() {
     }
 }
 
+/// Starts A anew with all wall clocks set back by so much, on a disk that refuses its first ceiling.
+fn without_a_ceiling(seed: u64, back: Duration) -> Town {
+    let town = Town::whole(seed);
+    assert_eq!(town.ask(A, &put_with("w=3", "k", "0")), "200 OK");
+    town.world.crash(ip_of(A));
+    for node in [A, B, C] {
+        town.world
+            .set_skew_ms(ip_of(node), -(back.as_millis() as i64));
+    }
+    // The first ceiling is written when the others have been heard.
+    for node in [B, C] {
+        town.world.partition(ip_of(A), ip_of(node));
+    }
+    town.launch(A);
+    town.world.run_for(Duration::from_secs(1));
+    let disk = town.world.disk(ip_of(A));
+    disk.fail_from(disk.ops(), Fault::Io);
+    town.world.heal();
+    town.world.run_for(SOON);
+    town
+}
+
 /// The next start would begin at the same ceiling, and give the same versions to other writes.
 #[test]
 fn clocks_that_began_ahead_stamp_nothing_that_the_disk_does_not_bound() {
     for seed in 0..4 {
-        let town = Town::whole(seed);
-        assert_eq!(town.ask(A, &put_with("w=3", "k", "0")), "200 OK");
-        town.world.crash(ip_of(A));
-        for node in [A, B, C] {
-            town.world.set_skew_ms(ip_of(node), -3_600_000);
-        }
-        // The first ceiling is written when the others have been heard.
-        for node in [B, C] {
-            town.world.partition(ip_of(A), ip_of(node));
-        }
-        town.launch(A);
-        town.world.run_for(Duration::from_secs(1));
-        let disk = town.world.disk(ip_of(A));
-        disk.fail_from(disk.ops(), Fault::Io);
-        town.world.heal();
-        town.world.run_for(SOON);
+        let town = without_a_ceiling(seed, Duration::from_secs(3600));
         // Any core may answer.
         for answer in [A; 6].map(|node| town.ask(node, &put("k", "1"))) {
             assert!(
@@ -64,9 +71,26 @@ fn clocks_that_began_ahead_stamp_nothing_that_the_disk_does_not_bound() {
             );
         }
         assert_eq!(town.ask(A, &get("/get?key=k")), "200 0");
-        disk.heal();
+        town.world.disk(ip_of(A)).heal();
         town.until(A, "\"status\":\"ok\"");
         assert_eq!(town.ask(A, &put("k", "2")), "200 OK", "SEED={seed}");
+    }
+}
+
+#[test]
+fn clocks_that_began_ahead_need_no_ceiling_once_the_wall_clock_has_caught_up() {
+    for seed in 0..4 {
+        let town = without_a_ceiling(seed, 2 * SOON);
+        town.until(A, "\"status\":\"clock_skew\"");
+        let before = town.file(A, "CLOCK");
+        town.world.run_for(2 * SOON);
+        for health in [A; 6].map(|node| town.ask(node, &get("/health"))) {
+            assert!(
+                health.contains("\"status\"") && !health.contains("clock_skew"),
+                "SEED={seed}: {health}"
+            );
+        }
+        assert_eq!(town.file(A, "CLOCK"), before, "SEED={seed}");
     }
 }
 
