@@ -77,7 +77,21 @@ fn an_old_copy_that_serves_is_noticed() {
 }
 
 #[test]
-fn an_old_copy_does_not_catch_up_while_it_is_cut_off_and_one_member_that_remembers_is_enough() {
+fn one_member_that_remembers_is_enough() {
+    for seed in 0..8 {
+        let town = Town::whole(seed);
+        let old = outrun(&town, true);
+        town.boot([A, B][seed as usize / 4]);
+        for answer in first_answers(&town, &old) {
+            assert!(answer.starts_with("503 "), "SEED={seed}: {answer}");
+        }
+        town.world.run_for(SOON);
+        town.refuses(C, "old copy");
+    }
+}
+
+#[test]
+fn an_old_copy_does_not_catch_up_while_it_is_cut_off() {
     for seed in 0..4 {
         let town = Town::whole(seed);
         let old = outrun(&town, true);
