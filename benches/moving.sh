@@ -32,6 +32,8 @@ cluster() { "$binary" cluster -q -at "$(name 1)" "$@"; }
 ticks() { awk '{ print $14 + $15 }' "/proc/${pids[$1]}/stat"; }
 is_clean() { [ "$(metric 1 cleaning_bytes)$(metric 2 cleaning_bytes)$(metric 3 cleaning_bytes)" = 000 ]; }
 p99() { awk '$1 ~ /^99%/ { print $3 * 1000 }' "$1"; }
+# The count of each status, and of each way in which a request got no answer.
+outcomes() { awk '$1 ~ /^\[[0-9]+\]$/ { $1 = $1; printf "%s%s", gap, $0; gap = " " }' "$1"; }
 
 # Adds node 4; sets `ms` and `bytes`, and `share`: the percent of a core that the busiest sender took.
 add() {
@@ -89,7 +91,6 @@ for _ in $(seq "$rounds"); do
     echo "$rate requests/s: $((bytes >> 20)) MB in $ms ms, $((ms * 1073742 / bytes)) s per GB;" \
         "p99 $(p99 "$work/calm") -> $(p99 "$work/moving") ms," \
         "of the other cluster $(p99 "$work/calm.other") -> $(p99 "$work/moving.other") ms;" \
-        "answers:" "$(grep -o '\[[0-9]*\].*responses' "$work/moving" | xargs)," \
-        "$(grep -o '\[[0-9]*\].*responses' "$work/moving.other" | xargs)"
+        "answers: $(outcomes "$work/moving"), $(outcomes "$work/moving.other")"
     remove
 done
