@@ -9,9 +9,8 @@ use std::path::Path;
 use crate::rules::{check_documents, check_evidence, check_numbered_rows, evidence};
 use crate::source::Source;
 
-/// The most lines of the front page, and of any other page below `docs`. One that outgrows this is split by question.
+/// The most lines of the front page. Other pages have no limit: they are split by topic, not by length.
 const README_LINES_MAX: usize = 100;
-const PAGE_LINES_MAX: usize = 260;
 
 /// The page that lists all error codes, and that of all settings.
 const ERRORS: &str = "docs/errors.md";
@@ -78,14 +77,9 @@ impl Page {
 }
 
 fn check_length(page: &Page) -> Option<String> {
-    let most = match &*page.path {
-        "README.md" => README_LINES_MAX,
-        path if path.starts_with("docs/") => PAGE_LINES_MAX,
-        _ => return None,
-    };
     let lines = page.text.lines().count();
-    let what = format!("{}: {lines} lines, {most} is the limit", page.path);
-    (lines > most).then_some(what)
+    let what = format!("README.md: {lines} lines, {README_LINES_MAX} is the limit");
+    (page.path == "README.md" && lines > README_LINES_MAX).then_some(what)
 }
 
 /// History is in the commits; what still holds is on the page of its subject.
@@ -345,8 +339,7 @@ fn planted_lengths_and_changelogs() {
     for (path, lines, is_good) in [
         ("README.md", README_LINES_MAX, true),
         ("README.md", README_LINES_MAX + 1, false),
-        ("docs/api.md", PAGE_LINES_MAX, true),
-        ("docs/api.md", PAGE_LINES_MAX + 1, false),
+        ("docs/api.md", README_LINES_MAX + 1, true),
     ] {
         let found = check_length(&page(path, &"x\n".repeat(lines)));
         assert_eq!(found.is_none(), is_good, "{path}, {lines} lines");
