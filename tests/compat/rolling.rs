@@ -19,8 +19,8 @@ use crate::authority::{Authority, settings};
 use crate::process::{Node, command, scratch};
 use crate::trio::{get, is, list, member, plan, ports, put, until};
 
-/// Commits whose programs may still be members of a cluster.
-const RELEASED: [&str; 1] = ["7357970"];
+/// Commits whose programs may still be members of a cluster, oldest first.
+const RELEASED: [&str; 2] = ["7357970", "83fb99f"];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
 const REQUESTS_PER_STEP: u64 = 200;
 /// Keys that nobody changes meanwhile.
