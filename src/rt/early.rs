@@ -10,7 +10,7 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -83,7 +83,7 @@ fn read_if(
 
 /// The addresses of a `host:port`; asks the resolver, so it may take seconds.
 pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    name.to_socket_addrs().map(Iterator::collect)
+    super::lookup::addresses(name)
 }
 
 /// Atomically and durably replaces `path`: temporary file beside it, fsync, rename, fsync of the directory.

@@ -21,6 +21,7 @@ mod epoll;
 pub mod file;
 pub mod jobs;
 pub mod log;
+mod lookup;
 pub mod mesh;
 pub mod net;
 pub mod notify;
