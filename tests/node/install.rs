@@ -1,4 +1,4 @@
-//! What comes with the program: completion for shells, and the Debian package.
+//! What comes with the program: completion for shells, name lookup in the static build, and the Debian package.
 
 use std::path::Path;
 use std::process::Command;
@@ -73,21 +73,65 @@ fn shells_complete_commands_and_their_flags() {
     }
 }
 
+/// A static build of the whole program takes minutes, so only the file that looks up names is linked statically. The
+/// NSS module of this test aborts when it is loaded. The network namespace keeps DNS queries from leaving the test.
+#[test]
+fn a_static_program_looks_up_names_without_loading_nss_modules() {
+    let may = runs("unshare", &["-rmn", "test", "-f", "/etc/nsswitch.conf"])
+        && runs("sh", &["-c", "test -f $(cc -print-file-name=libc.a)"]);
+    if !is_there("a static glibc, with the right to make namespaces,", may) {
+        return;
+    }
+    let dir = scratch();
+    let source = format!(
+        "#[path = {:?}] mod lookup;
+        fn main() {{
+            for name in std::env::args().skip(1) {{
+                println!(\"{{:?}}\", lookup::addresses(&name).ok());
+            }}
+        }}",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/src/rt/lookup.rs")
+    );
+    std::fs::write(dir.path().join("names.rs"), source).expect("a scratch directory");
+    let built = Command::new("rustc")
+        .args(["--edition=2024", "-Ctarget-feature=+crt-static", "names.rs"])
+        .current_dir(&dir)
+        .output();
+    succeeded(&built.expect("rustc is installed"), "rustc");
+    let script = "set -e
+        echo 'void abort(void); __attribute__((constructor)) void load(void) { abort(); }' >module.c
+        cc -shared -fPIC -o libnss_aborts.so.2 module.c
+        echo 'hosts: aborts files dns' >nsswitch.conf
+        echo '127.0.0.7 listed' >hosts
+        unshare -rmn sh -ec '
+            mount --bind nsswitch.conf /etc/nsswitch.conf
+            mount --bind hosts /etc/hosts
+            LD_LIBRARY_PATH=$PWD ./names listed:1 unknown.invalid:2 localhost:3'";
+    assert_eq!(
+        shell("sh", script, dir.path()),
+        "Some([127.0.0.7:1])\nNone\nSome([127.0.0.1:3, [::1]:3])\n"
+    );
+}
+
 #[test]
 fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
-    let tools = ["dpkg", "systemd-sysusers", "systemd-tmpfiles"];
+    let tools = ["dpkg-shlibdeps", "systemd-sysusers", "systemd-tmpfiles"];
     let may =
         runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|it| runs(it, &["--version"]));
-    if !is_there("dpkg with systemd's tools, as root,", may) {
+    if !is_there("dpkg-dev with systemd's tools, as root,", may) {
         return;
     }
     let script = format!(
         "set -ex
-        deb=$(KVSTORE_BIN='{PROGRAM}' DPKG_DEB_COMPRESSOR_TYPE=none '{}/deploy/debian/build.sh' .)
+        deb=$(HOME='{}' KVSTORE_BIN='{PROGRAM}' DPKG_DEB_COMPRESSOR_TYPE=none '{}/deploy/debian/build.sh' .)
+        dpkg-deb --field \"$deb\" Depends | grep 'libc6 (>= .*systemd'
         mkdir -p root/var/lib/dpkg root/var/lib/kvstore
-        dpkg() {{ command dpkg --root=\"$PWD/root\" --log=log --force-script-chrootless --force-depends \"$@\"; }}
+        dpkg() {{ command dpkg --root=\"$PWD/root\" --log=log --path-include='*' --force-script-chrootless --force-depends \"$@\"; }}
         dpkg -i \"$deb\"
         root$(sed -n 's/^ExecStart=//p' root/usr/lib/systemd/system/kvstore.service) version
+        grep '^rustls ' root/usr/share/doc/kvstore/copyright
+        test -z \"$(grep -E '^(rcgen|serde_derive|cc) ' root/usr/share/doc/kvstore/copyright)\"
+        zgrep 'Copyright 2020 Jens Axboe' root/usr/share/doc/kvstore/third-party-notices.gz
         grep ^kvstore: root/etc/passwd
         test $(stat -c %a root/etc/kvstore/kvstore.env) = 600
         test $(stat -c %g root/etc/kvstore) != 0
@@ -96,6 +140,8 @@ fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
         grep mine root/etc/kvstore/kvstore.env
         dpkg --purge kvstore
         test ! -e root/usr/bin/kvstore -a -e root/var/lib/kvstore/NODE",
+        // The script runs cargo, which finds its toolchain and the sources of crates in the real home directory.
+        std::env::var("HOME").unwrap_or_default(),
         env!("CARGO_MANIFEST_DIR")
     );
     shell("bash", &script, scratch().path());
