@@ -113,6 +113,7 @@ pub fn help() -> String {
          kvstore verify URL...        (watches a cluster keep its promises)\n       \
          kvstore check DIR            (looks for damage in the files of a stopped node)\n       \
          kvstore salvage DIR OUT      (copies what is left of them to a new directory)\n       \
+         kvstore reshard -shards N DIR OUT   (copies a stopped node to N shards: kvstore reshard -help)\n       \
          kvstore sim -seed <number>   (replays a simulated cluster)\n       \
          kvstore sim -seeds <first>..<end> [-jobs <threads>]   (many of them)\n       \
          kvstore completion SHELL     (completion for bash, zsh or fish)\n       \

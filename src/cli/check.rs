@@ -33,6 +33,12 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     if let Some(origin) = super::identity::origin(&stopped.dir).filter(|_| !json) {
         say(out, &format!("{}\n", escape(&origin)));
     }
+    if let Some(resharded) = super::identity::check_not_resharded(&stopped.dir)
+        .err()
+        .filter(|_| !json)
+    {
+        say(out, &format!("{}\n", escape(&resharded.error)));
+    }
     let mut report = Report { json, damages: 0 };
     stopped
         .damages

@@ -7,6 +7,7 @@
 //!
 //! The number of shards decides which shard a key lies in, so it is fixed here for the life of the directory:
 //! a different `-shards` later is refused, a different number of cores is not (cores only own shards).
+//! `kvstore reshard` copies the identity to a new directory, and leaves `RESHARDED` in the old one, which is then refused.
 //! A directory that holds shards but no NODE is refused: it is a wrong mount or a damaged one, and serving an empty
 //! store over it would look like loss. `NODE.bak` has the same bytes; either copy suffices, and a bad one is rewritten
 //! from the other.
@@ -33,6 +34,12 @@ use crate::store::format::{CURRENT, TMP_SUFFIX, newborn};
 
 /// The layout of a new data directory. It gets `NODE_FORMAT` with its first vote on members.
 const FORMAT: u32 = 1;
+
+/// The file that says that another directory has taken over this identity. Only its existence counts.
+pub(super) const RESHARDED: &str = "RESHARDED";
+/// The folder for the temporary files of `kvstore reshard`, in the directory that it writes. It lies in `shards/`
+/// because every version refuses a directory that has something there and no NODE.
+pub(super) const INCOMPLETE: &str = "shards/incomplete";
 
 /// Identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +92,7 @@ pub fn open(
     cores: usize,
     now_ms: u64,
 ) -> Result<Found, StartError> {
+    check_not_resharded(dir)?;
     let paths = [dir.join("NODE"), dir.join("NODE.bak")];
     let [one, two] = paths.each_ref().map(|path| read(path));
     let (identity, warning) = match (one, two) {
@@ -99,6 +107,7 @@ pub fn open(
             (identity, Some(repair(&bad, &paths[0], &paths[1], &bytes)))
         }
         (Err(Bad::Absent), Err(Bad::Absent)) => {
+            check_not_incomplete(dir)?;
             let shards = wanted.map(|(shards, _)| shards);
             return create(dir, &paths, shards, cores, now_ms);
         }
@@ -110,6 +119,40 @@ pub fn open(
         created: false,
         warning,
     })
+}
+
+/// Refuses a directory whose identity `kvstore reshard` has copied: it lacks whatever the copy has acknowledged since.
+pub(super) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
+    let path = dir.join(RESHARDED);
+    let Some(bytes) = early::read_small(&path).map_err(|error| unreadable(&path, &error))? else {
+        return Ok(());
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let details = text.lines().next().unwrap_or_default();
+    Err(StartError::new(
+        format!(
+            "{} was resharded and must not serve again: {details}",
+            dir.display()
+        ),
+        format!(
+            "use the new directory; only if neither it nor a copy of it has ever served, delete it and then {}",
+            path.display()
+        ),
+    ))
+}
+
+/// For a directory without NODE: refuses what an interrupted `kvstore reshard` has left.
+fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
+    if early::list(&dir.join(INCOMPLETE)).is_ok_and(|names| !names.is_empty()) {
+        return Err(StartError::new(
+            format!(
+                "{} is incomplete: kvstore reshard has not finished it",
+                dir.display()
+            ),
+            "delete it and run kvstore reshard again; the old directory has all the data",
+        ));
+    }
+    Ok(())
 }
 
 /// What the copies in a directory say.
@@ -132,6 +175,9 @@ pub(super) fn look(dir: &Path) -> Result<Copies, StartError> {
                 |bad: &Bad| !matches!(bad, Bad::Absent | Bad::Useless(sealed::Bad::Damaged(_)));
             if refused(one) || refused(two) {
                 return Err(none_is_good(&paths, one, two));
+            }
+            if (one, two) == (&Bad::Absent, &Bad::Absent) {
+                check_not_incomplete(dir)?;
             }
             None
         }
@@ -296,7 +342,7 @@ fn check(dir: &Path, identity: Identity, wanted: Option<(u16, Source)>) -> Resul
                 if shards == 1 { "shard" } else { "shards" }
             ),
             format!(
-                "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely"
+                "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely, and kvstore reshard changes the number of shards"
             ),
         )),
         _ => Ok(()),
@@ -464,6 +510,16 @@ mod tests {
         std::fs::remove_file(current(1)).unwrap();
         open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
         assert!(!current(1).exists());
+    }
+
+    /// Released versions know nothing of `INCOMPLETE`; they refuse it by `is_unborn`.
+    #[test]
+    fn an_unfinished_reshard_is_not_taken_for_a_new_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        early::create_dir(&dir.path().join(INCOMPLETE).join("data")).unwrap();
+        assert!(!is_unborn(&dir.path().join("shards")).unwrap());
+        let refused = open(dir.path(), None, 2, 7).unwrap_err();
+        assert!(refused.error.contains("reshard"), "{refused:?}");
     }
 
     #[test]

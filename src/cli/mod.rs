@@ -12,6 +12,7 @@
 //!                       `status` ─▶ status: how nodes are
 //!                        `check` ─▶ check: what is damaged in the files of a stopped node
 //!                      `salvage` ─▶ salvage: a copy of what is left of them
+//!                      `reshard` ─▶ reshard: a copy of them with another number of shards
 //!     `get`, `put`, `del`, `scan` ─▶ client: reads and writes through a node that runs
 //!    `export`, `import`, `backup` ─▶ client too: all of the data at once
 //!                      `cluster` ─▶ client too: its members
@@ -19,7 +20,7 @@
 //! ```
 //!
 //! Exit codes of `sim`: 0 all promises were kept, 1 not, 2 usage. Those of `bench` are in its help, those of `verify`,
-//! `status`, `check`, `salvage` and `client` in their modules. Of a node: 0 stopped as asked, 2 usage, 1 cannot start, 78 no
+//! `status`, `check`, `salvage`, `reshard` and `client` in their modules. Of a node: 0 stopped as asked, 2 usage, 1 cannot start, 78 no
 //! io_uring, 74 the disk or the network failed while serving, 130 a second signal, 134 (SIGABRT) a bug or a core that
 //! does not answer.
 
@@ -41,6 +42,7 @@ mod names;
 mod paths;
 mod places;
 mod reload;
+mod reshard;
 pub mod salvage;
 pub mod serve;
 pub mod settings;
@@ -163,6 +165,7 @@ fn start() -> Result<ExitCode, StartError> {
         Some(("completion", rest)) => return completion::completion(rest, out),
         Some(("check", rest)) => return check::check(rest, out),
         Some(("salvage", rest)) => return salvage::salvage(rest, out),
+        Some(("reshard", rest)) => return reshard::reshard(rest, out),
         _ => {}
     }
     let args = args::parse(&argv)?;

@@ -18,13 +18,12 @@ use clap::Arg;
 use super::args::{command_of, matches};
 use super::identity::{self, Identity};
 use super::log::{escape, time};
-use super::settings::Settings;
-use super::stopped::{Contents, Stopped, UNREADABLE, contents, run};
+use super::stopped::{Contents, Stopped, check_new, contents, failed, layout, run};
 use super::{StartError, damage, help, say};
 use crate::rt::plain::wall_ms;
 use crate::rt::{Rt, early, uring};
 use crate::store::format::Owner;
-use crate::store::rescue::{self, Damage, Layout, Tree};
+use crate::store::rescue::{self, Damage, Tree};
 use crate::store::unreadable::Unreadable;
 
 const USAGE: &str = "kvstore salvage DIR OUT\n\
@@ -79,13 +78,6 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     })
 }
 
-fn failed(error: StartError) -> StartError {
-    StartError {
-        exit: UNREADABLE,
-        ..error
-    }
-}
-
 /// The new directory, except for NODE.
 struct Copied {
     identity: Identity,
@@ -100,11 +92,7 @@ async fn copy(
     mut losses: Vec<String>,
 ) -> Result<Copied, Unreadable> {
     let identity = Identity::random(contents.shards);
-    let defaults = Settings::defaults();
-    let layout = Layout {
-        keys_per_block_max: defaults.keys_per_block_max,
-        bloom: defaults.bloom_l1,
-    };
+    let layout = layout();
     let mut entries = 0;
     let mut tell = |damage: Damage| tell(&damage, &mut losses, &mut std::io::stdout());
     for tree in &contents.trees {
@@ -142,7 +130,7 @@ fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartEr
     })
 }
 
-/// The two directories. The new one must be new: an old file in it would be taken for data.
+/// The two directories.
 fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     let hint = "kvstore salvage -help";
     let command = command_of([]).arg(Arg::new("dirs").num_args(0..));
@@ -153,15 +141,8 @@ fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
         return Err(StartError::usage(error, hint));
     };
     let (dir, new) = (PathBuf::from(dir), PathBuf::from(new));
-    let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
-    if early::is_within(&new, &dir) || early::is_within(&dir, &new) {
-        return Err(refused("one of the two directories is in the other"));
-    }
-    match early::list(&new) {
-        Ok(names) if names.is_empty() => Ok([dir, new]),
-        Ok(_) => Err(refused("it is not empty; name a new directory")),
-        Err(error) => Err(refused(&error.to_string())),
-    }
+    check_new(&dir, &new, hint)?;
+    Ok([dir, new])
 }
 
 /// Prints a damage, and notes what it costs.

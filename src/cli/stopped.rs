@@ -1,21 +1,25 @@
-//! The data directory of a node that is not running, for commands that only read it.
+//! The data directory of a node that is not running, for commands that read it or copy it to a new one.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::StartError;
 use super::identity::{self, Copies, Identity};
+use super::settings::Settings;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::sealed;
 use crate::node::healing::hint_log::folder_in_use;
 use crate::rt::uring::{self, DirLock};
 use crate::rt::{Rt, early};
 use crate::store::format::Owner;
-use crate::store::rescue::{self, Damage, Lost, Tree};
+use crate::store::rescue::{self, Damage, Layout, Lost, Tree};
 use crate::store::unreadable::Unreadable;
 
 /// Exit code when files could not be read, whatever is in them.
 pub(super) const UNREADABLE: u8 = 3;
+
+/// The only entry of a new ext4 volume.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Newest format of the small files that this program reads.
 const FORMAT: u32 = 2;
@@ -85,6 +89,47 @@ impl Stopped {
             why,
             lost: Lost::Nothing,
         });
+    }
+}
+
+/// Refuses a target for a copy of `dir` that is not new: an old file in it would be taken for data.
+pub(super) fn check_new(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
+    let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
+    if dir.as_os_str().is_empty() || new.as_os_str().is_empty() {
+        return Err(StartError::usage("the name of a directory is empty", hint));
+    }
+    // `missing/../data` looks new, but names `data` as soon as `missing` has been created.
+    let is_missing = |path: &Path| early::list(path).is_ok_and(|names| names.is_empty());
+    if new
+        .ancestors()
+        .any(|it| it.ends_with("..") && is_missing(it))
+    {
+        return Err(refused("the folder before .. does not exist"));
+    }
+    if early::is_within(new, dir) || early::is_within(dir, new) {
+        return Err(refused("one of the two directories is in the other"));
+    }
+    match early::list(new) {
+        Ok(names) if names.iter().all(|name| name == LOST_AND_FOUND) => Ok(()),
+        Ok(_) => Err(refused("it is not empty; name a new directory")),
+        Err(error) => Err(refused(&error.to_string())),
+    }
+}
+
+/// The layout of the tables of a copy: that of the default settings.
+pub(super) fn layout() -> Layout {
+    let defaults = Settings::defaults();
+    Layout {
+        keys_per_block_max: defaults.keys_per_block_max,
+        bloom: defaults.bloom_l1,
+    }
+}
+
+/// The same error with the exit code [`UNREADABLE`].
+pub(super) fn failed(error: StartError) -> StartError {
+    StartError {
+        exit: UNREADABLE,
+        ..error
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// The commands, each with other words that people try for it.
-const COMMANDS: [(&str, &[&str]); 18] = [
+const COMMANDS: [(&str, &[&str]); 19] = [
     ("get", &["read", "fetch", "show", "cat"]),
     ("put", &["set", "write", "store", "add", "insert"]),
     ("del", &["delete", "remove", "rm", "unset", "erase"]),
@@ -19,6 +19,7 @@ const COMMANDS: [(&str, &[&str]); 18] = [
     ("verify", &[]),
     ("check", &["fsck"]),
     ("salvage", &["rescue", "repair"]),
+    ("reshard", &["resize", "repartition", "split"]),
     ("sim", &["simulate"]),
     ("help", &["usage", "commands"]),
     ("version", &[]),

@@ -62,7 +62,7 @@ mod replica;
 mod router;
 mod shards;
 mod sight;
-mod stage;
+pub(crate) mod stage;
 mod start;
 mod tar;
 

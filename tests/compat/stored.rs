@@ -14,6 +14,8 @@ use crate::client::{Answer, Connection};
 use crate::process::{Node, command, output, scratch};
 use crate::trio::{get, is, list, until};
 
+mod reshard;
+
 /// The names of the members are in their data, so these ports are fixed.
 const PORTS: [u16; 3] = [7351, 7352, 7353];
 /// Whoever listens here may use [`PORTS`]: the same test in another folder of this machine waits.

@@ -29,6 +29,7 @@ mod proxy;
 mod readme;
 mod real_clients;
 mod rescue;
+mod reshard;
 mod settings;
 mod start;
 mod stop;

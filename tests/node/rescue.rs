@@ -11,7 +11,7 @@ use crate::process::{Node, command, free_port, output, scratch};
 const SETTINGS: [(&str, &str); 1] = [("MEMTABLE_SIZE", "64KB")];
 const KEYS: usize = 800;
 
-fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
+pub(crate) fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
     let Output {
         status,
         stdout,
@@ -22,7 +22,7 @@ fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
 }
 
 /// Every file below a folder, with its bytes.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a folder") {
         let path = entry.expect("a readable entry").path();
@@ -46,7 +46,7 @@ fn value(n: usize) -> String {
 }
 
 /// Starts a node with all keys, of which every seventh is deleted.
-fn filled(cwd: &Path) -> Node {
+pub(crate) fn filled(cwd: &Path) -> Node {
     let node = Node::start(cwd, &SETTINGS, &["-shards", "2"]);
     let mut client = node.connect();
     for n in 0..KEYS {
@@ -63,7 +63,7 @@ fn filled(cwd: &Path) -> Node {
 }
 
 /// The keys that the node gets wrong.
-fn wrong(node: &Node) -> Vec<String> {
+pub(crate) fn wrong(node: &Node) -> Vec<String> {
     let mut client = node.connect();
     let mut is_wrong = |n: &usize| {
         let answer = client.get(&format!("/kv/{}", key(*n))).expect("an answer");

@@ -19,7 +19,7 @@ mod lines;
 mod members;
 mod nodes;
 mod pages;
-mod progress;
+pub(super) mod progress;
 mod usage;
 mod watch;
 mod waves;

@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// With more of a key, the line would not fit a terminal.
 const KEY_CHARS_SHOWN: usize = 28;
 
-pub(super) struct Progress {
+pub(in crate::cli) struct Progress {
     quiet: bool,
     clock: Clock,
     told: Instant,
@@ -22,7 +22,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn start(quiet: bool) -> Progress {
+    pub(in crate::cli) fn start(quiet: bool) -> Progress {
         Progress {
             quiet,
             clock: Clock::start(),
@@ -34,7 +34,7 @@ impl Progress {
     }
 
     /// Counts rows that are done, and the length of their lines. `key`: that of the last.
-    pub(super) fn add(&mut self, rows: u64, bytes: usize, key: &str) {
+    pub(in crate::cli) fn add(&mut self, rows: u64, bytes: usize, key: &str) {
         self.rows += rows;
         self.bytes += bytes as u64;
         if !self.quiet && self.clock.now() >= self.told + INTERVAL {
@@ -50,7 +50,7 @@ impl Progress {
     }
 
     /// The last line: what was done, the sums, and whatever else there is to say.
-    pub(super) fn end(&mut self, done: &str, more: &str) {
+    pub(in crate::cli) fn end(&mut self, done: &str, more: &str) {
         self.wipe();
         if !self.quiet {
             say(

@@ -18,7 +18,7 @@ pub mod hint_log;
 pub mod hint_row;
 mod refill;
 mod renewal;
-pub(super) mod repair;
+pub(crate) mod repair;
 
 use std::rc::Rc;
 use std::task::{Context, Poll};

@@ -407,7 +407,7 @@ fn part_of(members: &Membership, job: Job) -> Part {
 
 /// Which of the other member's `theirs` shards share keys with shard `ours` of `of`. Both sides divide the same range
 /// of hashes evenly.
-pub(super) fn overlapping(ours: u16, of: u16, theirs: u16) -> std::ops::Range<u16> {
+pub(crate) fn overlapping(ours: u16, of: u16, theirs: u16) -> std::ops::Range<u16> {
     let (ours, of, theirs) = (u32::from(ours), u32::from(of), u32::from(theirs));
     let first = ours * theirs / of;
     let end = ((ours + 1) * theirs).div_ceil(of);

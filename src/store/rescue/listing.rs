@@ -45,7 +45,7 @@ pub(super) struct Listed {
 }
 
 impl Listing {
-    fn certain(tree: &Tree, contents: &Contents, found: &mut Vec<Damage>) -> Listing {
+    pub(super) fn certain(tree: &Tree, contents: &Contents, found: &mut Vec<Damage>) -> Listing {
         let (gaps, tables) = contents.by_kind();
         found.extend(gaps.iter().map(|gap| known_gap(tree, gap)));
         let tables = tables.into_iter();

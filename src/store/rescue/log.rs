@@ -77,7 +77,7 @@ impl<'a> Log<'a> {
         Ok(log)
     }
 
-    /// Reads the next segment, and hands over the writes that are not in tables. False: there is none.
+    /// Reads the next segment, and hands over the writes and Paxos promises that are not in tables. False: there is none.
     pub(super) async fn read_next(
         &mut self,
         take: &mut dyn FnMut(u64, Row<'_>),
@@ -187,9 +187,7 @@ impl<'a> Log<'a> {
         for row in Ops::new(group.body) {
             let row = row?;
             self.last_ms = Some(row.entry.version.wall_ms());
-            if !row.entry.is_promise() {
-                take(group.seq, row);
-            }
+            take(group.seq, row);
         }
         Ok(())
     }

@@ -3,7 +3,8 @@
 //! ```text
 //!  manifest ─▶ listing ─┬─ tables ─▶ by index, or block by block ─┐
 //!                       └─ log ────▶ group by group ──────────────┴─▶ entries, and a `Damage` for each gap
-//!                                                                         └─▶ salvage: a new shard
+//!                                                                         ├─▶ salvage: a new shard
+//!                                                                         └─▶ reshard: new shards, if nothing is damaged
 //! ```
 //!
 //! The parsers are those of the store; what differs is that reading goes on behind a damage. Nothing is written to the
@@ -15,6 +16,8 @@ mod blocks;
 mod listing;
 mod log;
 mod parts;
+pub(crate) mod reshard;
+mod runs;
 mod salvage;
 mod tables;
 mod whole;
@@ -205,7 +208,11 @@ pub async fn check(rt: &Rt, tree: &Tree, tell: &mut dyn FnMut(Damage)) -> Result
     }
     let mut log = log::Log::open(rt, tree, &listing, &mut found).await?;
     let mut logged = Logged::default();
-    let mut take = |_, row: Row<'_>| logged.note(row.key, !listing.is_certain);
+    let mut take = |_, row: Row<'_>| {
+        if !row.entry.is_promise() {
+            logged.note(row.key, !listing.is_certain);
+        }
+    };
     while log.read_next(&mut take, &mut found).await? {
         found.drain(..).for_each(&mut *tell);
     }

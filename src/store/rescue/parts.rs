@@ -20,8 +20,11 @@ use crate::store::unreadable::Unreadable;
 
 /// A table of the new shard ends when it is this large.
 const TABLE_BYTES: u64 = 64 << 20;
+/// A table also ends with this many entries, because its writer holds 16 bytes for each until then.
+const TABLE_ENTRIES: u64 = 1 << 18;
 
 /// Where new tables are written.
+#[derive(Clone)]
 pub(super) struct New {
     pub(super) rt: Rt,
     pub(super) sst: PathBuf,
@@ -31,13 +34,16 @@ pub(super) struct New {
 }
 
 /// A table to merge.
-struct Part {
+#[derive(Clone)]
+pub(super) struct Part {
     /// The file of the old shard that its entries come from.
     source: String,
-    path: PathBuf,
+    pub(super) path: PathBuf,
+    /// The shard under which errors name the table.
+    pub(super) shard: u16,
     /// Written here, to be removed at the end.
-    is_copy: bool,
-    meta: TableMeta,
+    pub(super) is_copy: bool,
+    pub(super) meta: TableMeta,
     table: Option<Rc<Table>>,
 }
 
@@ -45,7 +51,7 @@ struct Part {
 pub(super) struct Parts<'a> {
     tree: &'a Tree,
     pub(super) new: New,
-    parts: Vec<Part>,
+    pub(super) parts: Vec<Part>,
 }
 
 /// The tables of the new shard: disjoint, and in order.
@@ -73,6 +79,48 @@ impl New {
     }
 }
 
+impl Part {
+    /// A table that was written only for a merge.
+    pub(super) fn written(path: PathBuf, shard: u16, meta: TableMeta) -> Part {
+        Part {
+            source: String::new(),
+            path,
+            shard,
+            is_copy: true,
+            meta,
+            table: None,
+        }
+    }
+}
+
+/// The first key above `key` at which another table begins.
+pub(super) fn window_end(parts: &[Part], key: &[u8]) -> Option<Vec<u8>> {
+    let starts = parts.iter().map(|part| &part.meta.smallest);
+    starts.filter(|start| start.as_slice() > key).min().cloned()
+}
+
+/// Opens the tables that may hold `key`, and closes all others.
+pub(super) async fn open_window(
+    rt: &Rt,
+    parts: &mut [Part],
+    key: &[u8],
+) -> Result<Vec<Source>, Unreadable> {
+    let mut sources = Vec::new();
+    for part in parts {
+        if part.meta.smallest.as_slice() > key || part.meta.largest.as_slice() < key {
+            part.table = None;
+            continue;
+        }
+        let table = match &part.table {
+            Some(table) => Rc::clone(table),
+            None => Table::open(rt, &part.path, part.shard, part.meta.clone()).await?,
+        };
+        sources.push(Source::Table(table.cursor(None)));
+        part.table = Some(table);
+    }
+    Ok(sources)
+}
+
 impl<'a> Parts<'a> {
     pub(super) fn new(tree: &'a Tree, new: New) -> Parts<'a> {
         let parts = Vec::new();
@@ -96,6 +144,7 @@ impl<'a> Parts<'a> {
                 self.parts.push(Part {
                     source,
                     path,
+                    shard: self.tree.owner.shard,
                     is_copy: false,
                     meta,
                     table: None,
@@ -129,13 +178,8 @@ impl<'a> Parts<'a> {
             return removed.map_err(Unreadable::io(&path));
         };
         let meta = writer.finish().await.map_err(Unreadable::io(&path))?;
-        self.parts.push(Part {
-            source,
-            path,
-            is_copy: true,
-            meta,
-            table: None,
-        });
+        let part = Part::written(path, self.tree.owner.shard, meta);
+        self.parts.push(Part { source, ..part });
         Ok(())
     }
 
@@ -152,9 +196,8 @@ impl<'a> Parts<'a> {
         tell: &mut dyn FnMut(Damage),
     ) -> Result<(), Unreadable> {
         loop {
-            let starts = self.parts.iter().map(|part| &part.meta.smallest);
-            let end = starts.filter(|start| **start > output.next).min().cloned();
-            let merged = match self.open(&output.next).await {
+            let end = window_end(&self.parts, &output.next);
+            let merged = match open_window(&self.new.rt, &mut self.parts, &output.next).await {
                 Ok(sources) => output.take(&mut self.new, sources, end.as_deref()).await?,
                 Err(error) => Err(error),
             };
@@ -169,27 +212,6 @@ impl<'a> Parts<'a> {
                 }
             }
         }
-    }
-
-    /// Opens the tables that may hold `key`, and closes all others.
-    async fn open(&mut self, key: &[u8]) -> Result<Vec<Source>, Unreadable> {
-        let mut sources = Vec::new();
-        for part in &mut self.parts {
-            if part.meta.smallest.as_slice() > key || part.meta.largest.as_slice() < key {
-                part.table = None;
-                continue;
-            }
-            let table = match &part.table {
-                Some(table) => Rc::clone(table),
-                None => {
-                    let (rt, shard) = (&self.new.rt, self.tree.owner.shard);
-                    Table::open(rt, &part.path, shard, part.meta.clone()).await?
-                }
-            };
-            sources.push(Source::Table(table.cursor(None)));
-            part.table = Some(table);
-        }
-        Ok(sources)
     }
 
     /// Replaces the table of an error by what is readable of it.
@@ -249,12 +271,15 @@ impl Output {
         Ok(Ok(()))
     }
 
-    async fn add(&mut self, new: &mut New, key: &[u8], entry: Entry<'_>) -> Result<(), Unreadable> {
-        if self
-            .writer
-            .as_ref()
-            .is_some_and(|writer| writer.bytes() >= TABLE_BYTES)
-        {
+    /// Appends an entry whose key is above all earlier ones.
+    pub(super) async fn add(
+        &mut self,
+        new: &mut New,
+        key: &[u8],
+        entry: Entry<'_>,
+    ) -> Result<(), Unreadable> {
+        let is_long = |writer: &TableWriter| writer.bytes() >= TABLE_BYTES;
+        if self.writer.as_ref().is_some_and(is_long) || self.entries.is_multiple_of(TABLE_ENTRIES) {
             self.cut().await?;
         }
         let writer = match &mut self.writer {
@@ -272,7 +297,7 @@ impl Output {
     }
 
     /// Ends the current table.
-    async fn cut(&mut self) -> Result<(), Unreadable> {
+    pub(super) async fn cut(&mut self) -> Result<(), Unreadable> {
         if let Some(writer) = self.writer.take() {
             let meta = writer.finish().await;
             self.done

@@ -32,7 +32,7 @@ use crate::store::unreadable::Unreadable;
 /// A memtable of writes from the log becomes a table when it is this large.
 const MEMTABLE_BYTES: u64 = 32 << 20;
 /// New tables go to the lowest level.
-const LEVEL: u8 = LEVELS as u8 - 1;
+pub(super) const LEVEL: u8 = LEVELS as u8 - 1;
 
 /// How new tables are laid out.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +41,17 @@ pub struct Layout {
     pub keys_per_block_max: usize,
     /// BLOOM_SIZE_L1
     pub bloom: u64,
+}
+
+impl Layout {
+    pub(super) fn policy(self, compression: Compression) -> TablePolicy {
+        TablePolicy {
+            keys_per_block_max: self.keys_per_block_max,
+            block_bytes_max: BLOCK_BYTES_MAX,
+            bloom: BloomSize::new(self.bloom),
+            compression,
+        }
+    }
 }
 
 /// Copies the shard `tree` to `to`, which must not exist, and tells each damage. Returns the number of entries that
@@ -64,19 +75,14 @@ pub async fn salvage(
     let new = New {
         rt: rt.clone(),
         sst: sst.clone(),
-        policy: TablePolicy {
-            keys_per_block_max: layout.keys_per_block_max,
-            block_bytes_max: BLOCK_BYTES_MAX,
-            bloom: BloomSize::new(layout.bloom),
-            compression: Compression::Off,
-        },
+        policy: layout.policy(Compression::Off),
         next_id: last_id.unwrap_or(0) + 1,
     };
     let mut parts = Parts::new(tree, new);
     for listed in &listing.tables {
         parts.add(listed, &mut found).await?;
     }
-    add_log(rt, tree, &listing, &mut parts, &mut found).await?;
+    add_log(rt, tree, &listing, &mut parts, &mut found, &mut |_| {}).await?;
     if !listing.is_certain {
         found.extend(parts.doubts());
     }
@@ -101,18 +107,24 @@ pub async fn salvage(
     }
 }
 
-/// Adds the writes that are only in the log, as tables.
-async fn add_log(
+/// Adds the writes that are only in the log, as tables. `observe` sees every record, Paxos promises included.
+pub(super) async fn add_log(
     rt: &Rt,
     tree: &Tree,
     listing: &Listing,
     parts: &mut Parts<'_>,
     found: &mut Vec<Damage>,
+    observe: &mut dyn FnMut(Row<'_>),
 ) -> Result<(), Unreadable> {
     let mut log = Log::open(rt, tree, listing, found).await?;
     let mut memtable = Memtable::default();
     loop {
-        let mut take = |seq, row: Row<'_>| memtable.insert(row.key, row.entry, false, seq);
+        let mut take = |seq, row: Row<'_>| {
+            observe(row);
+            if !row.entry.is_promise() {
+                memtable.insert(row.key, row.entry, false, seq);
+            }
+        };
         let is_more = log.read_next(&mut take, found).await?;
         if memtable.bytes() >= MEMTABLE_BYTES || !is_more && !memtable.is_empty() {
             let (path, mut writer) = parts.new.table(TMP_SUFFIX).await?;

@@ -96,24 +96,33 @@ pub(super) async fn read(
 
 /// What a table says of itself.
 pub(super) async fn describe(rt: &Rt, path: &Path, id: u64) -> Result<TableMeta, Unreadable> {
-    let damaged = |offset, why| match why {
-        UNKNOWN_FORMAT => Unreadable::newer(path, why.0),
-        Corrupt(why) => Unreadable::corrupt(path, offset, why),
-    };
-    let file = rt.open(path, Mode::Read).await;
-    let file = file.map_err(Unreadable::io(path))?;
-    let Some(footer_at) = file.len().checked_sub(FOOTER_BYTES as u64) else {
-        return Err(damaged(0, Corrupt("too short for a table")));
-    };
-    let page = file.read_at(footer_at, FOOTER_BYTES).await;
-    let page = page.map_err(Unreadable::io(path))?;
-    let footer = Footer::decode(&page, id, file.len()).map_err(|why| damaged(footer_at, why))?;
+    let (file, footer) = footer(rt, path, id).await?;
     let at = footer.props;
     let block = file.read_at(at.offset, at.bytes as usize).await;
     let block = block.map_err(Unreadable::io(path))?;
     unseal(&block, BlockType::Props, id, at.offset)
         .and_then(|payload| decode_props(payload, &footer))
-        .map_err(|why| damaged(at.offset, why))
+        .map_err(|why| damaged(path, at.offset, why))
+}
+
+/// Opens a table and reads its footer.
+pub(super) async fn footer(rt: &Rt, path: &Path, id: u64) -> Result<(File, Footer), Unreadable> {
+    let file = rt.open(path, Mode::Read).await;
+    let file = file.map_err(Unreadable::io(path))?;
+    let Some(footer_at) = file.len().checked_sub(FOOTER_BYTES as u64) else {
+        return Err(damaged(path, 0, Corrupt("too short for a table")));
+    };
+    let page = file.read_at(footer_at, FOOTER_BYTES).await;
+    let page = page.map_err(Unreadable::io(path))?;
+    let footer = Footer::decode(&page, id, file.len());
+    Ok((file, footer.map_err(|why| damaged(path, footer_at, why))?))
+}
+
+fn damaged(path: &Path, offset: u64, why: Corrupt) -> Unreadable {
+    match why {
+        UNKNOWN_FORMAT => Unreadable::newer(path, why.0),
+        Corrupt(why) => Unreadable::corrupt(path, offset, why),
+    }
 }
 
 /// What cannot be read.

@@ -1,0 +1,125 @@
+//! Plans the hint logs of the new shards (`node/healing/hint_row.rs` describes their rows).
+//!
+//! A hint goes to the shard of the client's key. The dirty slices of a member are one row in each log, and a new log gets
+//! the union of those of its sources.
+//!
+//! In a log that has replaced a damaged one (`hints/1` and above), a member without such a row is taken to have lost its
+//! hints. A new log with such a source is therefore written to `hints/1`, and leaves out the same members.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::copy::Plan;
+use crate::base::hash::KeyHash;
+use crate::base::record::{OwnedEntry, OwnedRow, OwnedState, Row};
+use crate::base::slices::Slices;
+use crate::base::version::Version;
+use crate::node::healing::hint_row::{DIRTY, Hint, client_key, section};
+use crate::store::rescue::Tree;
+use crate::store::rescue::reshard::{NewShard, OldShards};
+use crate::store::unreadable::Unreadable;
+
+/// Where a first hint log lies in the data directory,
+const FIRST_LOGS: &str = "hints";
+/// and one that has replaced it.
+const REPLACEMENT_LOGS: &str = "hints/1";
+
+/// What one old log says about dirty slices.
+struct OldLog<'a> {
+    tree: &'a Tree,
+    /// By the key of the row, which stands for a member.
+    dirty: BTreeMap<Vec<u8>, (Version, Slices)>,
+}
+
+impl OldLog<'_> {
+    fn is_replacement(&self) -> bool {
+        self.tree.below != Path::new(FIRST_LOGS)
+    }
+}
+
+/// Places hints by the client's key. Hints that were delivered are tombstones, and are dropped.
+pub(super) fn placement(row: Row<'_>) -> Option<KeyHash> {
+    let is_hint = row.entry.value().is_some() && !is_dirty_row(row.key);
+    is_hint.then(|| KeyHash::of(client_key(row.key)))
+}
+
+fn is_dirty_row(key: &[u8]) -> bool {
+    key.first_chunk()
+        .is_some_and(|tag| key == section(u64::from_be_bytes(*tag), DIRTY))
+}
+
+/// Reads the old logs, whose folders are `trees`, and returns the new ones by shard number.
+pub(super) async fn new_shards(
+    plan: &Plan,
+    old: &OldShards,
+    trees: &[Tree],
+) -> Result<Vec<NewShard>, Unreadable> {
+    let mut logs = Vec::new();
+    for tree in trees {
+        let mut dirty = BTreeMap::new();
+        let mut take = |row: Row<'_>| {
+            let Some(value) = row.entry.value() else {
+                return Ok(());
+            };
+            match value.try_into() {
+                Ok(bytes) if is_dirty_row(row.key) => {
+                    dirty.insert(
+                        row.key.to_vec(),
+                        (row.entry.version, Slices::from_bytes(bytes)),
+                    );
+                    Ok(())
+                }
+                _ if Hint::of(row).is_some() => Ok(()),
+                _ => Err(format!("row {} is no hint", row.key.escape_ascii())),
+            }
+        };
+        old.read(tree.owner.shard, &mut take).await?;
+        logs.push(OldLog { tree, dirty });
+    }
+    (0..plan.shards)
+        .map(|shard| new_shard(plan, shard, &logs))
+        .collect()
+}
+
+fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, Unreadable> {
+    let mut new = plan.new_shard(shard, PathBuf::from(FIRST_LOGS));
+    let sources = logs
+        .iter()
+        .filter(|log| new.sources.contains(&log.tree.owner.shard));
+    let mut union: BTreeMap<&[u8], (Version, Slices)> = BTreeMap::new();
+    for (key, (version, slices)) in sources.clone().flat_map(|log| &log.dirty) {
+        let (newest, all) = union.entry(key).or_default();
+        *newest = (*version).max(*newest);
+        all.union(slices);
+    }
+    let replacements: Vec<_> = sources.filter(|log| log.is_replacement()).collect();
+    new.is_required = !replacements.is_empty();
+    if new.is_required {
+        new.tree.below = PathBuf::from(REPLACEMENT_LOGS);
+    }
+    for (key, (version, slices)) in union {
+        match replacements.iter().find(|log| !log.dirty.contains_key(key)) {
+            // One log cannot say both that hints were lost and that certain slices are dirty.
+            Some(log) if !slices.is_empty() => {
+                let why = "hints were lost here, and the node has not yet recorded which rows to send \
+                           instead; start it once and stop it";
+                return Err(Unreadable::corrupt(
+                    &log.tree.dir.join(&log.tree.below),
+                    0,
+                    why,
+                ));
+            }
+            None if new.is_required || !slices.is_empty() => {
+                let (value, text) = (slices.to_bytes().into(), false);
+                let state = OwnedState::Live { value, text };
+                let entry = OwnedEntry { version, state };
+                new.added_rows.push(OwnedRow {
+                    key: key.into(),
+                    entry,
+                });
+            }
+            _ => {}
+        }
+    }
+    Ok(new)
+}

@@ -1,0 +1,261 @@
+//! `kvstore reshard -shards N DIR OUT`: copies the data directory of a stopped node to one with N shards and the same
+//! identity (docs/reshard.md). This file is the command line; `copy` does the work.
+//!
+//! Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed.
+
+mod copy;
+mod handover;
+mod hints;
+#[cfg(test)]
+mod tests;
+
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Arg;
+
+use self::copy::{Copied, Plan};
+use super::args::{command_of, is_on, matches, switch, valued};
+use super::client::progress::Progress;
+use super::identity::{self, Identity, RESHARDED};
+use super::log::{escape, time};
+use super::stopped::{LOST_AND_FOUND, Stopped, check_new, failed, run};
+use super::values::whole;
+use super::{StartError, damage, help, say};
+use crate::base::limits::SHARDS_MAX;
+use crate::node::backups::LABEL;
+use crate::rt::plain::wall_ms;
+use crate::rt::{early, uring};
+use crate::store::unreadable::Unreadable;
+
+const USAGE: &str = "kvstore reshard -shards N [-q] DIR OUT\n\n\
+    Copies a stopped node to a directory with another number of shards. OUT is the same node: start it\n\
+    in place of DIR, with the same settings. Reshard a cluster one member at a time.\n\n\
+    \x20 DIR         the data directory of a stopped node; its data stays as it is\n\
+    \x20 OUT         a new or empty directory outside DIR, with as much room as DIR takes\n\
+    \x20 -shards N   shards of OUT, 1 to 1024; as a rule the number of cores that will serve it\n\
+    \x20 -q          print no progress\n\n\
+    DIR must not serve again once OUT has. It gets a file RESHARDED, with which no node starts there.\n\
+    Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed";
+
+const HELP_HINT: &str = "kvstore reshard -help";
+const DAMAGE_HINT: &str =
+    "kvstore check names all damage; let the node repair it or run kvstore salvage, then reshard";
+
+/// Entries of a data directory that OUT has in its own form, or that hold nothing to keep.
+const REPLACED: [&str; 8] = [
+    "NODE",
+    "NODE.bak",
+    "EPOCH",
+    "shards",
+    "hints",
+    "LOCK",
+    "tmp",
+    LOST_AND_FOUND,
+];
+
+/// The command line.
+#[derive(Debug, PartialEq, Eq)]
+struct Request {
+    dir: PathBuf,
+    out: PathBuf,
+    shards: u16,
+    quiet: bool,
+}
+
+/// Runs `kvstore reshard` with the arguments after that word.
+pub(super) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help(argv, USAGE, stdout) {
+        return Ok(code);
+    }
+    let Request {
+        dir,
+        out,
+        shards,
+        quiet,
+    } = parse(argv)?;
+    check_new(&dir, &out, HELP_HINT)?;
+    let stopped = Stopped::open(&dir)?;
+    identity::check_not_resharded(&dir).map_err(failed)?;
+    let identity = intact_identity(&stopped)?;
+    let names = early::list(&dir).map_err(io_failure(&dir))?;
+    uring::preflight().map_err(|error| failed(error.into()))?;
+    mark_incomplete(&out).map_err(io_failure(&out))?;
+    let _lock = uring::lock_dir(&out).map_err(|error| failed(error.into()))?;
+    let plan = Plan {
+        marker: (!is_unused_backup(&names)).then(|| marker_text(&out, shards)),
+        dir,
+        out,
+        identity,
+        shards,
+    };
+    let copied = execute(&plan, quiet).map_err(|error| StartError {
+        error: format!(
+            "{}; {} is not complete: delete it",
+            error.error,
+            plan.out.display()
+        ),
+        ..error
+    })?;
+    if let Some(why) = &copied.marker_error {
+        let warning =
+            format!("warning: nothing here stops a start on the old directory, because {why}");
+        say(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
+    }
+    for line in summary(&plan, &copied, &names) {
+        say(stdout, &format!("{}\n", escape(&line)));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parse(argv: &[String]) -> Result<Request, StartError> {
+    let refused = |error: &str| StartError::usage(error, HELP_HINT);
+    let command = command_of([valued("shards"), switch("q")]).arg(Arg::new("dirs").num_args(0..));
+    let matches = matches(&command, argv, HELP_HINT)?;
+    let dirs = matches.get_many::<String>("dirs").unwrap_or_default();
+    let [dir, out] = dirs.collect::<Vec<_>>()[..] else {
+        return Err(refused("reshard needs a data directory and a new one"));
+    };
+    let Some(shards) = matches.get_one::<String>("shards") else {
+        return Err(refused(
+            "reshard needs -shards, the number of shards of the new directory",
+        ));
+    };
+    Ok(Request {
+        dir: dir.into(),
+        out: out.into(),
+        shards: whole(shards, 1..=u64::from(SHARDS_MAX))
+            .map_err(|allowed| refused(&format!("-shards {shards:?} is not {allowed}")))?,
+        quiet: is_on(&matches, "q", HELP_HINT)?,
+    })
+}
+
+/// The identity of a directory whose small files are all intact.
+fn intact_identity(stopped: &Stopped) -> Result<Identity, StartError> {
+    let damage = stopped.damages.first().map(damage::place);
+    match (stopped.identity, damage) {
+        (Some(identity), None) => Ok(identity),
+        (_, damage) => Err(damaged(&stopped.dir, &damage.unwrap_or_default())),
+    }
+}
+
+fn damaged(dir: &Path, place: &str) -> StartError {
+    StartError::new(
+        format!("{} is damaged: {place}", dir.display()),
+        DAMAGE_HINT,
+    )
+}
+
+fn io_failure(path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+    move |error| {
+        let hint = uring::remedy(error.kind());
+        failed(StartError::new(
+            format!("{}: {error}", path.display()),
+            hint,
+        ))
+    }
+}
+
+/// Creates `out` together with the folders for which every version refuses it. This comes before anything that waits
+/// for the disk, because a node would take an empty `out` for a new store.
+fn mark_incomplete(out: &Path) -> std::io::Result<()> {
+    let scratch = std::path::absolute(out.join(copy::data_scratch()))?;
+    let is_missing = |folder: &&Path| early::list(folder).is_ok_and(|names| names.is_empty());
+    let created = scratch.ancestors().take_while(is_missing).count();
+    early::create_dir(&scratch)?;
+    let mut parents = scratch.ancestors().skip(1).take(created);
+    parents.try_for_each(early::sync_dir)
+}
+
+/// Whether a directory with these entries is a backup that no node was started on. It may be restored any number of
+/// times, so it gets no marker.
+fn is_unused_backup(names: &[String]) -> bool {
+    let has = |wanted: &str| names.iter().any(|name| name == wanted);
+    has(LABEL) && !has("LOCK") && !has("node.log")
+}
+
+/// The content of `RESHARDED`. A refused start quotes its first line.
+fn marker_text(out: &Path, shards: u16) -> String {
+    let out = std::path::absolute(out).unwrap_or_else(|_| out.to_owned());
+    format!(
+        "{} took its place at {}, with {}\n\n\
+         No node starts in this directory while this file exists: it lacks whatever the new one has acknowledged.\n\
+         To go back, and only if neither the new directory nor a copy of it has ever served, delete the new\n\
+         directory and then this file.\n",
+        escape(&out.display().to_string()),
+        time(wall_ms()),
+        counted(shards.into(), "shard")
+    )
+}
+
+/// Makes the copy on a core, with progress on standard error.
+fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
+    let shared = plan.clone();
+    run(&plan.dir, Some(&plan.out), move |rt| {
+        let plan = shared.clone();
+        async move {
+            let mut progress = Progress::start(quiet);
+            let mut report = |rows, bytes, place: &str| progress.add(rows, bytes, place);
+            match copy::copy(&rt, &plan, &mut report).await {
+                Ok(copied) => {
+                    progress.end("copied", "");
+                    Ok(Ok(copied))
+                }
+                Err(error) if is_damage(&error, &plan.dir) => {
+                    Ok(Err(damaged(&plan.dir, &error.below(&plan.dir).to_string())))
+                }
+                Err(error) => Err(error),
+            }
+        }
+    })?
+}
+
+/// Whether an error means that bytes of `dir` are wrong or missing.
+fn is_damage(error: &Unreadable, dir: &Path) -> bool {
+    let is_lost = matches!(
+        error.io,
+        None | Some(ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+    );
+    is_lost && error.file.starts_with(dir)
+}
+
+/// The lines that say what was done, and what the operator does next. `names`: the entries of DIR.
+fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
+    let (dir, out) = (plan.dir.display(), plan.out.display());
+    let mut lines = vec![format!(
+        "{out} has {} instead of {}, with {} and {}",
+        counted(plan.shards.into(), "shard"),
+        plan.identity.shards,
+        counted(copied.rows, "row"),
+        counted(copied.hints, "hint")
+    )];
+    let is_kept = |name: &str| REPLACED.contains(&name) || copy::UNCHANGED_FILES.contains(&name);
+    let mut left: Vec<&str> = names
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !is_kept(name))
+        .collect();
+    left.sort_unstable();
+    if !left.is_empty() {
+        lines.push(format!(
+            "not copied, and still in {dir}: {}",
+            left.join(", ")
+        ));
+    }
+    lines.push(format!(
+        "start the node with -dir {out}; {dir} must not serve again once {out} has"
+    ));
+    if plan.marker.is_some() && copied.marker_error.is_none() {
+        let marker = plan.dir.join(RESHARDED);
+        lines.push(format!(
+            "to go back before that, delete {out} and then {}",
+            marker.display()
+        ));
+    }
+    lines
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

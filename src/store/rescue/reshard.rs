@@ -1,0 +1,406 @@
+//! Distributes the rows of stopped shards over another number of shards. Any damage ends it.
+//!
+//! ```text
+//!  old shards ─▶ their tables, and their logs as temporary tables ─▶ merge (runs) ─▶ by hash ─▶ tables of new shards
+//! ```
+//!
+//! A shard is a range of key hashes, so a new shard takes its rows from a few neighbouring old ones. One pass over those
+//! writes up to [`WRITERS_MAX`] new shards. Memory holds one segment of a log, or the open tables of one pass.
+//!
+//! A new shard inherits three things besides rows: the open Paxos promises of its keys, the format of shards with
+//! fields, and the largest version of its sources. That version may belong to a purged tombstone. The clock and the
+//! bound on forgotten promises begin above it at the next start.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::listing::Listing;
+use super::parts::{New, Output, Part, Parts};
+use super::runs::{self, FAN_IN_MAX};
+use super::salvage::{LEVEL, add_log};
+use super::{Damage, Layout, Tree, tables};
+use crate::base::hash::KeyHash;
+use crate::base::record::{OwnedRow, Row};
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::store::format::compress::Compression;
+use crate::store::format::edit::{Edit, OpenPromises};
+use crate::store::format::{CURRENT, NO_MANIFEST, current_line};
+use crate::store::manifest::{AppendError, Found};
+use crate::store::promises::Promises;
+use crate::store::unreadable::Unreadable;
+
+/// The most new shards that one pass writes. Each takes up to 5 MiB.
+const WRITERS_MAX: usize = 32;
+/// The ids of temporary tables begin here, above those of any shard, so that an error identifies its table.
+const TEMPORARY_IDS_FROM: u64 = 1 << 62;
+/// Progress is reported after this many rows,
+const REPORT_ROWS: u64 = 1024;
+/// or after this many bytes.
+const REPORT_BYTES: usize = 1 << 20;
+
+/// The old shards of one kind: those of the data, or those of the hints.
+pub(crate) struct OldShards {
+    /// By shard number.
+    shards: Vec<OldShard>,
+    layout: Layout,
+    scratch: New,
+}
+
+#[derive(Default)]
+struct OldShard {
+    folder: PathBuf,
+    parts: Vec<Part>,
+    max_version: Version,
+    /// `None`: no row has ever had fields.
+    promises: Option<OpenPromises>,
+}
+
+/// One shard to write.
+pub(crate) struct NewShard {
+    pub(crate) tree: Tree,
+    /// The old shards that share keys with it.
+    pub(crate) sources: Range<u16>,
+    /// Rows to add, in key order. No copied row has one of their keys.
+    pub(crate) added_rows: Vec<OwnedRow>,
+    /// Whether the shard is created even if it gets no row.
+    pub(crate) is_required: bool,
+}
+
+/// Returns the hash that decides the shard of a row; `None`: the row is not copied.
+pub(crate) type Placement = fn(Row<'_>) -> Option<KeyHash>;
+
+/// What was done since the last report.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Report {
+    /// Rows that were copied to new shards, and their bytes.
+    pub(crate) rows: u64,
+    pub(crate) bytes: usize,
+    /// An estimate of how much of all the work is done.
+    pub(crate) percent: u64,
+}
+
+impl OldShards {
+    /// Prepares for `count` shards, which are empty until they are loaded. Temporary tables go to the folder `scratch`.
+    pub(crate) async fn new(
+        rt: &Rt,
+        count: u16,
+        layout: Layout,
+        scratch: &Path,
+    ) -> Result<OldShards, Unreadable> {
+        rt.create_dir(scratch)
+            .await
+            .map_err(Unreadable::io(scratch))?;
+        Ok(OldShards {
+            shards: (0..count).map(|_| OldShard::default()).collect(),
+            layout,
+            scratch: New {
+                rt: rt.clone(),
+                sst: scratch.to_owned(),
+                policy: layout.policy(Compression::Off),
+                next_id: TEMPORARY_IDS_FROM,
+            },
+        })
+    }
+
+    /// Reads the manifest and the log of one shard. If any of its tables is compressed, all new tables will be.
+    pub(crate) async fn load(&mut self, tree: &Tree) -> Result<(), Unreadable> {
+        let (rt, folder) = (&self.scratch.rt.clone(), tree.path(""));
+        let contents = Found::read(rt, &folder, tree.owner).await?.contents;
+        let mut found = Vec::new();
+        let listing = Listing::certain(tree, &contents, &mut found);
+        refuse_damage(tree, &found)?;
+        let mut parts = Parts::new(tree, self.scratch.clone());
+        for listed in &listing.tables {
+            let path = tree.path(&tree.table(listed.id));
+            if tables::footer(rt, &path, listed.id).await?.1.compressed {
+                parts.new.policy = self.layout.policy(Compression::Lz4);
+            }
+            parts.add(listed, &mut found).await?;
+        }
+        let mut promises = Promises::default();
+        for (key, ballot) in contents.promises.iter().flatten() {
+            promises.make(key, *ballot);
+        }
+        let mut observe = |row: Row<'_>| match row.entry.is_promise() {
+            true => promises.make(row.key, row.entry.version),
+            false => promises.stored(row.key, row.entry.version),
+        };
+        add_log(rt, tree, &listing, &mut parts, &mut found, &mut observe).await?;
+        refuse_damage(tree, &found)?;
+        let in_tables = parts.parts.iter().map(|part| part.meta.max_version);
+        self.shards[usize::from(tree.owner.shard)] = OldShard {
+            folder,
+            max_version: in_tables.fold(contents.sealed_max, Version::max),
+            promises: contents.promises.map(|_| promises.listed()),
+            parts: parts.parts,
+        };
+        self.scratch = parts.new;
+        Ok(())
+    }
+
+    /// Hands over the rows of one shard, deletions included. An error of `take` says why the row is damaged.
+    pub(crate) async fn read(
+        &self,
+        shard: u16,
+        take: &mut dyn FnMut(Row<'_>) -> Result<(), String>,
+    ) -> Result<(), Unreadable> {
+        let old = &self.shards[usize::from(shard)];
+        let damaged = |why| Unreadable::corrupt(&old.folder, 0, why);
+        let take = async |row: Row<'_>| take(row).map_err(damaged);
+        runs::for_each_row(&self.scratch.rt, old.parts.clone(), take).await
+    }
+
+    /// Writes all new shards durably, and removes the temporary tables. `new_shards`: by shard number. The manifests
+    /// come last, so no shard with rows can be opened before all rows are written.
+    pub(crate) async fn write(
+        mut self,
+        new_shards: &[NewShard],
+        place: Placement,
+        report: &mut dyn FnMut(Report),
+    ) -> Result<(), Unreadable> {
+        let rt = self.scratch.rt.clone();
+        let same_start = |a: &NewShard, b: &NewShard| a.sources.start == b.sources.start;
+        let passes = new_shards.chunk_by(same_start);
+        let mut written = Vec::new();
+        for pass in passes.flat_map(|shards| shards.chunks(WRITERS_MAX)) {
+            let mut meter = Meter::new(written.len(), pass.len(), new_shards.len(), report);
+            written.extend(self.pass(pass, place, &mut meter).await?);
+            meter.flush();
+        }
+        for writer in written {
+            let edit = self.inheritance(writer.shard, new_shards.len() as u16);
+            writer.commit(edit).await?;
+        }
+        for old in &self.shards {
+            runs::remove_temporary(&rt, &old.parts, TEMPORARY_IDS_FROM).await?;
+        }
+        Ok(())
+    }
+
+    fn sources(&self, range: &Range<u16>) -> &[OldShard] {
+        &self.shards[usize::from(range.start)..usize::from(range.end)]
+    }
+
+    /// Writes the tables of neighbouring new shards, in one merge of their sources.
+    async fn pass<'a>(
+        &mut self,
+        pass: &'a [NewShard],
+        place: Placement,
+        meter: &mut Meter<'_>,
+    ) -> Result<Vec<Writer<'a>>, Unreadable> {
+        let (rt, first_id) = (self.scratch.rt.clone(), self.scratch.next_id);
+        let sources = pass[0].sources.start..pass[pass.len() - 1].sources.end;
+        let parts = self.sources(&sources).iter().flat_map(|old| &old.parts);
+        let parts: Vec<Part> = parts.cloned().collect();
+        let entries = runs::entries(&parts);
+        let runs = runs::runs_of(parts);
+        meter.rows_expected = entries * if runs.len() > FAN_IN_MAX { 2 } else { 1 };
+        let parts =
+            runs::reduce(&mut self.scratch, runs, &mut |row| meter.count(row, false)).await?;
+
+        let mut writers: Vec<_> = pass
+            .iter()
+            .map(|shard| Writer::new(shard, &self.scratch))
+            .collect();
+        let (old_count, new_count) = (self.shards.len() as u16, meter.shards as u16);
+        let take = async |row: Row<'_>| {
+            let Some(hash) = place(row) else {
+                meter.count(row, false);
+                return Ok(());
+            };
+            // No other pass would copy such a row.
+            if !sources.contains(&hash.shard(old_count)) {
+                let why = format!("the key {} is in the wrong shard", row.key.escape_ascii());
+                return Err(Unreadable::corrupt(
+                    &self.sources(&sources)[0].folder,
+                    0,
+                    why,
+                ));
+            }
+            let at = hash.shard(new_count).checked_sub(pass[0].tree.owner.shard);
+            let writer = at.and_then(|at| writers.get_mut(usize::from(at)));
+            meter.count(row, writer.is_some());
+            match writer {
+                Some(writer) => writer.add(row).await,
+                None => Ok(()),
+            }
+        };
+        runs::for_each_row(&rt, parts.clone(), take).await?;
+        for writer in &mut writers {
+            writer.finish().await?;
+        }
+        runs::remove_temporary(&rt, &parts, first_id).await?;
+        Ok(writers)
+    }
+
+    /// What the manifest of a new shard, one of `count`, takes over from those of its sources.
+    fn inheritance(&self, shard: &NewShard, count: u16) -> Edit {
+        let mut edit = Edit::default();
+        for old in self.sources(&shard.sources) {
+            edit.sealed_max = edit.sealed_max.max(old.max_version);
+            if let Some(promises) = &old.promises {
+                let is_own = |key: &[u8]| KeyHash::of(key).shard(count) == shard.tree.owner.shard;
+                let own = promises.iter().filter(|(key, _)| is_own(key)).cloned();
+                edit.promises.get_or_insert_default().extend(own);
+            }
+        }
+        edit
+    }
+}
+
+fn refuse_damage(tree: &Tree, found: &[Damage]) -> Result<(), Unreadable> {
+    found.first().map_or(Ok(()), |damage| {
+        let file = tree.dir.join(&damage.file);
+        Err(Unreadable::corrupt(&file, damage.offset, &*damage.why))
+    })
+}
+
+/// A new shard while it is written.
+struct Writer<'a> {
+    shard: &'a NewShard,
+    /// Those of `added_rows` that are still to be written.
+    pending: &'a [OwnedRow],
+    tables: New,
+    output: Output,
+    /// `None`: the folder has not been created.
+    manifest: Option<Found>,
+}
+
+impl<'a> Writer<'a> {
+    fn new(shard: &'a NewShard, like: &New) -> Writer<'a> {
+        Writer {
+            shard,
+            pending: &shard.added_rows,
+            tables: New {
+                sst: shard.tree.path("sst"),
+                next_id: 1,
+                ..like.clone()
+            },
+            output: Output::default(),
+            manifest: None,
+        }
+    }
+
+    async fn create_folder(&mut self) -> Result<(), Unreadable> {
+        let (New { rt, sst, .. }, tree) = (&self.tables, &self.shard.tree);
+        rt.create_dir(sst).await.map_err(Unreadable::io(sst))?;
+        let current = tree.path(CURRENT);
+        let written = rt.replace(&current, &current_line(NO_MANIFEST)).await;
+        written.map_err(Unreadable::io(&current))?;
+        self.manifest = Some(Found::read(rt, &tree.path(""), tree.owner).await?);
+        Ok(())
+    }
+
+    async fn add(&mut self, row: Row<'_>) -> Result<(), Unreadable> {
+        if self.manifest.is_none() {
+            self.create_folder().await?;
+        }
+        self.add_pending(|key| key < row.key).await?;
+        self.output.add(&mut self.tables, row.key, row.entry).await
+    }
+
+    async fn add_pending(&mut self, is_due: impl Fn(&[u8]) -> bool) -> Result<(), Unreadable> {
+        while let [row, rest @ ..] = self.pending
+            && is_due(&row.key)
+        {
+            let entry = row.entry.as_entry();
+            self.output.add(&mut self.tables, &row.key, entry).await?;
+            self.pending = rest;
+        }
+        Ok(())
+    }
+
+    /// Ends the last table, which frees its buffers.
+    async fn finish(&mut self) -> Result<(), Unreadable> {
+        if self.manifest.is_none() && (self.shard.is_required || !self.pending.is_empty()) {
+            self.create_folder().await?;
+        }
+        self.add_pending(|_| true).await?;
+        self.output.cut().await
+    }
+
+    /// Writes the manifest: `inherited` and the tables.
+    async fn commit(self, inherited: Edit) -> Result<(), Unreadable> {
+        let (
+            Some(manifest),
+            New {
+                rt, sst, next_id, ..
+            },
+        ) = (self.manifest, self.tables)
+        else {
+            return Ok(());
+        };
+        rt.sync_dir(&sst).await.map_err(Unreadable::io(&sst))?;
+        let added = self.output.done.into_iter().map(|meta| (LEVEL, meta));
+        let edit = Edit {
+            added: added.collect(),
+            next_file_id: next_id,
+            ..inherited
+        };
+        // The manifest needs no room for further edits, because the first start begins a new one.
+        match manifest.into_manifest(&rt, 0).append(&edit).await {
+            Ok(()) => Ok(()),
+            Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => {
+                Err(Unreadable::io(&self.shard.tree.path(""))(error))
+            }
+        }
+    }
+}
+
+/// Measures the progress of one pass. Hashes are uniform, so every new shard counts as the same amount of work.
+struct Meter<'a> {
+    /// New shards: those of earlier passes, those of this pass, and all.
+    shards_done: u64,
+    shards_in_pass: u64,
+    shards: u64,
+    rows_read: u64,
+    rows_expected: u64,
+    bytes_unreported: usize,
+    unreported: Report,
+    report: &'a mut dyn FnMut(Report),
+}
+
+impl<'a> Meter<'a> {
+    fn new(
+        done: usize,
+        in_pass: usize,
+        all: usize,
+        report: &'a mut dyn FnMut(Report),
+    ) -> Meter<'a> {
+        Meter {
+            shards_done: done as u64,
+            shards_in_pass: in_pass as u64,
+            shards: all as u64,
+            rows_read: 0,
+            rows_expected: 0,
+            bytes_unreported: 0,
+            unreported: Report::default(),
+            report,
+        }
+    }
+
+    /// Counts a row that was read. `is_copied`: it goes to a new shard now.
+    fn count(&mut self, row: Row<'_>, is_copied: bool) {
+        let bytes = row.key.len() + row.entry.value().map_or(0, <[u8]>::len);
+        self.rows_read += 1;
+        self.bytes_unreported += bytes;
+        if is_copied {
+            self.unreported.rows += 1;
+            self.unreported.bytes += bytes;
+        }
+        if self.rows_read.is_multiple_of(REPORT_ROWS) || self.bytes_unreported >= REPORT_BYTES {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        let of_pass = (100 * self.rows_read / self.rows_expected.max(1)).min(100);
+        let percent = (100 * self.shards_done + of_pass * self.shards_in_pass) / self.shards;
+        self.bytes_unreported = 0;
+        (self.report)(Report {
+            percent,
+            ..std::mem::take(&mut self.unreported)
+        });
+    }
+}

@@ -1,0 +1,113 @@
+//! Three members are resharded one at a time, while the other two serve.
+
+use std::fs;
+use std::path::Path;
+
+use crate::process::{Node, command, output};
+use crate::trio::{Trio, get, tells, until};
+
+/// Without anti-entropy only hints bring a member what it has missed.
+const SETTINGS: [(&str, &str); 5] = [
+    ("CLUSTER_WRITE_QUORUM", "2"),
+    ("CLUSTER_READ_QUORUM", "2"),
+    ("REPAIR_INTERVAL", "0s"),
+    ("NETWORK_TIMEOUT", "30s"),
+    ("KVSTORE_CORES", "1"),
+];
+const KEYS: usize = 30;
+
+fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
+    let ended = output(command(cwd).args(words.split(' ')));
+    let text = [ended.stdout, ended.stderr].concat();
+    (
+        ended.status.code(),
+        String::from_utf8_lossy(&text).into_owned(),
+    )
+}
+
+/// Stops a member, and puts a copy with so many shards in the place of its directory, which becomes `old`.
+fn reshard(trio: &mut Trio, at: usize, shards: u16) -> String {
+    let cwd = trio.node(at).cwd.clone();
+    trio.stop(at);
+    let (code, text) = run(&cwd, &format!("reshard -shards {shards} data new"));
+    assert_eq!(code, Some(0), "{text}");
+    fs::rename(cwd.join("data"), cwd.join("old")).expect("our folder");
+    fs::rename(cwd.join("new"), cwd.join("data")).expect("our folder");
+    text
+}
+
+/// Writes the keys of a round, and replaces the version of `counter` that the last round wrote. Returns the new one.
+fn write_round(trio: &Trio, through: usize, round: usize, version: &str) -> String {
+    for n in 0..KEYS {
+        trio.put(through, &format!("r{round}k{n}"), "v");
+    }
+    let node = trio.node(through);
+    let url = format!("http://127.0.0.1:{}", node.port);
+    let words = format!("put -url {url} -version -if {version} counter {round}");
+    let (code, written) = run(&node.cwd, &words);
+    assert_eq!(code, Some(0), "{written}");
+    assert_eq!(
+        run(&node.cwd, &words).0,
+        Some(1),
+        "the condition held twice"
+    );
+    written.trim().to_owned()
+}
+
+/// Waits until a scan of the member's own replica, which repairs nothing, shows the keys of so many rounds.
+fn holds(node: &Node, rounds: usize) {
+    until("complete", || {
+        let (_, text) = get(node, "/scan?r=1");
+        let is_complete = text.matches("\"v\"").count() == rounds * KEYS;
+        is_complete.then_some(()).ok_or(text)
+    });
+}
+
+/// The counter of the rollback guard in a data directory.
+fn beat(dir: &Path) -> u64 {
+    let text = fs::read_to_string(dir.join("CLOCK")).expect("a member has the file");
+    let line: serde_json::Value =
+        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+    line["beat"].as_u64().unwrap_or(0)
+}
+
+#[test]
+fn hints_and_conditions_hold_and_an_old_directory_is_detected() {
+    let mut trio = Trio::start(&SETTINGS);
+    let mut version = write_round(&trio, 0, 0, "absent");
+
+    // Member 0 is resharded while it keeps hints for member 2.
+    trio.stop(2);
+    version = write_round(&trio, 0, 1, &version);
+    let said = reshard(&mut trio, 0, 5);
+    assert!(!said.contains(" 0 hints"), "{said}");
+    trio.begin(0);
+    trio.begin(2);
+    trio.is_whole();
+    holds(trio.node(2), 2);
+
+    for (at, shards) in [(1, 3), (2, 2)] {
+        reshard(&mut trio, at, shards);
+        version = write_round(&trio, 0, at + 1, &version);
+        trio.begin(at);
+        trio.is_whole();
+        holds(trio.node(at), at + 2);
+    }
+    write_round(&trio, 2, 4, &version);
+    trio.running().for_each(|node| holds(node, 5));
+
+    // An operator removes the marker, although the copy has served.
+    let cwd = trio.node(2).cwd.clone();
+    until("ahead of the old directory", || {
+        let (old, new) = (beat(&cwd.join("old")), beat(&cwd.join("data")));
+        (new > old + 3)
+            .then_some(())
+            .ok_or(format!("{old} and {new}"))
+    });
+    trio.stop(2);
+    fs::remove_dir_all(cwd.join("data")).expect("our folder");
+    fs::rename(cwd.join("old"), cwd.join("data")).expect("our folder");
+    fs::remove_file(cwd.join("data/RESHARDED")).expect("the marker");
+    trio.begin(2);
+    tells(trio.node(2), "this is an old copy");
+}

@@ -1,0 +1,79 @@
+//! `kvstore reshard` on the directories that released programs have written: the copies hold what the listings say.
+
+use std::path::Path;
+
+use super::{SETTINGS, agrees, compare, for_each_format, members, turn, write_on};
+use crate::process::{Node, command, output};
+use crate::trio::{get, until};
+
+/// Puts a copy with so many shards in the place of `<cwd>/data`.
+fn reshard(cwd: &Path, shards: &str) {
+    let ended = output(command(cwd).args(["reshard", "-shards", shards, "data", "new"]));
+    assert!(
+        ended.status.success(),
+        "{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
+    std::fs::remove_dir_all(cwd.join("data")).expect("our folder");
+    std::fs::rename(cwd.join("new"), cwd.join("data")).expect("our folder");
+}
+
+fn reshard_members(dir: &Path) {
+    for (member, shards) in [("1", "3"), ("2", "1"), ("3", "4")] {
+        reshard(&dir.join(member), shards);
+    }
+}
+
+#[test]
+fn single_nodes_keep_their_rows_and_versions() {
+    for name in ["one-stopped", "one-compressed", "one-fields", "one-killed"] {
+        for_each_format(name, |dir, mut rows| {
+            let cwd = dir.join("1");
+            reshard(&cwd, "5");
+            let node = Node::start(&cwd, &SETTINGS, &[]);
+            write_on(&node, "", &mut rows);
+            node.kill();
+            reshard(&cwd, "2");
+            agrees(&Node::start(&cwd, &SETTINGS, &[]), "", &rows);
+        });
+    }
+}
+
+#[test]
+fn a_manifest_with_a_gap_is_refused() {
+    for_each_format("one-damaged", |dir, _| {
+        let ended = output(command(dir).args(["reshard", "-shards", "2", "1/data", "new"]));
+        let text = String::from_utf8_lossy(&ended.stderr);
+        assert!(
+            ended.status.code() == Some(1) && text.contains("was lost"),
+            "{text}"
+        );
+    });
+}
+
+/// Only the hints can bring the third member what it has missed.
+#[test]
+fn hints_are_delivered() {
+    for_each_format("three-hints", |dir, rows| {
+        reshard_members(dir);
+        let _turn = turn();
+        let nodes = members(dir, "3");
+        until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
+    });
+}
+
+#[test]
+fn a_change_of_members_is_completed() {
+    for_each_format("three-moving", |dir, rows| {
+        reshard_members(dir);
+        let _turn = turn();
+        for node in &members(dir, "2") {
+            until("calm", || {
+                let (_, text) = get(node, "/metrics");
+                text.contains("\"epoch\":4").then_some(()).ok_or(text)
+            });
+            // With three copies every member answers from its own.
+            until("complete", || compare(node, "?r=1", &rows));
+        }
+    });
+}
