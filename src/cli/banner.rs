@@ -8,6 +8,7 @@ use super::log::escape;
 use super::settings::{Join, Settings};
 use super::units::{show_duration, show_size};
 use crate::node::Started;
+use crate::rt::linux::Backend;
 use crate::rt::tls::Mode;
 
 const RULE: &str = "===============================================";
@@ -29,6 +30,15 @@ pub struct Facts<'a> {
 /// Printed before anything is opened.
 #[must_use]
 pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
+    starting_on(None, settings, facts)
+}
+
+/// [`starting`] with a row for the I/O backend, if that is known.
+pub(super) fn starting_on(
+    backend: Option<Backend>,
+    settings: &Settings,
+    facts: &Facts<'_>,
+) -> String {
     let mut text = format!("{RULE}\n kv-store Starting...\n{RULE}\n");
     let replication = &facts.replication;
     for (name, value) in [
@@ -46,6 +56,9 @@ pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
         ("Version:", VERSION.to_string()),
     ] {
         text.push_str(&format!("{name:<18}{value}\n"));
+    }
+    if let Some(backend) = backend {
+        text.push_str(&format!("{:<18}{backend}\n", "I/O Backend:"));
     }
     let members = replication.members;
     if members > 1 {
@@ -124,7 +137,8 @@ mod tests {
             wal_time: Duration::from_micros(45),
             ..Started::default()
         };
-        let text = starting(&settings, &facts) + &running(8081, &started);
+        let text =
+            starting_on(Some(Backend::IoUring), &settings, &facts) + &running(8081, &started);
         let expected = format!(
             "\
 ===============================================
@@ -142,6 +156,7 @@ Cores:            2
 Memory Limit:     3072 MB (3/4 of the machine's)
 Listen:           127.0.0.1:8081,[::1]:8081
 Version:          {VERSION}
+I/O Backend:      io_uring
 ===============================================
 ✓ Loaded 0 SSTables in 123µs
 ✓ Replayed 0 WAL entries in 45µs

@@ -14,7 +14,7 @@ use super::args::{command_of, is_on, matches, switch};
 use super::log::escape;
 use super::stopped::{Stopped, contents, run};
 use super::{StartError, damage, help, say};
-use crate::rt::uring;
+use crate::rt::linux;
 use crate::store::rescue::{self, Damage, Seen};
 
 const USAGE: &str = "kvstore check [-json] DIR\n\
@@ -28,7 +28,7 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
         return Ok(code);
     }
     let (dir, json) = parse(argv)?;
-    uring::preflight()?;
+    linux::prepare_process();
     let stopped = Stopped::open(Path::new(&dir))?;
     if let Some(origin) = super::identity::origin(&stopped.dir).filter(|_| !json) {
         say(out, &format!("{}\n", escape(&origin)));

@@ -10,14 +10,14 @@ use super::args::Args;
 use super::env_file::{self, Reading};
 use super::names::is_misspelt;
 use super::paths::{EXPANDED_BY_SHELLS, expanded, settle_dir};
-use super::settings::{SETTINGS, Setting, Settings, Source};
+use super::settings::{AllSettings, SETTINGS, Setting, Source};
 use super::{StartError, refused};
 use crate::base::text;
 use crate::rt::early;
 
 /// Returns the settings, with warnings about what is odd in their sources.
-pub(super) fn gather(args: &Args) -> Result<(Settings, Vec<String>), StartError> {
-    let mut settings = Settings::defaults();
+pub(super) fn gather(args: &Args) -> Result<(AllSettings, Vec<String>), StartError> {
+    let mut settings = AllSettings::defaults();
     let mut warnings = read_file(args.env_file.as_deref(), &mut settings)?;
     let of_environment = settings
         .apply_environment(std::env::vars_os())
@@ -51,7 +51,7 @@ pub(super) fn variable(name: &str) -> Option<String> {
 }
 
 /// Applies the file that is `named`, or else `.env` if there is one.
-fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>, StartError> {
+fn read_file(named: Option<&str>, settings: &mut AllSettings) -> Result<Vec<String>, StartError> {
     let path = named.unwrap_or(".env");
     let bytes = early::read_small(Path::new(path)).map_err(|error| {
         StartError::new(
@@ -79,7 +79,7 @@ fn apply_bytes(
     path: &str,
     bytes: &[u8],
     is_named: bool,
-    settings: &mut Settings,
+    settings: &mut AllSettings,
 ) -> Result<Vec<String>, StartError> {
     let text = text::decode(bytes);
     let mut reading = env_file::read(&text.text, |name| Setting::named(name).is_some());
@@ -142,8 +142,8 @@ fn leave_out_others(reading: &mut Reading) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    fn found(text: &str) -> (Settings, Result<Vec<String>, StartError>) {
-        let mut settings = Settings::defaults();
+    fn found(text: &str) -> (AllSettings, Result<Vec<String>, StartError>) {
+        let mut settings = AllSettings::defaults();
         let told = apply_bytes(".env", text.as_bytes(), false, &mut settings);
         (settings, told)
     }
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_named_file_is_judged_whole() {
-        let mut settings = Settings::defaults();
+        let mut settings = AllSettings::defaults();
         let bytes = OF_ANOTHER_PROGRAM.as_bytes();
         let bad = apply_bytes("my.env", bytes, true, &mut settings).unwrap_err();
         assert!(bad.error.starts_with("my.env:4: "), "{bad:?}");
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_matter_only_in_a_setting() {
-        let mut settings = Settings::defaults();
+        let mut settings = AllSettings::defaults();
         let comment = b"# caf\xe9\nNET_PORT=8082\n";
         apply_bytes(".env", comment, true, &mut settings).unwrap();
         assert_eq!(settings.port, 8082);

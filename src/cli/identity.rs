@@ -29,7 +29,7 @@ use crate::base::sealed::{self, NODE_FORMAT};
 use crate::node::backups::{LABEL, Label};
 use crate::node::peer::epoch_file;
 use crate::rt::early;
-use crate::rt::uring::{random_u64, remedy};
+use crate::rt::linux::{random_u64, remedy};
 use crate::store::format::{CURRENT, TMP_SUFFIX, newborn};
 
 /// The layout of a new data directory. It gets `NODE_FORMAT` with its first vote on members.

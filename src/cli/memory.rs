@@ -4,7 +4,7 @@ use super::StartError;
 use super::settings::Settings;
 use super::units::show_size;
 use crate::base::budget::Budget;
-use crate::rt::uring::Memory;
+use crate::rt::linux::Memory;
 
 const SETTING: &str = "MEMORY_LIMIT";
 
@@ -12,6 +12,8 @@ const SETTING: &str = "MEMORY_LIMIT";
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Judged {
     pub budget: Budget,
+    /// Sizes the caches and memtables. It is smaller than `budget` where `memory.high` asks for that.
+    pub stored: Budget,
     /// For the banner.
     pub origin: String,
     pub warning: Option<String>,
@@ -46,6 +48,7 @@ pub(super) fn judge(
         }
         return Ok(Judged {
             budget: budget(limit),
+            stored: budget(limit),
             origin: format!("{SETTING}, {}", settings.source(SETTING)),
             warning: None,
         });
@@ -64,9 +67,29 @@ pub(super) fn judge(
     });
     Ok(Judged {
         budget: budget(limit.max(least)),
+        stored: budget(limit.max(least)),
         origin: format!("3/4 of {whose}"),
         warning,
     })
+}
+
+impl Judged {
+    /// Shrinks caches and memtables to stay below `memory.high`, unless `MEMORY_LIMIT` is set. Requests keep their
+    /// share: above that limit the kernel only slows the process down, which is better than refusing them.
+    pub(super) fn below_high(mut self, settings: &Settings, high: Option<Memory>) -> Judged {
+        let Some(high) = high.filter(|_| settings.memory_limit.is_none()) else {
+            return self;
+        };
+        let least = Budget::least(self.budget.cores, self.budget.shards);
+        let limit = (high.bytes / 4 * 3).max(least);
+        if limit < self.budget.limit {
+            self.stored.limit = limit;
+            let file = high.group.unwrap_or_default();
+            let note = format!("; caches and memtables stay below {}", file.display());
+            self.origin.push_str(&note);
+        }
+        self
+    }
 }
 
 /// The limit as the banner shows it.
@@ -103,6 +126,21 @@ mod tests {
         settings.memory_limit = Some(192 * MIB);
         let set = judge(&settings, granted(4096, None)).unwrap();
         assert_eq!(show(&set), "192 MB (MEMORY_LIMIT, default)");
+    }
+
+    #[test]
+    fn memory_high_shrinks_caches_and_memtables_and_refuses_nothing() {
+        let mut settings = Settings::defaults();
+        let limits = |settings: &Settings, high| {
+            let judged = judge(settings, &granted(4096, None), 2, 2).unwrap();
+            let judged = judged.below_high(settings, Some(granted(high, Some("/g/memory.high"))));
+            (judged.budget.limit / MIB, judged.stored.limit / MIB)
+        };
+        assert_eq!(limits(&settings, 400), (3072, 300));
+        assert_eq!(limits(&settings, 1), (3072, Budget::least(2, 2) / MIB));
+        assert_eq!(limits(&settings, 8000), (3072, 3072));
+        settings.memory_limit = Some(1000 * MIB);
+        assert_eq!(limits(&settings, 400), (1000, 1000));
     }
 
     #[test]

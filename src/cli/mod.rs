@@ -20,9 +20,9 @@
 //! ```
 //!
 //! Exit codes of `sim`: 0 all promises were kept, 1 not, 2 usage. Those of `bench` are in its help, those of `verify`,
-//! `status`, `check`, `salvage`, `reshard` and `client` in their modules. Of a node: 0 stopped as asked, 2 usage, 1 cannot start, 78 no
-//! io_uring, 74 the disk or the network failed while serving, 130 a second signal, 134 (SIGABRT) a bug or a core that
-//! does not answer.
+//! `status`, `check`, `salvage`, `reshard` and `client` in their modules. Of a node: 0 stopped as asked, 2 usage, 1 cannot
+//! start, 78 no io_uring although `IO_BACKEND` asks for it, 74 the disk or the network failed while serving, 130 a second
+//! signal, 134 (SIGABRT) a bug or a core that does not answer.
 
 pub mod args;
 pub mod banner;
@@ -32,6 +32,7 @@ mod client;
 pub mod cluster;
 pub mod compare;
 mod completion;
+mod cpus;
 mod damage;
 pub mod env_file;
 mod gather;
@@ -178,7 +179,7 @@ fn start() -> Result<ExitCode, StartError> {
         return Ok(ExitCode::SUCCESS);
     }
     let (settings, warnings) = gather(&args)?;
-    serve::serve(&settings, &warnings)
+    serve::serve_with(&settings, &warnings)
 }
 
 /// Version of this program.

@@ -21,7 +21,7 @@ use super::log::{escape, time};
 use super::stopped::{Contents, Stopped, check_new, contents, failed, layout, run};
 use super::{StartError, damage, help, say};
 use crate::rt::plain::wall_ms;
-use crate::rt::{Rt, early, uring};
+use crate::rt::{Rt, early, linux};
 use crate::store::format::Owner;
 use crate::store::rescue::{self, Damage, Tree};
 use crate::store::unreadable::Unreadable;
@@ -41,9 +41,9 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
         return Ok(code);
     }
     let [dir, new] = parse(argv)?;
-    uring::preflight()?;
+    linux::prepare_process();
     let stopped = Stopped::open(&dir)?;
-    let _lock = uring::lock_dir(&new).map_err(|error| failed(error.into()))?;
+    let _lock = linux::lock_dir(&new).map_err(|error| failed(error.into()))?;
     let mut losses = Vec::new();
     for damage in &stopped.damages {
         tell(damage, &mut losses, out);
@@ -122,7 +122,7 @@ fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartEr
         losses.concat()
     );
     early::replace_small(&path, text.as_bytes()).map_err(|error| {
-        let hint = uring::remedy(error.kind());
+        let hint = linux::remedy(error.kind());
         failed(StartError::new(
             format!("{}: {error}", path.display()),
             hint,

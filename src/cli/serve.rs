@@ -17,23 +17,23 @@ use std::time::Duration;
 use super::cluster::{self, Judged};
 use super::log::Log;
 use super::reload::Reloader;
-use super::settings::Settings;
-use super::{StartError, VERSION, banner, identity, memory};
+use super::settings::{AllSettings, Settings};
+use super::{StartError, VERSION, banner, cpus, identity, memory};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::node::client::hosts::{Door, Origin};
 use crate::node::peer::cluster::Cluster;
 use crate::node::peer::{epoch_file, members_file};
 use crate::node::{self, Config, Credentials, NodeError};
+use crate::rt::linux::{self, Backend, Cores, RunError};
 use crate::rt::notify::{News, notify};
 use crate::rt::plain::wall_ms;
 use crate::rt::reload::Latest;
 use crate::rt::stop::Stop;
-use crate::rt::uring::{self, RunError};
 use crate::rt::{Rt, early, log, mesh, resolve};
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
 
-/// Exit code of a machine without io_uring (EX_CONFIG).
+/// Exit code with `IO_BACKEND=io_uring` on a machine without it (EX_CONFIG).
 const EXIT_NO_IO_URING: u8 = 78;
 /// Exit code of a node whose disk or sockets failed while serving (EX_IOERR).
 const EXIT_IO: u8 = 74;
@@ -54,32 +54,39 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
 /// Serves until asked to stop.
 pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
-    let has_voted = identity::has_voted(Path::new(&settings.dir));
+    serve_with(&settings.clone().into(), warnings)
+}
+
+/// [`serve`] with the settings that came after the release.
+pub(super) fn serve_with(
+    settings: &AllSettings,
+    warnings: &[String],
+) -> Result<ExitCode, StartError> {
+    let dir = Path::new(&settings.dir);
+    let has_voted = identity::has_voted(dir);
     let judged = cluster::judge_member(settings, has_voted)?;
     let reloader = Reloader::new(settings, judged.cluster.as_ref().map(Cluster::own_name))?;
-    uring::preflight()?;
+    linux::prepare_process();
+    if settings.io_backend == Some(Backend::IoUring) {
+        linux::check_io_uring()?;
+    }
     let member = judged.cluster.as_ref().map_or(0, |it| it.me.index());
-    let (order, cores) = cpus_in_order(settings, uring::available_cpus()?, member)?;
+    let plan = plan_cores(settings, member)?;
+    let cores = plan.cores;
     let wanted: Vec<SocketAddr> = settings
         .listen
         .iter()
         .map(|&address| SocketAddr::new(address, settings.port))
         .collect();
     // A new directory has a shard for each core unless told otherwise, and a core needs more.
-    memory::judge(
-        settings,
-        &uring::memory(),
-        cores,
-        settings.shards.unwrap_or(1),
-    )?;
-    let descriptors = uring::check_descriptors(cores)?;
+    judge_memory(settings, cores, settings.shards.unwrap_or(1))?;
+    let descriptors = linux::check_descriptors(cores)?;
     // Both holds end with the process.
-    let (port, waited_for) = uring::await_port(&wanted, PORT_PATIENCE)?;
-    let dir = Path::new(&settings.dir);
-    let _lock = uring::lock_dir(dir)?;
+    let (port, waited_for) = linux::await_port(&wanted, PORT_PATIENCE)?;
+    let _lock = linux::lock_dir(dir)?;
     let mut claims = Vec::new();
-    let cpus = choose_cpus(order, cores, |cpu| {
-        let claim = uring::claim_cpu(cpu);
+    let cpus = cpus::choose(plan.order, cores, |cpu| {
+        let claim = linux::claim_cpu(cpu);
         let ours = claim.is_some();
         claims.extend(claim);
         ours
@@ -88,11 +95,12 @@ pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, Start
     let (sink, writer) = log::start(&dir.join("node.log")).map_err(|error| {
         StartError::new(
             format!("cannot keep {}/node.log: {error}", settings.dir),
-            uring::remedy(error.kind()),
+            linux::remedy(error.kind()),
         )
     })?;
     let log = Log::new(sink);
-    for warning in warnings.iter().chain(&odd_places(dir, descriptors)) {
+    let odd = odd_places(dir, descriptors);
+    for warning in warnings.iter().chain(&odd).chain(&plan.warning) {
         log.warn(warning);
     }
     if let Some(taken) = waited_for {
@@ -105,6 +113,27 @@ pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, Start
     }
     writer.finish();
     served.map(|()| ExitCode::SUCCESS)
+}
+
+fn plan_cores(settings: &Settings, member: usize) -> Result<cpus::Plan, StartError> {
+    let machine = cpus::Machine {
+        cpus: linux::available_cpus()?,
+        quota: linux::cpu_quota(),
+        random: linux::random_u64() as usize,
+    };
+    // A directory that cannot be read is reported when it is opened.
+    let copies = identity::look(Path::new(&settings.dir)).ok();
+    let shards = copies.and_then(|it| it.identity).map(|it| it.shards);
+    cpus::plan(settings, machine, member, shards)
+}
+
+fn judge_memory(
+    settings: &Settings,
+    cores: usize,
+    shards: u16,
+) -> Result<memory::Judged, StartError> {
+    let judged = memory::judge(settings, &linux::memory(), cores, shards)?;
+    Ok(judged.below_high(settings, linux::memory_high()))
 }
 
 /// The names that clients on this machine may use for this node: those it was given, and the one it goes by among the
@@ -126,7 +155,7 @@ fn host_names(settings: &Settings) -> Vec<String> {
 /// Warnings about the machine that an operator should see before it serves.
 fn odd_places(dir: &Path, descriptors: u64) -> Vec<String> {
     let mut warnings = Vec::new();
-    let file_system = uring::file_system(dir);
+    let file_system = linux::file_system(dir);
     if IN_MEMORY.contains(&file_system.as_str()) {
         warnings.push(format!(
             "{} is in memory ({file_system}): nothing in it survives a reboot",
@@ -162,64 +191,8 @@ fn too_little_room(dir: &Path, shards: u16, free: u64) -> Option<String> {
     })
 }
 
-/// The CPUs that this process may run on, and how many of them serve. Members on one machine that use only some of its
-/// CPUs begin at different ones.
-fn cpus_in_order(
-    settings: &Settings,
-    mut available: Vec<usize>,
-    member: usize,
-) -> Result<(Vec<usize>, usize), StartError> {
-    match settings.cores {
-        Some(cores) if cores > available.len() && settings.shares_cpus => {
-            Ok((available.into_iter().cycle().take(cores).collect(), cores))
-        }
-        Some(cores) if cores > available.len() => Err(StartError::new(
-            format!(
-                "KVSTORE_CORES ({}): {cores} cores are asked for, this process may run on {}",
-                settings.source("KVSTORE_CORES"),
-                available.len()
-            ),
-            "ask for fewer cores, or check taskset and the container's cpuset",
-        )),
-        Some(cores) => {
-            let first = member * cores % available.len();
-            available.rotate_left(first);
-            Ok((available, cores))
-        }
-        None => {
-            let cores = available.len();
-            Ok((available, cores))
-        }
-    }
-}
-
-/// The CPUs that serve: the first ones that no other node on this machine has claimed, as long as there are any. Threads
-/// that are tied to the same CPU hold each other up while others idle.
-fn choose_cpus(
-    order: Vec<usize>,
-    cores: usize,
-    mut claim: impl FnMut(usize) -> bool,
-) -> Vec<usize> {
-    if cores == order.len() {
-        return order;
-    }
-    let (mut free, mut taken) = (Vec::new(), Vec::new());
-    for cpu in order {
-        if free.len() == cores {
-            break;
-        }
-        match claim(cpu) {
-            true => free.push(cpu),
-            false => taken.push(cpu),
-        }
-    }
-    free.extend(taken);
-    free.truncate(cores);
-    free
-}
-
 fn run(
-    settings: &Settings,
+    settings: &AllSettings,
     judged: Judged,
     reloader: Reloader,
     cpus: &[usize],
@@ -233,12 +206,15 @@ fn run(
     let found = identity::open(dir, wanted, cpus.len(), wall_ms())?;
     let identity = found.identity;
     // If the free space is unknown there is nothing to warn of.
-    let free = uring::space(dir).map_or(u64::MAX, |space| space.free_bytes);
+    let free = linux::known_space(dir).map_or(u64::MAX, |space| space.free_bytes);
     let room = too_little_room(dir, identity.shards, free).filter(|_| found.created);
-    let memory = memory::judge(settings, &uring::memory(), cpus.len(), identity.shards)?;
-    for warning in found.warning.iter().chain(&room).chain(&memory.warning) {
-        log.warn(warning);
+    let memory = judge_memory(settings, cpus.len(), identity.shards)?;
+    let mismatch = cpus::shard_mismatch(identity.shards, cpus.len());
+    for warning in [&found.warning, &room, &memory.warning, &mismatch] {
+        warning.iter().for_each(|warning| log.warn(warning));
     }
+    let cores = Cores::start(settings.io_backend, cpus, dir)?;
+    warn_of_fallbacks(&cores, dir, log);
     log.info(&format!(
         "kvstore {VERSION} starts: pid {}, directory {}, shards {}, cores {}",
         std::process::id(),
@@ -252,13 +228,14 @@ fn run(
     let config = config(
         settings,
         identity,
-        memory.budget,
+        memory.stored,
         listen,
         reloader.start(log)?,
         judged.cluster,
     );
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
-    log.plain(banner::starting(
+    log.plain(banner::starting_on(
+        Some(cores.backend),
         settings,
         &banner::Facts {
             replication: judged.replication,
@@ -276,23 +253,42 @@ fn run(
     if let Some(cluster) = &config.cluster {
         find_peers(cluster, log)?;
     }
-    serve_on(cpus, &stop, settings.port, (config, memory.budget), log)
+    serve_on(cores, &stop, settings.port, (config, &memory), log)
 }
 
-/// Runs a node on these CPUs until it ends.
+/// Says what the machine has refused, and what the node does instead.
+fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
+    if let Some(why) = &cores.io_uring_refusal {
+        log.warn(&format!(
+            "io_uring cannot be used ({why}), so the node runs on the epoll backend, which is as durable and a little \
+             slower; IO_BACKEND=epoll turns this warning off; to allow io_uring: {}",
+            why.hint()
+        ));
+    }
+    if let Some(why) = &cores.direct_io_refusal {
+        log.warn(&format!(
+            "{} is on {} without direct I/O ({why}), so the node uses buffered I/O with the same syncs",
+            dir.display(),
+            linux::file_system(dir)
+        ));
+    }
+}
+
+/// Runs a node on these cores until it ends.
 fn serve_on(
-    cpus: &[usize],
+    cores: Cores,
     stop: &Stop,
     port: u16,
-    (config, budget): (Config, Budget),
+    (config, memory): (Config, &memory::Judged),
     log: &Log,
 ) -> Result<(), StartError> {
-    let dir = config.store.dir.clone();
-    if budget.is_small() {
-        uring::keep_little();
+    let budget = memory.budget;
+    if memory.stored.is_small() {
+        linux::keep_little();
     }
     let announcer = log.clone();
-    let outcome = uring::run(cpus, &dir, stop, mesh::mesh(cpus.len()), move |rt, end| {
+    let _watchdog = cores.watch()?;
+    let outcome = cores.run(stop, mesh::mesh(budget.cores), move |rt, end| {
         let (log, warner, teller) = (announcer.clone(), announcer.clone(), announcer.clone());
         warn_of_slow_writes(&rt, &log);
         rt.room().resize(budget.request_bytes());
@@ -320,7 +316,7 @@ fn stopped_by_signals(log: Log) -> Result<Stop, StartError> {
             "stopping: requests in flight have {grace} s to finish; another Ctrl-C or SIGTERM ends the node at once"
         ));
     };
-    uring::raise_on_signals(&stop, announce, FAREWELL).map_err(|error| {
+    linux::raise_on_signals(&stop, announce, FAREWELL).map_err(|error| {
         StartError::new(
             format!("cannot watch for signals: {error}"),
             "check the limits of threads and open files (ulimit -a)",
@@ -332,8 +328,8 @@ fn stopped_by_signals(log: Log) -> Result<Stop, StartError> {
 fn warn_of_slow_writes(rt: &Rt, log: &Log) {
     if let Some(why) = rt.ring_trouble() {
         log.warn(&format!(
-            "the kernel gives no second io_uring for durable writes ({why}): they work, and take longer; check the \
-             limits of open files and locked memory (ulimit -n, ulimit -l)"
+            "the kernel gives no second io_uring for reads and writes ({why}), so they run on threads and take longer; \
+             check the limits of open files and locked memory (ulimit -n, ulimit -l)"
         ));
     }
 }
@@ -391,9 +387,9 @@ fn config(
     }
 }
 
-impl From<uring::StartError> for StartError {
-    fn from(error: uring::StartError) -> StartError {
-        use uring::StartError as E;
+impl From<linux::StartError> for StartError {
+    fn from(error: linux::StartError) -> StartError {
+        use linux::StartError as E;
         let exit = match error {
             E::IoUringMissing { .. }
             | E::IoUringDisabled { .. }
@@ -456,7 +452,7 @@ fn file_hint(kind: Option<io::ErrorKind>) -> &'static str {
         None => {
             "restore it, or remove it: MEMBERS is rebuilt by the next handshakes, CLOCK from the wall clock, which must be right"
         }
-        Some(kind) => uring::remedy(kind),
+        Some(kind) => linux::remedy(kind),
     }
 }
 
@@ -471,50 +467,13 @@ fn open_hint(kind: Option<io::ErrorKind>) -> &'static str {
         Some(Kind::Unsupported) => {
             "the files are left as they are: start the version that wrote them, or a later one"
         }
-        Some(kind) => uring::remedy(kind),
+        Some(kind) => linux::remedy(kind),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// The CPUs of a node when others have claimed those of `taken`.
-    fn cpus(
-        settings: &Settings,
-        available: &[usize],
-        member: usize,
-        taken: &[usize],
-    ) -> Result<Vec<usize>, StartError> {
-        let (order, cores) = cpus_in_order(settings, available.to_vec(), member)?;
-        Ok(choose_cpus(order, cores, |cpu| !taken.contains(&cpu)))
-    }
-
-    #[test]
-    fn cores_are_available_ones_and_never_more() {
-        let mut settings = Settings::defaults();
-        assert_eq!(cpus(&settings, &[1, 3], 1, &[]).unwrap(), [1, 3]);
-        settings.cores = Some(1);
-        assert_eq!(cpus(&settings, &[1, 3], 0, &[]).unwrap(), [1]);
-        settings.cores = Some(3);
-        let error = cpus(&settings, &[1, 3], 0, &[]).unwrap_err();
-        assert!(error.error.contains("KVSTORE_CORES"), "{error:?}");
-        settings.shares_cpus = true;
-        assert_eq!(cpus(&settings, &[1, 3], 0, &[]).unwrap(), [1, 3, 1]);
-    }
-
-    #[test]
-    fn members_of_one_machine_share_cpus_only_when_there_are_too_few() {
-        let mut settings = Settings::defaults();
-        settings.cores = Some(2);
-        let of = |member, taken: &[usize]| cpus(&settings, &[0, 1, 4, 5, 6], member, taken);
-        assert_eq!(of(0, &[]).unwrap(), [0, 1]);
-        assert_eq!(of(1, &[0, 1]).unwrap(), [4, 5]);
-        assert_eq!(of(2, &[0, 1, 4, 5]).unwrap(), [6, 0]);
-        // A node of another cluster knows of them only by what they have claimed.
-        assert_eq!(of(0, &[0, 1]).unwrap(), [4, 5]);
-        assert_eq!(of(0, &[0, 4, 5, 6]).unwrap(), [1, 0]);
-    }
 
     #[test]
     fn a_backup_is_spoken_of_only_when_bytes_are_damaged() {
@@ -551,9 +510,9 @@ mod tests {
 
     #[test]
     fn a_machine_without_io_uring_is_told_apart_by_the_exit_code() {
-        let missing: StartError = uring::StartError::IoUringForbidden { seccomp: 2 }.into();
+        let missing: StartError = linux::StartError::IoUringForbidden { seccomp: 2 }.into();
         assert_eq!(missing.exit, 78);
-        let taken: StartError = uring::StartError::PortTaken {
+        let taken: StartError = linux::StartError::PortTaken {
             port: 1,
             holder: None,
         }

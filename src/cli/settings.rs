@@ -15,9 +15,12 @@ use std::time::Duration;
 
 use super::places::{addresses, host_names, origins, peers, zones};
 use super::tls::{self, TlsSettings};
-use super::values::{compression, duration, join, path, size, token, truth, whole};
+use super::values::{compression, duration, io_backend, join, path, size, token, truth, whole};
 use crate::base::limits::SHARDS_MAX;
 use crate::store::format::compress::Compression;
+
+mod all;
+pub(super) use all::AllSettings;
 
 /// The settings after checking, in the units the code uses. One per process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,7 +131,7 @@ pub struct Setting {
     pub default: &'static str,
     pub help: &'static str,
     /// Checks and stores; the error is what would have been allowed.
-    set: fn(&mut Settings, &str) -> Result<(), String>,
+    set: fn(&mut AllSettings, &str) -> Result<(), String>,
 }
 
 /// Settings whose values are never shown, not even to say what is wrong with them.
@@ -327,7 +330,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "KVSTORE_CORES",
         flag: Some("cores"),
         default: "",
-        help: "cores that serve; all this process may run on when absent",
+        help: "cores that serve; when absent, all this process may run on, within its CPU quota",
         set: |s, v| put(&mut s.cores, whole(v, 1..=1024).map(Some)),
     },
     Setting {
@@ -336,6 +339,13 @@ pub const SETTINGS: &[Setting] = &[
         default: "false",
         help: "true lets KVSTORE_CORES exceed the CPUs: for measurements of what many cores cost, and never faster",
         set: |s, v| put(&mut s.shares_cpus, truth(v)),
+    },
+    Setting {
+        env: "IO_BACKEND",
+        flag: None,
+        default: "auto",
+        help: "io_uring, epoll, or auto, which takes io_uring where the machine allows it",
+        set: |s, v| put(&mut s.io_backend, io_backend(v)),
     },
     Setting {
         env: "MEMORY_LIMIT",
@@ -507,28 +517,12 @@ impl Settings {
     /// Every setting at its default.
     #[must_use]
     pub fn defaults() -> Settings {
-        let mut settings = Settings::default();
-        for row in SETTINGS.iter().filter(|row| !row.default.is_empty()) {
-            (row.set)(&mut settings, row.default)
-                .expect("defaults are allowed values; a test says so");
-        }
-        settings
+        AllSettings::defaults().released
     }
 
     /// Sets one row from one source. Call in the order of rising precedence.
     pub fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
-        match (row.set)(self, value) {
-            Ok(()) => {
-                self.sources.insert(row.env, source);
-                Ok(())
-            }
-            Err(allowed) => Err(BadValue {
-                setting: row.env,
-                source,
-                value: value.to_string(),
-                allowed,
-            }),
-        }
+        self.update(|all| all.apply(row, value, source))
     }
 
     /// Where the value of `env` came from.

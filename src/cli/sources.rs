@@ -4,12 +4,31 @@ use std::ffi::OsString;
 
 use super::env_file::{self, Assignment};
 use super::names::{is_misspelt, unknown};
-use super::settings::{BadValue, SECRETS, Setting, Settings, Source};
+use super::settings::{AllSettings, BadValue, SECRETS, Setting, Settings, Source};
 
 impl Settings {
+    /// Sets what a `.env` file assigns. Returns a warning for each name that is not a setting.
+    pub fn apply_file(
+        &mut self,
+        path: &str,
+        assignments: &[Assignment],
+    ) -> Result<Vec<String>, BadValue> {
+        self.update(|all| all.apply_file(path, assignments))
+    }
+
+    /// Sets what the process environment holds. Returns a warning for each name that looks like a setting and is none.
+    pub fn apply_environment(
+        &mut self,
+        variables: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Vec<String>, BadValue> {
+        self.update(|all| all.apply_environment(variables))
+    }
+}
+
+impl AllSettings {
     /// Sets what a `.env` file assigns. Returns a warning for each name that is not a setting. An empty value counts as
     /// absent, except for a token: nobody wants clients let in without one by mistake.
-    pub fn apply_file(
+    pub(super) fn apply_file(
         &mut self,
         path: &str,
         assignments: &[Assignment],
@@ -48,7 +67,7 @@ impl Settings {
 
     /// Sets what the process environment holds; `variables` is all of it. Returns a warning for each name that looks
     /// like a setting and is none. An empty value counts as absent: scripts and containers cannot always leave it out.
-    pub fn apply_environment(
+    pub(super) fn apply_environment(
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Vec<String>, BadValue> {

@@ -20,6 +20,7 @@ use super::settings::Settings;
 use super::units::{show_duration, show_size};
 use super::{StartError, gather, help, log, say, tls, tokens};
 use crate::remote::{HTTPS, Server, once};
+use crate::rt::linux::Backend;
 use crate::rt::plain::wall_ms;
 use crate::rt::tls::Mode;
 
@@ -114,7 +115,7 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
 pub(super) fn settings_around() -> Result<Settings, StartError> {
     let gathered = gather(&Args::default());
     gathered
-        .map(|(settings, _)| settings)
+        .map(|(settings, _)| settings.released)
         .map_err(|refused| StartError {
             exit: NOBODY,
             ..refused
@@ -209,8 +210,8 @@ impl Seen {
         self.count("dirty_slices").unwrap_or(0)
     }
 
-    /// NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION.
-    fn row(&self) -> [String; 9] {
+    /// NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION, IO.
+    fn row(&self) -> [String; 10] {
         let count = |name: &str| self.count(name).map(|count| count.to_string());
         let peers = self.health["peers"].as_array().map(|peers| {
             let up = peers.iter().filter(|peer| peer["state"] == "up").count();
@@ -227,11 +228,17 @@ impl Seen {
             count("errors"),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
+            self.count("io_uring").map(|it| match it {
+                0 => Backend::Epoll.to_string(),
+                _ => Backend::IoUring.to_string(),
+            }),
         ];
-        let [peers, hints, l0, ops, errors, uptime, version] =
+        let [peers, hints, l0, ops, errors, uptime, version, io] =
             cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
         let (node, state) = (self.node.clone(), self.status().to_owned());
-        [node, state, peers, hints, l0, ops, errors, uptime, version]
+        [
+            node, state, peers, hints, l0, ops, errors, uptime, version, io,
+        ]
     }
 
     /// What is wrong, a sentence each.
@@ -279,12 +286,12 @@ impl Seen {
 /// A table, and below it what is wrong.
 fn screen(seen: &[Seen]) -> String {
     let heads = [
-        "NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION",
+        "NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO",
     ];
     let mut rows = vec![heads.map(str::to_owned)];
     rows.extend(seen.iter().map(Seen::row));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths = std::array::from_fn::<_, 9, _>(|column| width(column).unwrap_or(0));
+    let widths = std::array::from_fn::<_, 10, _>(|column| width(column).unwrap_or(0));
     let mut lines = Vec::new();
     for row in &rows {
         let cells = row.iter().zip(widths);

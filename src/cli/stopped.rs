@@ -9,7 +9,7 @@ use super::settings::Settings;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::sealed;
 use crate::node::healing::hint_log::folder_in_use;
-use crate::rt::uring::{self, DirLock};
+use crate::rt::linux::{self, DirLock};
 use crate::rt::{Rt, early};
 use crate::store::format::Owner;
 use crate::store::rescue::{self, Damage, Layout, Lost, Tree};
@@ -43,7 +43,7 @@ pub(super) struct Contents {
 impl Stopped {
     /// Makes sure that no node runs on `dir`, and reads its small files.
     pub(super) fn open(dir: &Path) -> Result<Stopped, StartError> {
-        let lock = uring::hold_stopped(dir).map_err(cannot_read)?;
+        let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
         let Copies { identity, wrong } = identity::look(dir).map_err(|error| StartError {
             exit: UNREADABLE,
             ..error
@@ -189,14 +189,14 @@ where
     B: Fn(Rt) -> F + Clone + Send + 'static,
     F: Future<Output = Result<T, Unreadable>> + 'static,
 {
-    let ran = uring::run_offline(dir, out, body).map_err(cannot_read)?;
+    let ran = linux::run_offline(dir, out, body).map_err(cannot_read)?;
     ran.map_err(|error| {
         let hint = match error.io {
             None | Some(ErrorKind::PermissionDenied) => {
                 "run it as the user that the node runs as, or as root"
             }
             Some(ErrorKind::Unsupported) => "use the kvstore that the node runs, or a later one",
-            Some(kind) => uring::remedy(kind),
+            Some(kind) => linux::remedy(kind),
         };
         StartError {
             exit: UNREADABLE,
@@ -206,16 +206,13 @@ where
 }
 
 /// The same refusals as at the start of a node, but the directory is one to read.
-fn cannot_read(error: uring::StartError) -> StartError {
+fn cannot_read(error: linux::StartError) -> StartError {
     let hint = match &error {
-        uring::StartError::DirLocked { .. } => {
+        linux::StartError::DirLocked { .. } => {
             "stop the node first: its files change while it runs"
         }
-        uring::StartError::DirUnusable { .. } => {
+        linux::StartError::DirUnusable { .. } => {
             "name the data directory of a stopped node, as a user that may read it"
-        }
-        uring::StartError::NoDirectIo { .. } => {
-            "copy the directory to a local ext4 or xfs file system"
         }
         other => other.hint(),
     };

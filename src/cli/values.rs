@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::units::{parse_duration, parse_size, show_duration, show_size};
 use crate::base::limits::{CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN};
+use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
 
 /// How to get a token.
@@ -76,6 +77,16 @@ pub(super) fn compression(value: &str) -> Result<Compression, String> {
         "off" => Ok(Compression::Off),
         "lz4" => Ok(Compression::Lz4),
         _ => Err("off or lz4".to_string()),
+    }
+}
+
+/// `None` stands for `auto`.
+pub(super) fn io_backend(value: &str) -> Result<Option<Backend>, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "auto" => Ok(None),
+        "io_uring" => Ok(Some(Backend::IoUring)),
+        "epoll" => Ok(Some(Backend::Epoll)),
+        _ => Err("auto, io_uring or epoll".to_string()),
     }
 }
 

@@ -24,9 +24,9 @@ use super::{StartError, help, say, tls, tokens};
 use crate::judge::history::Unexplained;
 use crate::judge::live::{self, Node, Plan, Settled, Watched, is_telling, summary};
 use crate::remote::{once, resolve};
+use crate::rt::linux;
 use crate::rt::plain::Clock;
 use crate::rt::stop::Stop;
-use crate::rt::uring;
 
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const FAREWELL: &str = "error: a second signal ends it at once\nhint: its keys were not deleted\n";
@@ -82,7 +82,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         });
     }
     let stop = Stop::default();
-    uring::raise_on_signals(&stop, || {}, FAREWELL).map_err(machine)?;
+    linux::raise_on_signals(&stop, || {}, FAREWELL).map_err(machine)?;
     say(
         out,
         &format!(

@@ -59,10 +59,7 @@ impl Epoll {
     /// Waits for events for up to `at_most`, and returns their number. Kernels before 5.11 cannot, and a filter may
     /// forbid the call.
     pub(super) fn wait(&mut self, at_most: Duration) -> io::Result<usize> {
-        let at_most = libc::timespec {
-            tv_sec: at_most.as_secs() as libc::time_t,
-            tv_nsec: at_most.subsec_nanos().into(),
-        };
+        let at_most = timespec(at_most);
         // SAFETY: `happened` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal mask.
         let count = unsafe {
             libc::syscall(
@@ -98,5 +95,12 @@ impl Epoll {
 impl AsFd for Epoll {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.set.as_fd()
+    }
+}
+
+pub(super) fn timespec(duration: Duration) -> libc::timespec {
+    libc::timespec {
+        tv_sec: duration.as_secs() as libc::time_t,
+        tv_nsec: duration.subsec_nanos().into(),
     }
 }

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
-use super::{Inner, Rt, either, sim, uring};
+use super::{Inner, Rt, either, linux, sim};
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// How a file is opened.
@@ -27,7 +27,7 @@ pub enum Mode {
 pub struct File(FileInner);
 
 enum FileInner {
-    Uring(uring::File),
+    Linux(linux::File),
     Sim(sim::File),
 }
 
@@ -35,7 +35,7 @@ enum FileInner {
 pub struct Buf(BufInner);
 
 pub(in crate::rt) enum BufInner {
-    Dma(uring::Buf),
+    Aligned(linux::Buf),
     Plain(Vec<u8>),
 }
 
@@ -44,15 +44,15 @@ pub(in crate::rt) enum BufInner {
 pub struct Mapped(MappedInner);
 
 pub(in crate::rt) enum MappedInner {
-    Map(uring::Mapped),
+    Map(linux::Mapped),
     Plain(Vec<u8>),
 }
 
 impl Rt {
-    /// Opens `path` for direct I/O.
+    /// Opens `path` for direct I/O, or for buffered I/O where the file system has no other.
     pub async fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
         Ok(File(match &self.0 {
-            Inner::Uring(core) => FileInner::Uring(core.open(path, mode).await?),
+            Inner::Linux(core) => FileInner::Linux(core.open(path, mode).await?),
             Inner::Sim(process) => FileInner::Sim(process.open(path, mode).await?),
         }))
     }
@@ -60,7 +60,7 @@ impl Rt {
     /// Maps an existing file read-only.
     pub async fn map(&self, path: &Path) -> io::Result<Mapped> {
         Ok(Mapped(match &self.0 {
-            Inner::Uring(core) => MappedInner::Map(core.map(path).await?),
+            Inner::Linux(core) => MappedInner::Map(core.map(path).await?),
             Inner::Sim(process) => MappedInner::Plain(process.read_whole(path).await?),
         }))
     }
@@ -102,7 +102,8 @@ impl Rt {
         either!(&self.0, it => it.remove(path).await)
     }
 
-    /// Gives a file a second name, which must be free, in the same file system. Durable after `sync_dir` of its parent.
+    /// Gives a file that no longer changes a second name, which must be free. Where a hard link cannot be made, the file
+    /// is copied. Durable after `sync_dir` of its parent.
     pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         either!(&self.0, it => it.link(from, to).await)
     }
@@ -123,7 +124,7 @@ impl File {
     #[must_use]
     pub fn len(&self) -> u64 {
         match &self.0 {
-            FileInner::Uring(file) => file.len(),
+            FileInner::Linux(file) => file.len(),
             FileInner::Sim(file) => file.len(),
         }
     }
@@ -136,7 +137,7 @@ impl File {
     /// Whether enough descriptors are left if this file keeps its own for good.
     pub(super) fn may_stay_open(&self) -> bool {
         match &self.0 {
-            FileInner::Uring(file) => file.may_stay_open(),
+            FileInner::Linux(file) => file.may_stay_open(),
             FileInner::Sim(_) => true,
         }
     }
@@ -145,7 +146,7 @@ impl File {
     /// `UnexpectedEof` if the file has fewer.
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         match &self.0 {
-            FileInner::Uring(file) => file.read_at(pos, len).await,
+            FileInner::Linux(file) => file.read_at(pos, len).await,
             FileInner::Sim(file) => file.read_at(pos, len).await,
         }
     }
@@ -158,7 +159,7 @@ impl File {
             "direct I/O writes whole pages, not {len} bytes"
         );
         Buf(match &self.0 {
-            FileInner::Uring(file) => BufInner::Dma(file.alloc(len)),
+            FileInner::Linux(_) => BufInner::Aligned(linux::Buf::zeroed(len)),
             FileInner::Sim(_) => BufInner::Plain(vec![0; len]),
         })
     }
@@ -171,7 +172,7 @@ impl File {
             "direct I/O writes at page boundaries, not at {pos}"
         );
         match (&self.0, buf.0) {
-            (FileInner::Uring(file), BufInner::Dma(buf)) => file.write_at(buf, pos).await,
+            (FileInner::Linux(file), BufInner::Aligned(buf)) => file.write_at(buf, pos).await,
             (FileInner::Sim(file), BufInner::Plain(bytes)) => file.write_at(bytes, pos).await,
             _ => unreachable!("a buffer is written to a file of the backend that allocated it"),
         }
@@ -181,7 +182,7 @@ impl File {
     /// systems.
     pub async fn allocate(&self, bytes: u64) -> io::Result<()> {
         match &self.0 {
-            FileInner::Uring(file) => file.allocate(bytes).await,
+            FileInner::Linux(file) => file.allocate(bytes).await,
             FileInner::Sim(file) => file.allocate(bytes).await,
         }
     }
@@ -190,7 +191,7 @@ impl File {
     /// assumed and the sync must not be retried on this file.
     pub async fn sync(&self) -> io::Result<()> {
         match &self.0 {
-            FileInner::Uring(file) => file.sync().await,
+            FileInner::Linux(file) => file.sync().await,
             FileInner::Sim(file) => file.sync().await,
         }
     }
@@ -200,7 +201,7 @@ impl Deref for Buf {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         match &self.0 {
-            BufInner::Dma(buf) => buf.as_slice(),
+            BufInner::Aligned(buf) => buf,
             BufInner::Plain(bytes) => bytes,
         }
     }
@@ -209,7 +210,7 @@ impl Deref for Buf {
 impl DerefMut for Buf {
     fn deref_mut(&mut self) -> &mut [u8] {
         match &mut self.0 {
-            BufInner::Dma(buf) => buf.as_mut_slice(),
+            BufInner::Aligned(buf) => buf,
             BufInner::Plain(bytes) => bytes,
         }
     }

@@ -3,8 +3,8 @@
 //! ```text
 //!             Rt (cheap clone, first argument of every constructor)
 //!            /  \
-//!     uring::Core  sim::Process          two variants of an enum, not a trait: the set is closed,
-//!   glommio, epoll   seeded scheduler,   both are ours, and no type above grows a parameter
+//!     linux::Core  sim::Process          two variants of an enum, not a trait: the set is closed,
+//!  io_uring or epoll seeded scheduler,   both are ours, and no type above grows a parameter
 //!   O_DIRECT files   virtual clock,
 //!                    torn disk, bad net
 //! ```
@@ -20,6 +20,7 @@ pub mod early;
 mod epoll;
 pub mod file;
 pub mod jobs;
+pub(crate) mod linux;
 pub mod log;
 mod lookup;
 pub mod mesh;
@@ -50,7 +51,7 @@ pub struct Rt(pub(in crate::rt) Inner);
 
 #[derive(Clone)]
 pub(in crate::rt) enum Inner {
-    Uring(uring::Core),
+    Linux(linux::Core),
     Sim(sim::Process),
 }
 
@@ -58,7 +59,7 @@ pub(in crate::rt) enum Inner {
 macro_rules! either {
     ($inner:expr, $it:ident => $call:expr) => {
         match $inner {
-            $crate::rt::Inner::Uring($it) => $call,
+            $crate::rt::Inner::Linux($it) => $call,
             $crate::rt::Inner::Sim($it) => $call,
         }
     };
@@ -72,12 +73,20 @@ impl Rt {
         either!(&self.0, it => it.core())
     }
 
-    /// Why durable writes on this core go through glommio, if they do (docs/decisions/0008-durable-ring.md). Returned
-    /// only once per process.
+    /// The I/O backend that this core runs on; `None` in simulation.
+    pub(crate) fn backend(&self) -> Option<linux::Backend> {
+        match &self.0 {
+            Inner::Linux(core) => Some(core.backend()),
+            Inner::Sim(_) => None,
+        }
+    }
+
+    /// Why this core of the io_uring backend reads and writes on I/O threads, if it does
+    /// (docs/decisions/0008-durable-ring.md). Returned only once per process.
     #[must_use]
     pub fn ring_trouble(&self) -> Option<String> {
         match &self.0 {
-            Inner::Uring(core) => core.ring_trouble(),
+            Inner::Linux(core) => core.ring_trouble(),
             Inner::Sim(_) => None,
         }
     }
@@ -116,7 +125,7 @@ impl Rt {
     }
 
     /// For the loop that owns the sockets, between two of its turns. Lets the other tasks run, and the reactor too if
-    /// it has not run for a while, or if something is queued for the disk and no `crowd` of requests is waiting.
+    /// it is due. What is queued for the disk is submitted, at once unless a `crowd` of requests is waiting.
     pub async fn give_way(&self, crowd: bool) {
         either!(&self.0, it => it.give_way(crowd).await);
     }
@@ -140,7 +149,7 @@ impl Rt {
     /// Says that much memory has been freed, which then goes back to the system after a while. Costs no system call on
     /// this core beyond waking a thread.
     pub fn trim_heap(&self) {
-        if let Inner::Uring(core) = &self.0 {
+        if let Inner::Linux(core) = &self.0 {
             core.trim_heap();
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The loop above it is: `poll` for events, read and write without ever blocking, then either `Rt::yield_now` (there
 //! was work) or [`Net::park`] (there was none). No task and no allocation per connection or request. Readiness is a
-//! level. In production this is an epoll set nested in the core's io_uring reactor
+//! level. In production this is an epoll set nested in the core's executor
 //! (docs/decisions/0001-nested-epoll.md).
 
 use std::io;
@@ -11,7 +11,7 @@ use std::task::Context;
 
 use super::tls::session::Session;
 use super::tls::{Binding, Tls};
-use super::{Inner, Rt, sim, uring};
+use super::{Inner, Rt, linux, sim};
 use crate::base::time::Instant;
 
 /// Names one connection of one [`Net`]. Never reused: a stale token finds nothing.
@@ -35,7 +35,7 @@ pub enum Event {
 pub struct Detached(DetachedInner);
 
 enum DetachedInner {
-    Uring(uring::Detached, Option<Box<uring::Encrypted>>),
+    Linux(linux::Detached, Option<Box<linux::Encrypted>>),
     Sim(sim::Detached),
 }
 
@@ -47,15 +47,15 @@ pub struct Net(NetInner);
     reason = "one per core; a box would cost a hop on every socket call"
 )]
 enum NetInner {
-    Uring(uring::Net),
-    Secured(Box<uring::Secured>),
+    Linux(linux::Net),
+    Secured(Box<linux::Secured>),
     Sim(sim::Net),
 }
 
 macro_rules! net {
     ($self:expr, $it:ident => $call:expr) => {
         match &mut $self.0 {
-            NetInner::Uring($it) => $call,
+            NetInner::Linux($it) => $call,
             NetInner::Secured($it) => $call,
             NetInner::Sim($it) => $call,
         }
@@ -63,7 +63,7 @@ macro_rules! net {
     // For calls in which TLS has no part.
     ($self:expr, bare $it:ident => $call:expr) => {
         match &mut $self.0 {
-            NetInner::Uring($it) => $call,
+            NetInner::Linux($it) => $call,
             NetInner::Secured(secured) => {
                 let $it = &mut secured.net;
                 $call
@@ -75,11 +75,11 @@ macro_rules! net {
 
 impl Rt {
     /// Creates this core's sockets, accepting on every address given (none: a client only). Every core of a node
-    /// listens on the same addresses, and the kernel spreads connections over them. `uring::claim_port` has made sure
+    /// listens on the same addresses, and the kernel spreads connections over them. `linux::claim_port` has made sure
     /// that no *other* process listens there.
     pub fn net(&self, listen: &[SocketAddr]) -> io::Result<Net> {
         Ok(Net(match &self.0 {
-            Inner::Uring(core) => NetInner::Uring(core.net(listen)?),
+            Inner::Linux(core) => NetInner::Linux(core.net(listen)?),
             Inner::Sim(process) => NetInner::Sim(process.net(listen)?),
         }))
     }
@@ -90,8 +90,8 @@ impl Net {
     #[must_use]
     pub fn secured(self, tls: Option<Tls>) -> Net {
         Net(match (self.0, tls) {
-            (NetInner::Uring(net), Some(tls)) => {
-                NetInner::Secured(Box::new(uring::Secured::new(net, tls)))
+            (NetInner::Linux(net), Some(tls)) => {
+                NetInner::Secured(Box::new(linux::Secured::new(net, tls)))
             }
             (net, _) => net,
         })
@@ -187,10 +187,10 @@ impl Net {
     /// Gives the connection away: its token is stale from now on, unread bytes stay in the socket.
     pub fn detach(&mut self, token: Token) -> io::Result<Detached> {
         Ok(Detached(match &mut self.0 {
-            NetInner::Uring(net) => DetachedInner::Uring(net.detach(token)?, None),
+            NetInner::Linux(net) => DetachedInner::Linux(net.detach(token)?, None),
             NetInner::Secured(net) => {
                 let (socket, encrypted) = net.detach(token)?;
-                DetachedInner::Uring(socket, encrypted)
+                DetachedInner::Linux(socket, encrypted)
             }
             NetInner::Sim(net) => DetachedInner::Sim(net.detach(token)?),
         }))
@@ -199,8 +199,8 @@ impl Net {
     /// Takes a connection that another core of this process gave away, with interest in reading.
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
-            (NetInner::Uring(net), DetachedInner::Uring(socket, None)) => net.adopt(socket),
-            (NetInner::Secured(net), DetachedInner::Uring(socket, encrypted)) => {
+            (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
+            (NetInner::Secured(net), DetachedInner::Linux(socket, encrypted)) => {
                 net.adopt(socket, encrypted)
             }
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),

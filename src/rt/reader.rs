@@ -65,7 +65,7 @@ impl Reader {
             return Ok((Rc::clone(file), None));
         }
         let visit = match &self.rt.0 {
-            Inner::Uring(core) => Some(core.visits().begin().await),
+            Inner::Linux(core) => Some(core.visits().begin().await),
             Inner::Sim(_) => None,
         };
         let file = Rc::new(self.rt.open(&self.path, Mode::Read).await?);

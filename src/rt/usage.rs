@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Inner, Rt, uring};
+use super::{Inner, Rt, linux};
 
 /// Read from the kernel's memory, without waiting for a disk, in some microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,17 +32,17 @@ impl Rt {
     #[must_use]
     pub fn usage(&self, dir: &Path) -> Usage {
         match &self.0 {
-            Inner::Uring(_) => uring::usage(dir),
+            Inner::Linux(_) => linux::usage(dir),
             Inner::Sim(_) => Usage::default(),
         }
     }
 
     /// Space on the file system of `dir`, which must exist. `None` where it is not known: the kernel does not answer,
-    /// or a simulated disk has no end.
+    /// the file system reports no size (ramfs, some FUSE file systems), or a simulated disk has no end.
     #[must_use]
     pub fn space(&self, dir: &Path) -> Option<Space> {
         match &self.0 {
-            Inner::Uring(_) => uring::space(dir).ok(),
+            Inner::Linux(_) => linux::known_space(dir),
             Inner::Sim(process) => process.space(),
         }
     }
@@ -51,7 +51,7 @@ impl Rt {
     #[must_use]
     pub fn file_bytes_max(&self) -> u64 {
         match &self.0 {
-            Inner::Uring(_) => uring::file_bytes_max(),
+            Inner::Linux(_) => linux::file_bytes_max(),
             Inner::Sim(_) => u64::MAX,
         }
     }

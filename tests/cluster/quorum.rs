@@ -1,7 +1,7 @@
 //! What W and R promise while nodes come and go: the original README's consistency tests, refusals, hints, read repair.
 
-use crate::process::{Node, scratch};
-use crate::trio::{LOOKS, Trio, get, list, member, ports, put, until};
+use crate::process::{Node, has_io_uring, scratch};
+use crate::trio::{LOOKS, Trio, get, is, list, member, ports, put, until};
 
 /// The original's Data Consistency tests 1 to 4, request by request, at its defaults (N=3, W=1, R=1). W=1 promises one
 /// copy at once, not necessarily on the node that was asked, and the others soon after. So where the original reads
@@ -28,6 +28,34 @@ fn the_originals_consistency_tests() {
     comes(&trio, "quorum:test", "data");
     trio.begin(2);
     comes(&trio, "quorum:test", "data");
+}
+
+#[test]
+fn members_on_different_backends_form_one_cluster() {
+    if !has_io_uring() {
+        return println!("skipped: io_uring cannot be used here");
+    }
+    let (dir, ports) = (scratch(), ports::<3>());
+    let flags = ["-peers", &list(&ports), "-cores", "1"];
+    let start = |(port, backend): (u16, &str)| {
+        member(
+            dir.path(),
+            &port.to_string(),
+            port,
+            &[("IO_BACKEND", backend)],
+            &flags,
+        )
+    };
+    let backends = ["io_uring", "epoll", "epoll"];
+    let nodes: Vec<Node> = ports.into_iter().zip(backends).map(start).collect();
+    nodes.iter().for_each(|node| is(node, 200, "ok"));
+    for writer in &nodes {
+        let value = writer.port.to_string();
+        put(writer, "/put?w=3&if=any", "k", &value);
+        for reader in &nodes {
+            assert_eq!(get(reader, "/kv/k?r=1"), (200, value.clone()));
+        }
+    }
 }
 
 /// Waits until each running node, asked for its own copy, has the value.

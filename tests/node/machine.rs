@@ -1,4 +1,4 @@
-//! Machines that offer too little: low limits, memory instead of a disk, a disk without direct I/O.
+//! Machines that offer too little: low limits, memory instead of a disk, a disk that refuses writes.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,6 +21,16 @@ fn under(before: &str, cwd: &Path) -> Command {
     shell
 }
 
+/// Returns a shell that runs `script` with mounts that no other process sees. `$0` is the program.
+pub(crate) fn in_own_mounts(cwd: &Path, script: &str) -> Command {
+    let mut unshare = Command::new("unshare");
+    unshare
+        .current_dir(cwd)
+        .args(["-m", "bash", "-c", script])
+        .arg(command(cwd).get_program());
+    unshare
+}
+
 #[test]
 fn a_directory_in_memory_is_warned_of() {
     let Ok(place) = tempfile::tempdir_in("/dev/shm") else {
@@ -40,40 +50,6 @@ fn a_directory_in_memory_is_warned_of() {
     assert!(node.stop().success());
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     assert!(!node.printed().contains("in memory"), "{}", node.printed());
-}
-
-/// ramfs has no direct I/O; a mount namespace of its own hides the mount from everybody but the child.
-#[test]
-fn without_direct_io_nothing_is_written() {
-    let dir = scratch();
-    std::fs::create_dir(dir.path().join("my ram")).expect("scratch is writable");
-    let run = |script: &str| {
-        let program = command(dir.path());
-        let mut unshare = Command::new("unshare");
-        unshare
-            .current_dir(dir.path())
-            .args(["-m", "bash", "-c"])
-            .arg(format!("mount -t ramfs none 'my ram' && {script}"))
-            .arg(program.get_program())
-            .args(["-port", &free_port().to_string(), "-dir", "./my ram/data"]);
-        output(&mut unshare)
-    };
-    if !run("true").status.success() {
-        println!("skipped: no ramfs can be mounted");
-        return;
-    }
-    let (error, hint) = refused(&run("exec \"$0\" \"$@\""), 1);
-    assert!(
-        error.starts_with("data dir ./my ram/data is on ramfs: no direct I/O"),
-        "{error}"
-    );
-    assert!(hint.contains("ext4 or xfs"), "{hint}");
-    let left = run("{ \"$0\" \"$@\" 2>&1; find my* -type f; }");
-    let left = String::from_utf8_lossy(&left.stdout).into_owned();
-    assert!(
-        left.ends_with("file system\n"),
-        "nothing but the refusal: {left}"
-    );
 }
 
 #[test]
@@ -188,14 +164,7 @@ fn what_the_disk_refuses_is_not_answered_ok() {
     let dir = scratch();
     let thin = "mkdir ram data && mount -t tmpfs -o size=400m none ram && truncate -s 1G ram/disk \
         && mkfs.ext4 -q ram/disk && mount -o loop ram/disk data";
-    let in_own_mounts = |script: &str| {
-        let mut unshare = Command::new("unshare");
-        unshare
-            .current_dir(dir.path())
-            .args(["-m", "bash", "-c", script])
-            .arg(command(dir.path()).get_program());
-        unshare
-    };
+    let in_own_mounts = |script: &str| in_own_mounts(dir.path(), script);
     let trial = format!("type filefrag fallocate && {thin}; umount data ram; rmdir data ram");
     if !output(&mut in_own_mounts(&trial)).status.success() {
         println!("skipped: no disk in memory can be mounted");

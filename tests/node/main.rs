@@ -9,15 +9,18 @@
 )]
 
 mod authority;
+mod backends;
 mod bench;
 mod client;
 mod commands;
+mod containers;
 mod copies;
 mod cores;
 mod crash;
 mod deploy;
 mod described;
 mod edges;
+mod file_systems;
 mod framing;
 mod install;
 mod large;
@@ -30,8 +33,11 @@ mod readme;
 mod real_clients;
 mod rescue;
 mod reshard;
+#[path = "../uring/seccomp.rs"]
+mod seccomp;
 mod settings;
 mod start;
 mod stop;
+mod syncs;
 mod tls;
 mod tokens;

@@ -25,11 +25,31 @@ fn program() -> OsString {
     std::env::var_os("KVSTORE_BIN").unwrap_or_else(built)
 }
 
-/// The program, in `cwd` (where it looks for `.env`), without this process' settings in its environment.
+/// The program, in `cwd` (where it looks for `.env`), without this process' settings in its environment. The exception
+/// is `IO_BACKEND`, with which any suite runs on a chosen backend.
 pub(crate) fn command(cwd: &Path) -> Command {
     let mut command = Command::new(program());
     command.current_dir(cwd).env_clear().stdin(Stdio::null());
+    command.envs(backend());
     command
+}
+
+/// The setting that chooses the backend. Where io_uring is refused it is `epoll`, so that tests which expect no warning
+/// get none.
+fn backend() -> Option<(&'static str, OsString)> {
+    let fallback = || (!has_io_uring()).then(|| "epoll".into());
+    let backend = std::env::var_os("IO_BACKEND").or_else(fallback)?;
+    Some(("IO_BACKEND", backend))
+}
+
+/// Whether a node started from this process may use io_uring, for which glommio needs 512 KiB of locked memory.
+pub(crate) fn has_io_uring() -> bool {
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let memlock = limits.lines().find_map(|line| {
+        let mut soft_and_hard = line.strip_prefix("Max locked memory")?.split_whitespace();
+        soft_and_hard.nth(1)?.parse::<u64>().ok()
+    });
+    memlock.is_none_or(|bytes| bytes >= 512 << 10) && io_uring::IoUring::new(2).is_ok()
 }
 
 /// Runs the program to its end: for starts that fail and for `-help`.
@@ -85,6 +105,7 @@ impl Node {
         shell
             .current_dir(cwd)
             .env_clear()
+            .envs(backend())
             .stdin(Stdio::null())
             .args(["-c", &script])
             .arg(program());

@@ -495,6 +495,7 @@ fn too_little_locked_memory_is_said_with_numbers() {
     shell
         .current_dir(dir.path())
         .env_clear()
+        .env("IO_BACKEND", "io_uring")
         .args(["-c", "ulimit -l 64 && exec \"$0\" -dir ./data"])
         .arg(program.get_program());
     let (error, hint) = refused(&output(&mut shell), 1);

@@ -1,4 +1,4 @@
-//! Durable writes and short reads beside sockets: they go through a ring that the socket loop submits and reaps.
+//! Reads and durable writes beside sockets, whose loop has to submit them and to notice when they end.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -17,11 +17,11 @@ use kvstore::rt::file::{File, Mode};
 use crate::{data_dir, isolated, on_one_core};
 
 const PAGE: u64 = DISK_PAGE_BYTES as u64;
-/// More than the ring takes at a time.
-const MANY: usize = 200;
+/// More than the ring or the I/O threads take at a time.
+const MANY: usize = 300;
 
 /// A file of zeros, opened for durable writes.
-async fn zeroed(rt: &Rt, path: &Path, pages: usize) -> File {
+pub(crate) async fn zeroed(rt: &Rt, path: &Path, pages: usize) -> File {
     let file = rt.open(path, Mode::Create).await.expect("create");
     let zeros = file.alloc(pages * DISK_PAGE_BYTES);
     file.write_at(zeros, 0).await.expect("zeros");
@@ -29,14 +29,14 @@ async fn zeroed(rt: &Rt, path: &Path, pages: usize) -> File {
     rt.open(path, Mode::WriteDurable).await.expect("open")
 }
 
-async fn fill(file: &File, page: usize, with: u8) {
+pub(crate) async fn fill(file: &File, page: usize, with: u8) {
     let mut buf = file.alloc(DISK_PAGE_BYTES);
     buf.fill(with);
     file.write_at(buf, page as u64 * PAGE).await.expect("write");
 }
 
 /// Whether the file, read through another handle, has nothing but this byte in it.
-async fn holds(rt: &Rt, path: &Path, pages: usize, byte: u8) -> bool {
+pub(crate) async fn holds(rt: &Rt, path: &Path, pages: usize, byte: u8) -> bool {
     let file = rt.open(path, Mode::Read).await.expect("open");
     let read = file
         .read_at(0, pages * DISK_PAGE_BYTES)
@@ -162,7 +162,7 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
     );
 }
 
-/// The loop polls and does not come back, so each read has to submit and reap by itself.
+/// The loop polls and does not come back, so another task has to submit and reap.
 #[test]
 fn a_read_brings_all_bytes_or_fails_whatever_became_of_those_before() {
     in_a_node(
@@ -217,7 +217,6 @@ fn each_durable_write_flushes_the_cache_of_the_disk() {
                 eprintln!("skipped: this disk needs no flush, or does not count them");
                 return;
             };
-            // Through the executor's ring, then through the one that needs sockets.
             for beside_sockets in [false, true] {
                 let _net = beside_sockets.then(|| rt.net(&[]).expect("sockets"));
                 for _ in 0..WRITES {
@@ -299,7 +298,7 @@ fn sockets_may_go_while_writes_are_under_way() {
     );
 }
 
-/// A write that the disk refuses is an error on the ring too, and a short write never passes for a whole one.
+/// A write that the disk refuses is an error, and a short write never passes for a whole one.
 #[test]
 fn a_write_beyond_the_limit_of_file_sizes_fails() {
     in_a_node(

@@ -79,7 +79,7 @@ fn buffers_are_zeroed_and_large_ones_work() {
     isolated("files::buffers_are_zeroed_and_large_ones_work", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, dir| async move {
-            // From the registered pool (dirty after the first round), and far beyond it.
+            // The second buffer of each size may get the memory of the first.
             for len in [DISK_PAGE_BYTES, DISK_PAGE_BYTES, 64 << 10, 8 << 20, 8 << 20] {
                 let path = dir.join("file");
                 let bytes = vec![0xff; len];

@@ -4,7 +4,7 @@
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
@@ -15,7 +15,10 @@ use kvstore::rt::stop::Stop;
 use kvstore::rt::uring::{RunError, run, run_unwatched};
 use signal_hook::consts::{SIGCONT, SIGSTOP};
 
-use crate::{child, command, cpus, data_dir, in_child, isolated, on_one_core, text, unusable};
+use crate::{
+    children, command, cpus, data_dir, in_child, isolated, on_each_backend, on_one_core, text,
+    unusable,
+};
 
 /// A child that prints a counter for every line it is sent.
 struct Counter {
@@ -24,8 +27,8 @@ struct Counter {
 }
 
 impl Counter {
-    fn start(name: &str) -> Counter {
-        let mut process = command(name)
+    fn start(mut command: Command) -> Counter {
+        let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -44,7 +47,7 @@ impl Counter {
     }
 
     fn signal(&self, signal: i32) {
-        let sent = std::process::Command::new("kill")
+        let sent = Command::new("kill")
             .args([format!("-{signal}"), self.process.id().to_string()])
             .status();
         assert!(sent.expect("kill(1) exists").success());
@@ -106,7 +109,7 @@ fn a_stopped_process_goes_on() {
     if unusable(NAME) {
         return;
     }
-    let mut child = Counter::start(NAME);
+    let mut child = Counter::start(command(NAME));
     assert!(child.moves(), "it runs");
     for stop in 0..STOPS {
         child.signal(SIGSTOP);
@@ -154,7 +157,7 @@ fn yields_let_the_reactor_turn_even_when_tasks_wake_each_other() {
 
 #[test]
 fn a_core_that_answers_nobody_ends_the_process() {
-    let Some(output) = child("hangs::a_core_that_answers_nobody_ends_the_process", || {
+    let outputs = children("hangs::a_core_that_answers_nobody_ends_the_process", || {
         let dir = data_dir();
         let ended = run(
             &cpus(2),
@@ -173,17 +176,17 @@ fn a_core_that_answers_nobody_ends_the_process() {
             },
         );
         panic!("{ended:?}");
-    }) else {
-        return;
-    };
-    let stderr = text(&output.stderr);
-    assert_eq!(output.status.signal(), Some(6), "SIGABRT: {stderr}");
-    assert!(
-        stderr.contains("error: core 1 has not answered for 2000 ms (thread "),
-        "{stderr}"
-    );
-    assert!(stderr.contains("\nhint: start it again"), "{stderr}");
-    assert!(!stderr.contains("panicked"), "{stderr}");
+    });
+    for output in outputs {
+        let stderr = text(&output.stderr);
+        assert_eq!(output.status.signal(), Some(6), "SIGABRT: {stderr}");
+        assert!(
+            stderr.contains("error: core 1 has not answered for 2000 ms (thread "),
+            "{stderr}"
+        );
+        assert!(stderr.contains("\nhint: start it again"), "{stderr}");
+        assert!(!stderr.contains("panicked"), "{stderr}");
+    }
 }
 
 /// Neither a recovery that blocks before the sockets are open, nor a stopped process, is a dead core.
@@ -211,13 +214,12 @@ fn patience_counts_only_when_it_is_owed() {
         );
         panic!("{ended:?}");
     }
-    if unusable(NAME) {
-        return;
+    for command in on_each_backend(NAME) {
+        let mut child = Counter::start(command);
+        assert!(child.moves(), "a blocked recovery is no reason to end");
+        child.signal(SIGSTOP);
+        thread::sleep(Duration::from_millis(2500));
+        child.signal(SIGCONT);
+        assert!(child.moves(), "a stopped process goes on");
     }
-    let mut child = Counter::start(NAME);
-    assert!(child.moves(), "a blocked recovery is no reason to end");
-    child.signal(SIGSTOP);
-    thread::sleep(Duration::from_millis(2500));
-    child.signal(SIGCONT);
-    assert!(child.moves(), "a stopped process goes on");
 }

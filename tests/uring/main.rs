@@ -1,5 +1,7 @@
 //! The real runtime against the real kernel. Every test runs in a process of its own (the test binary started
 //! again with one test name), because the runtime pins threads, aborts on panics and takes signals.
+//!
+//! Most tests run twice: with io_uring, and under a seccomp filter that makes the runtime fall back to epoll.
 
 #![expect(
     clippy::disallowed_methods,
@@ -12,6 +14,7 @@ mod durable;
 mod files;
 mod hangs;
 mod net;
+mod seccomp;
 mod start;
 
 use std::future::Future;
@@ -27,12 +30,17 @@ use kvstore::rt::stop::Stop;
 use kvstore::rt::uring::{RunError, available_cpus, preflight, run};
 
 const CHILD: &str = "KVSTORE_TEST_CHILD";
+/// Set for a child that is to refuse io_uring to itself.
+const WITHOUT_IO_URING: &str = "KVSTORE_TEST_WITHOUT_IO_URING";
 
 /// True in the process that was started to run the test `name` for real. Such a process has a deadline of its own: a
 /// lost wake-up must fail a test, not stop the suite.
 fn in_child(name: &str) -> bool {
     let inside = std::env::var(CHILD).as_deref() == Ok(name);
     if inside {
+        if std::env::var_os(WITHOUT_IO_URING).is_some() {
+            forbid_io_uring(libc::EPERM, None);
+        }
         thread::spawn(|| {
             thread::sleep(Duration::from_secs(120));
             eprintln!("the test has not ended within two minutes");
@@ -51,17 +59,43 @@ fn unusable(name: &str) -> bool {
     why.is_some()
 }
 
-/// Runs `body` in a process of its own and returns how it ended; None where io_uring cannot be used.
-/// `name` is the full name of the calling test.
-fn child(name: &str, body: impl FnOnce()) -> Option<Output> {
+/// Makes io_uring_setup fail for this thread with `errno`. With `entries`, only rings of that size fail.
+fn forbid_io_uring(errno: i32, entries: Option<u32>) {
+    seccomp::refuse(libc::SYS_io_uring_setup, errno, entries);
+}
+
+/// The commands that run the test `name` as a child, one for each backend that works here.
+fn on_each_backend(name: &str) -> Vec<Command> {
+    if unusable(&format!("{name} with io_uring")) {
+        return vec![command(name)];
+    }
+    let mut epoll = command(name);
+    epoll.env(WITHOUT_IO_URING, "1");
+    vec![command(name), epoll]
+}
+
+/// Runs `body` in a process of its own for each backend, and returns how they ended. `name` is the full name of the
+/// calling test.
+fn children(name: &str, body: impl FnOnce()) -> Vec<Output> {
+    run_if_child(name, body);
+    on_each_backend(name).into_iter().map(output_of).collect()
+}
+
+/// [`children`] for a test of io_uring itself; `None` where that cannot be used.
+fn with_io_uring(name: &str, body: impl FnOnce()) -> Option<Output> {
+    run_if_child(name, body);
+    (!unusable(name)).then(|| output_of(command(name)))
+}
+
+fn run_if_child(name: &str, body: impl FnOnce()) {
     if in_child(name) {
         body();
         std::process::exit(0);
     }
-    if unusable(name) {
-        return None;
-    }
-    Some(command(name).output().expect("this binary can be started"))
+}
+
+fn output_of(mut command: Command) -> Output {
+    command.output().expect("this binary can be started")
 }
 
 /// This binary, about to run the test `name` alone as the child.
@@ -75,17 +109,17 @@ fn command(name: &str) -> Command {
     command
 }
 
-/// As [`child`], and the process must succeed.
+/// As [`children`], and the processes must succeed.
 fn isolated(name: &str, body: impl FnOnce()) {
-    if let Some(output) = child(name, body) {
-        assert!(
-            output.status.success(),
-            "{name}: {}\n{}{}",
-            output.status,
-            text(&output.stdout),
-            text(&output.stderr)
-        );
+    for (run, output) in children(name, body).iter().enumerate() {
+        succeeded(&format!("{name}, backend {run}"), output);
     }
+}
+
+fn succeeded(name: &str, output: &Output) {
+    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    let status = output.status;
+    assert!(status.success(), "{name}: {status}\n{stdout}{stderr}");
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -161,27 +195,27 @@ fn an_error_on_one_core_stops_the_others_and_is_returned() {
 
 #[test]
 fn a_panic_in_a_task_aborts_the_process() {
-    let Some(output) = child("a_panic_in_a_task_aborts_the_process", || {
+    let outputs = children("a_panic_in_a_task_aborts_the_process", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             rt.spawn(async { panic!("a bug") });
             std::future::pending::<()>().await;
         });
-    }) else {
-        return;
-    };
-    let stderr = text(&output.stderr);
-    assert!(stderr.contains("a bug"), "{stderr}");
-    assert_eq!(
-        std::os::unix::process::ExitStatusExt::signal(&output.status),
-        Some(6),
-        "SIGABRT: {stderr}"
-    );
+    });
+    for output in outputs {
+        let stderr = text(&output.stderr);
+        assert!(stderr.contains("a bug"), "{stderr}");
+        assert_eq!(
+            std::os::unix::process::ExitStatusExt::signal(&output.status),
+            Some(6),
+            "SIGABRT: {stderr}"
+        );
+    }
 }
 
 #[test]
 fn a_core_may_end_while_its_tasks_use_the_disk() {
-    let Some(output) = child("a_core_may_end_while_its_tasks_use_the_disk", || {
+    let outputs = children("a_core_may_end_while_its_tasks_use_the_disk", || {
         let dir = data_dir();
         for _ in 0..40 {
             on_one_core(dir.path(), |rt, dir| async move {
@@ -200,10 +234,10 @@ fn a_core_may_end_while_its_tasks_use_the_disk() {
                 rt.sleep(Duration::from_micros(500)).await;
             });
         }
-    }) else {
-        return;
-    };
-    let stderr = text(&output.stderr);
-    assert!(output.status.success(), "{}: {stderr}", output.status);
-    assert!(!stderr.contains("panicked"), "{stderr}");
+    });
+    for output in outputs {
+        let stderr = text(&output.stderr);
+        assert!(output.status.success(), "{}: {stderr}", output.status);
+        assert!(!stderr.contains("panicked"), "{stderr}");
+    }
 }

@@ -1,7 +1,5 @@
 //! What people read when they cannot start a node, and how a running node holds its port and its directory.
 
-#![expect(unsafe_code, reason = "a seccomp filter has no safe wrapper")]
-
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
@@ -14,8 +12,10 @@ use kvstore::rt::uring::{
 };
 use signal_hook::consts::SIGTERM;
 
+use crate::durable::{fill, holds, zeroed};
 use crate::{
-    child, command, cpus, data_dir, free_addr, in_child, isolated, on_one_core, text, unusable,
+    command, cpus, data_dir, forbid_io_uring, free_addr, in_child, isolated, on_one_core,
+    succeeded, text, unusable, with_io_uring,
 };
 
 fn holder(error: StartError) -> Holder {
@@ -213,7 +213,7 @@ fn the_first_signal_asks_and_a_later_one_insists() {
 
 #[test]
 fn too_little_lockable_memory_is_named() {
-    let Some(output) = child("start::too_little_lockable_memory_is_named", || {
+    let Some(output) = with_io_uring("start::too_little_lockable_memory_is_named", || {
         let limit = std::process::id().to_string();
         let lowered = std::process::Command::new("prlimit")
             .args(["--memlock=65536:65536", "--pid", &limit])
@@ -239,51 +239,6 @@ fn too_little_lockable_memory_is_named() {
         "{stdout}{}",
         text(&output.stderr)
     );
-}
-
-/// Makes io_uring_setup fail for this thread with `errno`, as a container's seccomp profile does. With `entries`, only
-/// rings of that size fail.
-fn forbid_io_uring(errno: i32, entries: Option<u32>) {
-    let op = |code: u32, k: u32, jt: u8, jf: u8| libc::sock_filter {
-        code: u16::try_from(code).expect("16 bits"),
-        jt,
-        jf,
-        k,
-    };
-    let call = u32::try_from(libc::SYS_io_uring_setup).expect("small");
-    let (is_such, entries) = match entries {
-        Some(entries) => (libc::BPF_JEQ, entries),
-        None => (libc::BPF_JGE, 0),
-    };
-    let mut filter = [
-        // The first word that a filter sees is the number of the system call.
-        op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
-        op(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, call, 0, 3),
-        // The fifth is the call's first argument.
-        op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 16, 0, 0),
-        op(libc::BPF_JMP | is_such | libc::BPF_K, entries, 0, 1),
-        op(
-            libc::BPF_RET | libc::BPF_K,
-            libc::SECCOMP_RET_ERRNO | errno.unsigned_abs(),
-            0,
-            0,
-        ),
-        op(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, 0, 0),
-    ];
-    let program = libc::sock_fprog {
-        len: filter.len() as u16,
-        filter: filter.as_mut_ptr(),
-    };
-    // SAFETY: program and filter live across the calls; the kernel copies and checks them.
-    let done = unsafe {
-        libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
-            && libc::prctl(
-                libc::PR_SET_SECCOMP,
-                libc::SECCOMP_MODE_FILTER,
-                &raw const program,
-            ) == 0
-    };
-    assert!(done, "{}", std::io::Error::last_os_error());
 }
 
 #[test]
@@ -327,16 +282,18 @@ fn a_sandbox_without_io_uring_is_named() {
 #[test]
 fn a_second_ring_that_is_refused_is_told_of_once() {
     let name = "start::a_second_ring_that_is_refused_is_told_of_once";
-    isolated(name, || {
-        // That ring has 64 entries, two for each write; glommio's rings have more.
+    let output = with_io_uring(name, || {
+        // That ring has 64 entries; glommio's rings have another size.
         forbid_io_uring(libc::EPERM, Some(64));
         let dir = data_dir();
         on_one_core(dir.path(), |rt, dir| async move {
             let why = rt.ring_trouble().expect("there is no such ring");
             assert!(why.contains("not permitted"), "{why}");
             assert_eq!(rt.ring_trouble(), None);
-            let written = rt.replace(&dir.join("file"), b"bytes").await;
-            written.expect("it takes longer");
+            let file = zeroed(&rt, &dir.join("file"), 1).await;
+            fill(&file, 0, 7).await;
+            assert!(holds(&rt, &dir.join("file"), 1, 7).await);
         });
     });
+    output.iter().for_each(|output| succeeded(name, output));
 }

@@ -31,7 +31,7 @@ use crate::load::tally::{Op, Tally};
 use crate::load::template::Template;
 use crate::remote::{HTTPS, once, resolve, split_scheme};
 use crate::rt::stop::Stop;
-use crate::rt::{plain, uring};
+use crate::rt::{linux, plain};
 
 /// Exit code when more requests failed than allowed, or none ended.
 const EXIT_FAILED: u8 = 3;
@@ -61,7 +61,7 @@ pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
 
 fn measure(mut wanted: Wanted, argv: &[String]) -> Result<ExitCode, StartError> {
     wanted.reports.check_files()?;
-    let cpus = uring::available_cpus()?.len();
+    let cpus = linux::available_cpus()?.len();
     tls::trust(wanted.urls.iter().map(|url| &url.authority))?;
     let (targets, absent) = targets(&wanted)?;
     for warning in &absent {
@@ -72,7 +72,7 @@ fn measure(mut wanted: Wanted, argv: &[String]) -> Result<ExitCode, StartError> 
     let token = token(&wanted)?;
     wanted.plan.fields.push_str(&token);
     let stop = Stop::default();
-    uring::raise_on_signals(&stop, || {}, FAREWELL).map_err(|error| {
+    linux::raise_on_signals(&stop, || {}, FAREWELL).map_err(|error| {
         StartError::new(format!("cannot watch for signals: {error}"), "try again")
     })?;
     let loaded = match wanted.plan.loaded {

@@ -19,7 +19,7 @@ use crate::cli::stopped::{self, Stopped};
 use crate::cluster::ring::Topology;
 use crate::node::client::rows::{put_last_line, put_line};
 use crate::rt::early::{self, Appended};
-use crate::rt::{Rt, uring};
+use crate::rt::{Rt, linux};
 use crate::store::format::Owner;
 use crate::store::rescue::{self, Tree};
 
@@ -68,7 +68,7 @@ pub(super) fn export(mut export: Export, how: How) -> Result<(), StartError> {
 }
 
 fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
-    uring::preflight()?;
+    linux::prepare_process();
     let held = export.dirs.iter().map(|dir| Stopped::open(dir));
     let held = held.collect::<Result<Vec<_>, _>>()?;
     let mut trees = Vec::new();

@@ -14,9 +14,9 @@ use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::line::{Answered, Line, Trouble};
 use crate::remote::{Request, Server, resolve};
+use crate::rt::linux::random_u64;
 use crate::rt::plain::Clock;
 use crate::rt::tls::is_tls_failure;
-use crate::rt::uring::random_u64;
 
 /// The first and the longest pause before a request is repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(20);

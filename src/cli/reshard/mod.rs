@@ -26,7 +26,7 @@ use super::{StartError, damage, help, say};
 use crate::base::limits::SHARDS_MAX;
 use crate::node::backups::LABEL;
 use crate::rt::plain::wall_ms;
-use crate::rt::{early, uring};
+use crate::rt::{early, linux};
 use crate::store::unreadable::Unreadable;
 
 const USAGE: &str = "kvstore reshard -shards N [-q] DIR OUT\n\n\
@@ -80,9 +80,9 @@ pub(super) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result<ExitCod
     identity::check_not_resharded(&dir).map_err(failed)?;
     let identity = intact_identity(&stopped)?;
     let names = early::list(&dir).map_err(io_failure(&dir))?;
-    uring::preflight().map_err(|error| failed(error.into()))?;
+    linux::prepare_process();
     mark_incomplete(&out).map_err(io_failure(&out))?;
-    let _lock = uring::lock_dir(&out).map_err(|error| failed(error.into()))?;
+    let _lock = linux::lock_dir(&out).map_err(|error| failed(error.into()))?;
     let plan = Plan {
         marker: (!is_unused_backup(&names)).then(|| marker_text(&out, shards)),
         dir,
@@ -149,7 +149,7 @@ fn damaged(dir: &Path, place: &str) -> StartError {
 
 fn io_failure(path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
     move |error| {
-        let hint = uring::remedy(error.kind());
+        let hint = linux::remedy(error.kind());
         failed(StartError::new(
             format!("{}: {error}", path.display()),
             hint,

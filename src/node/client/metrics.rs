@@ -14,6 +14,7 @@ use crate::base::durations::Durations;
 use crate::node::counters::{METRICS, Metric, READS_PER_TIMED, Snapshot};
 use crate::node::router::survey::{MembersStatus, NodeStatus};
 use crate::node::sight::Sight;
+use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
 /// In JSON, by [`Metric`].
@@ -327,6 +328,11 @@ pub(super) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     for (name, value) in NAMES.iter().zip(status.sum.values()) {
         out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
     }
+    if let Some(backend) = status.backend {
+        // Every value of this object is a number, which readers may rely on.
+        let io_uring = u8::from(backend == Backend::IoUring);
+        out.extend_from_slice(format!("\"io_uring\":{io_uring},").as_bytes());
+    }
     let (cores, shards, uptime) = (status.cores, status.shards, status.uptime.as_secs());
     out.extend_from_slice(
         format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes(),
@@ -387,6 +393,11 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
         "The running program.",
         [(&*version, 1.0)],
     );
+    if let Some(backend) = status.backend {
+        let backend = label("backend", &backend.to_string());
+        let help = "The I/O backend that the node runs on.";
+        put(out, "kvstore_io_backend_info", help, [(&*backend, 1.0)]);
+    }
 }
 
 fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
@@ -521,6 +532,7 @@ mod tests {
                     .map(|(name, node)| (NodeId(node), name.to_owned()))
                     .collect(),
             }),
+            backend: Some(Backend::Epoll),
             usage: Some(Usage::default()),
         }
     }
@@ -542,7 +554,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"epoch\":0,\"moved_bytes\":0,\"moving_bytes\":0,\"cleaning_bytes\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
+            text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"epoch\":0,\"moved_bytes\":0,\"moving_bytes\":0,\"cleaning_bytes\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"io_uring\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
             "{text}"
         );
     }

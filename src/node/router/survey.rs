@@ -12,6 +12,7 @@ use crate::node::counters::{Metric, Snapshot};
 use crate::node::mailbox::{Asker, Job, Place};
 use crate::node::mesh::{Ask, Failure, Reply};
 use crate::node::sight::View;
+use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
 /// How long a question about the node's health waits for its other cores: a disk may hold one for hours.
@@ -65,6 +66,8 @@ pub(crate) struct NodeStatus {
     pub uptime: Duration,
     pub wall_ms: u64,
     pub stopping: bool,
+    /// `None` in simulation.
+    pub backend: Option<Backend>,
     /// `None`: the node is alone.
     pub members: Option<MembersStatus>,
     /// Only for [`Purpose::Exposition`] and for a census.
@@ -194,6 +197,7 @@ impl Router {
             shards: self.shards.owners.shards(),
             uptime: rt.now().since(self.started),
             wall_ms: rt.wall_ms(),
+            backend: rt.backend(),
             stopping: rt.stop().is_raised(),
             members,
             usage: matches!(to.purpose(), None | Some(Purpose::Exposition))

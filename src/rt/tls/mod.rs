@@ -6,7 +6,7 @@
 //! session       one connection: plain bytes <-> records, over any socket that does not block
 //! ```
 //!
-//! `uring::secured` puts sessions under a core's sockets, `plain::net` under those of commands. The simulator has none.
+//! `linux::secured` puts sessions under a core's sockets, `plain::net` under those of commands. The simulator has none.
 //! Reasons: docs/decisions/0016-tls.md.
 
 mod certificate;

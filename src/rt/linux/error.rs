@@ -20,7 +20,7 @@ pub enum StartError {
     Memlock { limit: u64, need: u64 },
     /// The limit of open files is too low.
     Descriptors { limit: u64, need: u64 },
-    /// /sys is not mounted: the disk's properties are read from there.
+    /// No longer returned: a node starts without /sys. The variant stays because it was released.
     NoSysfs,
     /// The affinity mask could not be read, or a core could not be placed.
     Cpu { cpu: usize, why: String },
@@ -37,7 +37,7 @@ pub enum StartError {
     },
     /// The data directory cannot be created or written.
     DirUnusable { dir: PathBuf, why: io::Error },
-    /// Files there cannot be read past the page cache.
+    /// No longer returned: a node falls back to buffered I/O. The variant stays because it was released.
     NoDirectIo {
         dir: PathBuf,
         file_system: String,

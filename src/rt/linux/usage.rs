@@ -47,6 +47,11 @@ pub fn space(path: &Path) -> io::Result<Space> {
     }
 }
 
+/// [`space`], unless the file system reports no size at all, which must not be taken for a full disk.
+pub(crate) fn known_space(path: &Path) -> Option<Space> {
+    space(path).ok().filter(|space| space.total_bytes > 0)
+}
+
 fn cpu() -> Duration {
     // SAFETY: an all-zero struct is valid and lives across the call, which cannot fail for this process.
     let used = unsafe {
@@ -66,9 +71,13 @@ fn resident_bytes() -> Option<u64> {
     let pages = std::fs::read("/proc/self/statm").ok()?;
     let pages = String::from_utf8(pages).ok()?;
     let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * memory_page_bytes() as u64)
+}
+
+/// The size of a page of memory: 4, 16 or 64 KiB on arm64.
+pub(super) fn memory_page_bytes() -> usize {
     // SAFETY: no pointers; the page size is always known.
-    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
-    Some(pages * page_bytes.unsigned_abs())
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }
 
 /// The size of the folder is the number of its entries. Counting them would hold up a core for milliseconds when there

@@ -23,11 +23,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use super::error::{Holder, StartError};
-use super::{file, preflight};
-use crate::base::limits::DISK_PAGE_BYTES;
-
-/// The first bytes every executor reads (see `cores::prove_direct_io`).
-pub(super) const PROBE: [u8; DISK_PAGE_BYTES] = [b'k'; DISK_PAGE_BYTES];
+use super::paths;
 
 /// The name of an address' door begins with this.
 const DOOR: &str = "kvstore-";
@@ -201,12 +197,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
         dir: dir.to_owned(),
         why,
     };
-    file::create_dir(dir).map_err(unusable)?;
-    preflight::probe_direct_io(dir).map_err(|why| StartError::NoDirectIo {
-        dir: dir.to_owned(),
-        file_system: preflight::file_system(dir),
-        why: why.to_string(),
-    })?;
+    paths::create_dir(dir).map_err(unusable)?;
     let path = dir.join("LOCK");
     let mut how = OpenOptions::new();
     how.read(true).write(true).create(true).truncate(false);
@@ -284,27 +275,6 @@ fn takes_no_writes(error: &io::Error) -> bool {
     ];
     kinds.contains(&error.kind())
         || matches!(error.raw_os_error(), Some(libc::EBADF | libc::EINVAL))
-}
-
-/// Creates the directory and `tmp/probe` in it, a page of known bytes on stable storage. One that is there will do.
-pub(super) fn write_probe(dir: &Path) -> Result<PathBuf, StartError> {
-    let write = || {
-        let dir = std::path::absolute(dir)?;
-        let tmp = dir.join("tmp");
-        file::create_dir(&tmp)?;
-        let path = tmp.join("probe");
-        if file::read_whole(&path).is_ok_and(|bytes| bytes == PROBE) {
-            return Ok(path);
-        }
-        let mut probe = File::create(&path)?;
-        probe.write_all(&PROBE)?;
-        probe.sync_all()?;
-        Ok(path)
-    };
-    write().map_err(|why| StartError::DirUnusable {
-        dir: dir.to_owned(),
-        why,
-    })
 }
 
 /// The holder named in a LOCK file. Its command line can be looked up only on its own machine (a container counts as

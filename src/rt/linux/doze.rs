@@ -6,9 +6,9 @@
 //!                                     └─ over ─▶ park in the executor
 //! ```
 //!
-//! A park and its wake-up cost a dozen system calls (two rings are linked, two timers cancelled and set, a barrier sent
-//! to all CPUs); a doze costs one. Under load the next request is a few microseconds away, so most waits end here, and
-//! the CPU idles meanwhile.
+//! Under glommio, a park and its wake-up cost a dozen system calls (two rings are linked, two timers cancelled and set,
+//! a barrier sent to all CPUs); a doze costs one. Under load the next request is a few microseconds away, so most waits
+//! end here, and the CPU idles meanwhile.
 //!
 //! A doze begins awake, polling, where its end is near: to sleep and be woken takes longer, and costs both sides more
 //! CPU time (docs/decisions/0010-awake.md):
@@ -21,25 +21,19 @@
 //!
 //! What would wake the executor from its sleep, and how a doze deals with it:
 //! - sockets: they are in the set.
-//! - durable writes and short reads: they have a ring of their own, which is in the set (`durable.rs`). The kernel
-//!   finishes most of them on this thread, which it interrupts for that; the rest make the ring readable.
-//! - other disk operations: while one is in flight the core does not doze (`turn.rs`). Its end would interrupt the doze
-//!   too, unless a kernel worker did the work: that only fills a ring which is in no set.
+//! - reads and writes of the io_uring backend: the core's ring is in the set (`uring/ring.rs`). The kernel finishes most
+//!   of them on this thread, which it interrupts for that; the rest make the ring readable.
+//! - calls on the I/O threads: each rings the [`Alarm`] when it has finished (`io_threads.rs`).
 //! - other cores: they wake whatever waker is registered, which here is an [`Alarm`]: a flag if this core is awake, and
 //!   an eventfd in the set if it sleeps.
-//! - timers of other tasks, the blocking thread, pings of the watchdog: late by at most two dozes (`turn.rs`), because
+//! - timers of other tasks and pings of the watchdog: late by at most two dozes (`turn.rs`), because
 //!   a doze that brings nothing is followed by a park, an interrupted one by a turn (or, while the ring is
 //!   busy, by another doze), and none begins when the reactor is due for a turn.
 
-#![expect(unsafe_code, reason = "eventfd has no safe wrapper")]
-
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Wake;
 use std::time::{Duration, Instant};
 
+use super::alarm::Alarm;
 use crate::rt::epoll::Epoll;
 
 /// How long a doze may stay awake for the disk: twice what a healthy one takes, and little for a slow one.
@@ -118,56 +112,6 @@ impl Habit {
     }
 }
 
-/// Wakes a dozing core, from any thread.
-pub(super) struct Alarm {
-    /// For the epoll set: edge-triggered, so that nobody has to read it.
-    pub(super) fd: OwnedFd,
-    /// Rung since [`Alarm::listen`].
-    rung: AtomicBool,
-    /// Only a core that sleeps needs the eventfd, which costs the waker a system call; one that is awake looks at
-    /// `rung`.
-    asleep: AtomicBool,
-}
-
-impl Alarm {
-    pub(super) fn new() -> io::Result<Alarm> {
-        // SAFETY: no pointers; a fresh descriptor is returned or -1.
-        let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Alarm {
-            // SAFETY: just created, owned by nobody else.
-            fd: unsafe { OwnedFd::from_raw_fd(fd) },
-            rung: AtomicBool::new(false),
-            asleep: AtomicBool::new(false),
-        })
-    }
-
-    /// Forgets earlier rings. After this, the condition waited for must be checked once more.
-    pub(super) fn listen(&self) {
-        self.rung.store(false, Ordering::SeqCst);
-    }
-
-    fn is_rung(&self) -> bool {
-        self.rung.load(Ordering::SeqCst)
-    }
-}
-
-impl Wake for Alarm {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.rung.store(true, Ordering::SeqCst);
-        if self.asleep.load(Ordering::SeqCst) {
-            // SAFETY: eight bytes of a live value. It fails only when the counter is full, and then it has rung.
-            unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
-        }
-    }
-}
-
 /// How a doze ended.
 #[derive(Debug)]
 pub(super) enum Dozed {
@@ -197,13 +141,8 @@ pub(super) fn doze(alarm: &Alarm, set: &mut Epoll, awake: Duration, asleep: Dura
             }
         }
     }
-    alarm.asleep.store(true, Ordering::SeqCst);
-    let dozed = match alarm.is_rung() {
-        true => Dozed::Rung,
-        false => sleep(set, asleep),
-    };
-    alarm.asleep.store(false, Ordering::SeqCst);
-    dozed
+    let slept = alarm.sleep_unless_rung(|| sleep(set, asleep));
+    slept.unwrap_or(Dozed::Rung)
 }
 
 /// Sleeps until the set has events, for at most `pause`.
@@ -220,6 +159,7 @@ fn sleep(set: &mut Epoll, pause: Duration) -> Dozed {
 mod tests {
     use super::*;
     use crate::rt::epoll::{EDGE, READABLE};
+    use std::sync::Arc;
     use std::task::Waker;
 
     fn set_with(alarm: &Alarm) -> Epoll {
@@ -261,10 +201,10 @@ mod tests {
         let ringer = std::thread::spawn({
             let alarm = Arc::clone(&alarm);
             move || {
-                while !alarm.asleep.load(Ordering::SeqCst) {
+                while !alarm.is_asleep() {
                     std::thread::yield_now();
                 }
-                alarm.wake();
+                alarm.ring();
             }
         });
         alarm.listen();

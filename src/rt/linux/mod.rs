@@ -1,34 +1,38 @@
-//! The real machine: one pinned glommio executor per core, with a nested epoll set for its sockets.
+//! The real machine: one pinned executor per core, with an epoll set for its sockets and a few threads for its blocking
+//! calls. The executor is glommio's, or our own where io_uring cannot be used (`backend.rs`).
 //!
 //! ```text
-//! preflight ──> locks ──> cores::run ──> one thread per CPU ──> body(Rt, seed)
-//!  limits,       port,     membarrier,    read probe, heartbeat   the node
-//!  io_uring      folder    probe file
-//!                                └──> watchdog thread: pings, revives, aborts
+//! prepare_process ──> locks ──> Cores::start ──> Cores::run ──> body(Rt, seed) on each core
+//!  limits, signals    port,     backend,            │
+//!                     folder    direct I/O          └──> watchdog thread: pings, revives, aborts
 //! signals thread: SIGTERM, SIGINT ──> Stop
 //! ```
-//!
-//! Invariants (the reasons are in docs/decisions/0001-nested-epoll.md and 0002-yields.md): one task queue per executor,
-//! no `Latency::Matters`, no glommio TCP, preemption timer of an hour, every yield goes through the reactor. Each of
-//! them closes one way for glommio 0.9.0 to sleep although there is work.
 
+mod alarm;
+mod backend;
 mod bus;
+mod cgroup;
 mod cores;
+mod direct_io;
 mod doze;
-mod durable;
+mod epoll_executor;
 mod error;
 mod file;
 mod heap;
+mod in_flight;
+mod io_threads;
 mod line;
 mod locks;
-mod memory;
+mod mapped;
 mod net;
+mod panics;
+mod paths;
 mod preflight;
 mod secured;
 mod signals;
 mod turn;
+mod uring;
 mod usage;
-mod waiting;
 mod watchdog;
 
 use std::cell::Cell;
@@ -42,29 +46,40 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+pub(crate) use backend::Backend;
+pub(crate) use cgroup::{CpuQuota, cpu_quota, memory_high};
+pub use cgroup::{Memory, memory};
+pub(crate) use cores::Cores;
 pub use cores::{RunError, run, run_offline, run_unwatched};
+pub(in crate::rt) use direct_io::Buf;
 pub use error::{Holder, StartError, remedy};
-pub(in crate::rt) use file::{Buf, File, Mapped};
+pub(in crate::rt) use file::File;
 pub use heap::keep_little;
 pub use locks::{
     CpuClaim, DirLock, PortClaim, await_port, claim_cpu, claim_port, hold_stopped, lock_dir,
 };
-pub use memory::{Memory, memory};
+pub(in crate::rt) use mapped::Mapped;
 pub(in crate::rt) use net::{Detached, Net};
+pub(crate) use preflight::prepare_process;
 pub use preflight::{available_cpus, check_descriptors, file_system, preflight, random_u64};
 pub(in crate::rt) use secured::{Encrypted, Secured};
 pub use signals::raise_on_signals;
+pub(crate) use uring::check_io_uring;
+pub(crate) use usage::known_space;
 pub use usage::space;
 pub(in crate::rt) use usage::{file_bytes_max, usage};
 
 use super::file::Mode;
-use super::plain::{self, Clock};
+use super::plain;
 use super::room::Room;
 use super::stop::Stop;
 use super::visits::Visits;
 use crate::base::time::Instant;
-use durable::Ring;
-use heap::Heap;
+use alarm::Alarm;
+use cores::{Resources, Shared};
+use in_flight::InFlight;
+use io_threads::{IoThreads, Queue};
+use uring::Ring;
 use watchdog::Pulse;
 
 /// How long a file waits for a descriptor, and how often it looks for one.
@@ -76,50 +91,62 @@ const OPEN_PAUSE: Duration = Duration::from_millis(5);
 pub(in crate::rt) struct Core(Rc<Inner>);
 
 struct Inner {
-    index: usize,
-    started: Clock,
-    stop: Stop,
-    pulse: Arc<Pulse>,
-    heap: Heap,
-    room: Room,
+    own: Resources,
+    shared: Shared,
     visits: Visits,
-    /// For durable writes and short reads. The error: why the kernel gives no second ring; glommio's is used then.
-    ring: io::Result<Rc<Ring>>,
+    in_flight: InFlight,
+    /// `None` with the epoll backend. An error says why the kernel gives no ring beside glommio's; the I/O threads then
+    /// read and write.
+    ring: Option<io::Result<Ring>>,
     /// When the reactor last turned, as far as this core's loop has seen.
     turned: Cell<Instant>,
-    /// When [`Core::give_way`] last submitted durable writes.
-    told: Cell<Instant>,
-    /// Set when the body has returned: from then on no blocking call may start (see [`Core::finish`]).
-    closing: Cell<bool>,
+    /// When [`Core::give_way`] last submitted to the ring.
+    submitted: Cell<Instant>,
 }
 
 impl Core {
-    fn new(plan: &cores::Shares) -> Core {
-        Core(Rc::new(Inner {
-            index: plan.index,
-            started: plan.started,
-            stop: plan.stop.clone(),
-            pulse: Arc::clone(&plan.pulse),
-            heap: plan.heap.clone(),
-            room: plan.room.clone(),
+    /// Called by the first task of the core's executor.
+    fn start(own: Resources, shared: Shared) -> Core {
+        let core = Core(Rc::new(Inner {
+            ring: (shared.backend == Backend::IoUring).then(Ring::new),
+            own,
+            shared,
             visits: Visits::default(),
-            ring: Ring::new().map(Rc::new),
+            in_flight: InFlight::default(),
             turned: Cell::new(Instant(0)),
-            told: Cell::new(Instant(0)),
-            closing: Cell::new(false),
-        }))
+            submitted: Cell::new(Instant(0)),
+        }));
+        core.backend().spawn(Arc::clone(&core.0.own.pulse).beat());
+        let reaper = core.clone();
+        core.spawn(async move {
+            if let Some(ring) = reaper.ring() {
+                ring.reap_for_absent_loop().await;
+            }
+        });
+        core
     }
 
-    /// Why this core has no ring for durable writes, if it has none. Returned only once per process: the reason is the
-    /// same on all cores.
+    /// Called once the body has returned. Blocks until the disk operations that other tasks have begun have ended.
+    fn finish(&self) {
+        self.pulse().finish();
+        self.ring().inspect(|ring| ring.drain());
+        self.io_threads().stop();
+    }
+
+    pub(in crate::rt) fn backend(&self) -> Backend {
+        self.0.shared.backend
+    }
+
+    /// Why this core of the io_uring backend has no ring for files, if it has none. Returned only once per process: the
+    /// reason is the same on all cores.
     pub(in crate::rt) fn ring_trouble(&self) -> Option<String> {
         static TOLD: AtomicBool = AtomicBool::new(false);
-        let error = self.0.ring.as_ref().err()?;
+        let error = self.0.ring.as_ref()?.as_ref().err()?;
         (!TOLD.swap(true, Ordering::Relaxed)).then(|| error.to_string())
     }
 
     pub(in crate::rt) fn room(&self) -> &Room {
-        &self.0.room
+        &self.0.shared.room
     }
 
     pub(in crate::rt) fn visits(&self) -> &Visits {
@@ -127,15 +154,15 @@ impl Core {
     }
 
     pub(in crate::rt) fn trim_heap(&self) {
-        self.0.heap.trim();
+        self.0.shared.heap.trim();
     }
 
     pub(in crate::rt) fn core(&self) -> usize {
-        self.0.index
+        self.0.own.index
     }
 
     pub(in crate::rt) fn now(&self) -> Instant {
-        self.0.started.now()
+        self.0.shared.started.now()
     }
 
     pub(in crate::rt) fn wall_ms(&self) -> u64 {
@@ -148,51 +175,40 @@ impl Core {
 
     pub(in crate::rt) async fn sleep(&self, pause: Duration) {
         let _impatient = turn::Impatient::sleeper(pause);
-        let mut timer = glommio::timer::Timer::new(pause);
-        let mut pended = false;
-        std::future::poll_fn(|cx| {
-            let polled = std::pin::Pin::new(&mut timer).poll(cx).map(|_| ());
-            pended |= polled.is_pending();
-            polled
-        })
-        .await;
-        // A short pause may be over at the first poll (it was zero, or the thread lost its CPU): then the reactor has
-        // not been visited.
-        if !pended {
-            self.yield_now().await;
-        }
+        self.backend().sleep(pause).await;
     }
 
     pub(in crate::rt) async fn yield_now(&self) {
         if let Some(ring) = self.ring() {
             ring.submit();
         }
-        turn::Turn::default().await;
+        let _impatient = turn::Impatient::new();
+        self.backend().reactor_turn().await;
     }
 
     pub(in crate::rt) async fn give_way(&self, crowd: bool) {
         turn::Pass::default().await;
-        // Gives the CPU to kernel workers that write or flush: on a busy CPU they would wait for the next tick.
-        if turn::is_under_way() || self.ring().is_some_and(|ring| ring.is_writing()) {
+        // Gives the CPU to the threads that read, write or flush: on a busy CPU they would wait for the next tick.
+        if self.in_flight().needs_other_threads() {
             std::thread::yield_now();
         }
         let now = self.now();
         // A crowd's writes are submitted together, but none waits for long.
-        if (!crowd || now.since(self.0.told.get()) >= turn::INTERVAL_MAX)
+        if (!crowd || now.since(self.0.submitted.get()) >= turn::INTERVAL_MAX)
             && let Some(ring) = self.ring()
         {
             ring.submit();
-            self.0.told.set(now);
+            self.0.submitted.set(now);
         }
-        if self.is_overdue_at(now) || !crowd && turn::is_awaited() {
+        if self.is_overdue_at(now) {
             self.turn_reactor().await;
         }
     }
 
-    /// [`Core::yield_now`] for the loop that owns the sockets, with the bookkeeping of `turn.rs`.
+    /// [`Core::yield_now`] for the loop that owns the sockets, which keeps track of the reactor's turns.
     async fn turn_reactor(&self) {
-        turn::begin();
-        turn::Turn::default().await;
+        self.io_threads().clear_completions();
+        self.backend().reactor_turn().await;
         self.note_turn();
     }
 
@@ -203,6 +219,7 @@ impl Core {
 
     fn is_overdue_at(&self, now: Instant) -> bool {
         now.since(self.0.turned.get()) >= turn::interval_max()
+            || self.io_threads().has_completions()
     }
 
     /// Notes that the reactor has turned.
@@ -211,18 +228,18 @@ impl Core {
     }
 
     pub(in crate::rt) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let task = turn::counted(cores::abort_on_panic(task));
-        glommio::spawn_local(task).detach();
+        let task = turn::counted(panics::abort_on_panic(task));
+        self.backend().spawn(task);
     }
 
     pub(in crate::rt) fn stop(&self) -> &Stop {
-        &self.0.stop
+        &self.0.shared.stop
     }
 
     pub(in crate::rt) async fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
         let until = self.now() + OPENS_WITHIN;
         loop {
-            match File::open(path, mode, self.ring()).await {
+            match File::open(self, path, mode).await {
                 // Files that were dropped are closed soon.
                 Err(error) if error.kind() == ErrorKind::ResourceBusy && self.now() < until => {
                     self.sleep(OPEN_PAUSE).await;
@@ -233,92 +250,107 @@ impl Core {
     }
 
     pub(in crate::rt) async fn map(&self, path: &Path) -> io::Result<Mapped> {
-        let path = path.to_path_buf();
-        self.blocking(move || Mapped::open(&path)).await
+        let (path, is_buffered) = (path.to_owned(), !self.has_direct_io());
+        self.on_paths(move || Mapped::open(&path, is_buffered))
+            .await
     }
 
     pub(in crate::rt) async fn read_whole(&self, path: &Path) -> io::Result<Vec<u8>> {
         let path = path.to_owned();
-        self.blocking(move || file::read_whole(&path)).await
+        self.on_paths(move || paths::read_whole(&path)).await
     }
 
     pub(in crate::rt) async fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let (path, bytes) = (path.to_owned(), bytes.to_owned());
-        self.blocking(move || file::replace(&path, &bytes)).await
+        self.on_paths(move || paths::replace(&path, &bytes)).await
     }
 
     pub(in crate::rt) async fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let dir = dir.to_owned();
-        self.blocking(move || file::list(&dir)).await
+        self.on_paths(move || paths::list(&dir)).await
     }
 
     pub(in crate::rt) async fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
-        self.blocking(move || file::create_dir(&dir)).await
+        self.on_paths(move || paths::create_dir(&dir)).await
     }
 
     pub(in crate::rt) async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (from.to_owned(), to.to_owned());
-        self.blocking(move || file::rename(&from, &to)).await
+        self.on_paths(move || paths::rename(&from, &to)).await
     }
 
     pub(in crate::rt) async fn exchange_dirs(&self, one: &Path, other: &Path) -> io::Result<()> {
         let (one, other) = (one.to_owned(), other.to_owned());
-        self.blocking(move || file::exchange(&one, &other)).await
+        self.on_paths(move || paths::exchange(&one, &other)).await
     }
 
     pub(in crate::rt) async fn remove(&self, path: &Path) -> io::Result<()> {
         let path = path.to_owned();
-        self.blocking(move || file::remove(&path)).await
+        self.on_paths(move || paths::remove(&path)).await
     }
 
     pub(in crate::rt) async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (from.to_owned(), to.to_owned());
-        self.blocking(move || file::link(&from, &to)).await
+        // A copy takes long, and must not hold up the operations on other names.
+        let link = move || paths::link_or_copy(&from, &to);
+        self.blocking(Queue::Data, link).await
     }
 
     pub(in crate::rt) async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
-        self.blocking(move || file::remove_dir(&dir)).await
+        self.on_paths(move || paths::remove_dir(&dir)).await
     }
 
     pub(in crate::rt) async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = dir.to_owned();
-        self.blocking(move || file::sync_dir(&dir)).await
+        self.on_paths(move || paths::sync_dir(&dir)).await
     }
 
     pub(in crate::rt) fn net(&self, listen: &[SocketAddr]) -> io::Result<Net> {
         Net::new(self.clone(), listen)
     }
 
-    /// Runs `call` on this core's only blocking thread, which takes calls in order.
-    async fn blocking<T: Send + 'static>(
+    /// Runs `call` on the I/O thread that takes operations on names in order.
+    async fn on_paths<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        if self.0.closing.get() {
-            std::future::pending::<()>().await;
-        }
-        let _impatient = turn::Impatient::new();
-        // A panic would end glommio's blocking thread and leave every later caller waiting for ever.
-        glommio::executor()
-            .spawn_blocking(cores::abort_on_panic_in(call))
-            .await
+        self.blocking(Queue::Paths, call).await
     }
 
-    /// Called once the body has returned. glommio's blocking thread panics when it finds its executor gone, so this
-    /// waits until it is idle: it works in order, so an empty call is answered after all others.
-    async fn finish(&self) {
-        self.0.closing.set(true);
-        glommio::executor().spawn_blocking(|| ()).await;
+    /// Runs `call` on one of this core's I/O threads.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        queue: Queue,
+        call: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let _counted = self.in_flight().on_thread();
+        self.io_threads().run(queue, call).await
     }
 
-    fn ring(&self) -> Option<&Rc<Ring>> {
-        self.0.ring.as_ref().ok()
+    fn has_direct_io(&self) -> bool {
+        self.0.shared.has_direct_io
+    }
+
+    fn ring(&self) -> Option<&Ring> {
+        self.0.ring.as_ref()?.as_ref().ok()
+    }
+
+    fn io_threads(&self) -> &IoThreads {
+        &self.0.own.io_threads
+    }
+
+    fn in_flight(&self) -> &InFlight {
+        &self.0.in_flight
+    }
+
+    fn alarm(&self) -> &Arc<Alarm> {
+        &self.0.own.alarm
     }
 
     fn pulse(&self) -> &Pulse {
-        &self.0.pulse
+        &self.0.own.pulse
     }
 }
 
@@ -329,4 +361,13 @@ fn until(core: &Core, then: Instant) -> Duration {
 
 fn ready_if(done: bool) -> Poll<()> {
     if done { Poll::Ready(()) } else { Poll::Pending }
+}
+
+fn again_if_interrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            done => return done,
+        }
+    }
 }

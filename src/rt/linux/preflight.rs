@@ -1,4 +1,4 @@
-//! Checks and settings before the first executor: whatever glommio would answer with a panic or an obscure error.
+//! Limits and facts of the machine, which are checked and set before the first core starts.
 
 #![expect(
     unsafe_code,
@@ -7,24 +7,25 @@
 
 use std::io;
 use std::os::fd::RawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::error::StartError;
+use super::uring::check_io_uring;
 
-/// glommio refuses to start below this, even for root.
-const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
-/// Each executor registers its I/O memory in three rings, and the kernel counts it each time.
-const RINGS: u64 = 3;
-const IO_MEMORY_BYTES_MIN: u64 = 64 << 10;
-const IO_MEMORY_BYTES_MAX: u64 = 4 << 20;
 /// What new files and folders never allow: writing by the group, and anything by other users.
 const UMASK: libc::mode_t = 0o027;
 
-/// Raises the limits this process may raise, ignores signals that would kill it for an ordinary error, and
-/// checks that io_uring can be used. Files that are made from now on are closed to other users of the machine: a token
-/// would keep nobody out who reads them. Call once, before any thread is started.
+/// Prepares the process for any backend, and checks that io_uring can be used. After an error the cores can still run,
+/// on the epoll backend. Call once, before any thread is started.
 pub fn preflight() -> Result<(), StartError> {
+    prepare_process();
+    check_io_uring()
+}
+
+/// Raises the limits this process may raise, and ignores signals that would kill it for an ordinary error. Files that
+/// are made from now on are closed to other users of the machine: a token would keep nobody out who reads them. Call
+/// once, before any thread is started.
+pub(crate) fn prepare_process() {
     // SAFETY: no pointers, cannot fail. The first call only asks what is in force.
     unsafe { libc::umask(libc::umask(UMASK) | UMASK) };
     for signal in [libc::SIGPIPE, libc::SIGXFSZ] {
@@ -32,17 +33,7 @@ pub fn preflight() -> Result<(), StartError> {
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
     raise_limit(libc::RLIMIT_NOFILE);
-    let memlock = raise_limit(libc::RLIMIT_MEMLOCK);
-    if memlock < MEMLOCK_BYTES_MIN {
-        return Err(StartError::Memlock {
-            limit: memlock,
-            need: MEMLOCK_BYTES_MIN,
-        });
-    }
-    if !Path::new("/sys/dev/block").is_dir() {
-        return Err(StartError::NoSysfs);
-    }
-    probe_io_uring()
+    raise_limit(libc::RLIMIT_MEMLOCK);
 }
 
 /// Descriptors that one core, and the process around the cores, keep open.
@@ -96,16 +87,26 @@ pub fn available_cpus() -> Result<Vec<usize>, StartError> {
         .collect())
 }
 
-/// Bytes of registered I/O memory for each of `cores` executors: as many as the limit on locked memory allows. If the
-/// kernel refuses the registration anyway, or a request does not fit, the heap is used instead.
-pub(super) fn io_memory_bytes(cores: usize) -> usize {
-    let locked = limit(libc::RLIMIT_MEMLOCK).rlim_cur;
-    let share = locked / (RINGS * cores.max(1) as u64);
-    let bytes = share.clamp(IO_MEMORY_BYTES_MIN, IO_MEMORY_BYTES_MAX);
-    usize::try_from(bytes - bytes % IO_MEMORY_BYTES_MIN).expect("at most 4 MiB")
+/// Ties the calling thread, and the threads that it starts, to `cpu`. In a sandbox that forbids the call, they run on
+/// any CPU.
+pub(super) fn pin_to(cpu: usize) -> Result<(), StartError> {
+    // SAFETY: an all-zero cpu_set_t is the empty set, the index is within it, and the kernel only reads it.
+    let result = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        if cpu < libc::CPU_SETSIZE as usize {
+            libc::CPU_SET(cpu, &mut set);
+        }
+        libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set)
+    };
+    let error = io::Error::last_os_error();
+    if result == 0 || matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) {
+        return Ok(());
+    }
+    let why = error.to_string();
+    Err(StartError::Cpu { cpu, why })
 }
 
-/// Without this the first sleep of the first executor takes 15 to 80 ms (the kernel waits for a grace period when other
+/// Without this the first sleep of the first glommio executor takes 15 to 80 ms (the kernel waits for a grace period when other
 /// threads exist). A failure costs no more than that.
 pub(super) fn register_membarrier() {
     const REGISTER_PRIVATE_EXPEDITED: i32 = 1 << 4;
@@ -127,23 +128,6 @@ pub fn random_u64() -> u64 {
     let count = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
     assert_eq!(count, 8, "getrandom exists since Linux 3.17 and delivers");
     u64::from_ne_bytes(bytes)
-}
-
-/// Returns an error if files in `dir` cannot be opened for direct I/O. Leaves nothing behind: the file has no name. A
-/// file system without nameless files passes here, and is tested when the cores start.
-pub(super) fn probe_direct_io(dir: &Path) -> io::Result<()> {
-    #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-    let open = |flags| {
-        std::fs::OpenOptions::new()
-            .read(true)
-            .write(true)
-            .custom_flags(libc::O_TMPFILE | flags)
-            .open(dir)
-    };
-    match open(libc::O_DIRECT) {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) && open(0).is_ok() => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// The type of the file system `path` is on, as /proc/self/mountinfo names it.
@@ -170,7 +154,7 @@ pub fn file_system(path: &Path) -> String {
         )
 }
 
-/// Whether a write with RWF_DSYNC is durable on this device without a flush of its cache: the device has no volatile
+/// Whether a write with O_DSYNC is durable on this device without a flush of its cache: the device has no volatile
 /// cache, or writes through it when told to (FUA). False for a device that says nothing, which costs a flush at most.
 pub(super) fn writes_through(device: u64) -> bool {
     let numbers = format!("{}:{}", libc::major(device), libc::minor(device));
@@ -191,54 +175,16 @@ pub(super) fn limit(which: libc::__rlimit_resource_t) -> libc::rlimit {
     limit
 }
 
-/// Raises the soft limit to the hard one; returns the limit in force afterwards.
-fn raise_limit(which: libc::__rlimit_resource_t) -> u64 {
+/// Raises the soft limit to the hard one.
+fn raise_limit(which: libc::__rlimit_resource_t) {
     let mut wanted = limit(which);
     wanted.rlim_cur = wanted.rlim_max;
-    // SAFETY: the struct lives across the call. A refusal leaves the old limit, which is read below.
+    // SAFETY: the struct lives across the call. A refusal leaves the old limit.
     unsafe { libc::setrlimit(which, &raw const wanted) };
-    limit(which).rlim_cur
-}
-
-/// Asks the kernel for a ring itself: glommio would panic in its executor's thread.
-fn probe_io_uring() -> Result<(), StartError> {
-    // struct io_uring_params is 120 bytes of integers; all zero asks for a plain ring.
-    let mut params = [0u64; 15];
-    // SAFETY: the kernel reads and writes the 120 bytes; the result is a descriptor or -1.
-    let fd = unsafe { libc::syscall(libc::SYS_io_uring_setup, 2, params.as_mut_ptr()) };
-    if fd >= 0 {
-        // SAFETY: just created, owned by nobody else.
-        unsafe { libc::close(fd as i32) };
-        return Ok(());
-    }
-    let error = io::Error::last_os_error();
-    Err(match error.raw_os_error() {
-        Some(libc::ENOSYS) => StartError::IoUringMissing {
-            kernel: words("/proc/sys/kernel/osrelease"),
-        },
-        Some(libc::EPERM | libc::EACCES) => {
-            match words("/proc/sys/kernel/io_uring_disabled").parse() {
-                Ok(sysctl) if sysctl > 0 => StartError::IoUringDisabled { sysctl },
-                _ => StartError::IoUringForbidden {
-                    seccomp: seccomp_mode(),
-                },
-            }
-        }
-        _ => StartError::IoUringFailed(error),
-    })
-}
-
-fn seccomp_mode() -> u8 {
-    // Of this thread: filters are set per thread and inherited.
-    words("/proc/thread-self/status")
-        .lines()
-        .find_map(|line| line.strip_prefix("Seccomp:"))
-        .and_then(|mode| mode.trim().parse().ok())
-        .unwrap_or(0)
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-fn words(path: &str) -> String {
+pub(super) fn words(path: &str) -> String {
     std::fs::read(path)
         .map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned())
         .unwrap_or_default()
@@ -253,14 +199,5 @@ mod tests {
         assert_ne!(file_system(Path::new("/")), "an unknown file system");
         assert_eq!(file_system(Path::new("/proc/self")), "proc");
         assert!(!available_cpus().expect("the mask can be read").is_empty());
-    }
-
-    #[test]
-    fn io_memory_is_whole_slabs_within_its_bounds() {
-        for cores in [1, 2, 3, 48, 4096] {
-            let bytes = io_memory_bytes(cores) as u64;
-            assert!((IO_MEMORY_BYTES_MIN..=IO_MEMORY_BYTES_MAX).contains(&bytes));
-            assert!(bytes.is_multiple_of(IO_MEMORY_BYTES_MIN));
-        }
     }
 }

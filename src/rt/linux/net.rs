@@ -1,10 +1,10 @@
-//! Sockets of one core: an epoll set, parked inside the core's io_uring reactor.
+//! Sockets of one core: an epoll set, parked inside the core's executor. Both backends use it.
 //!
 //! ```text
-//! token  = a ticket of base::slots; LISTENER for all listeners, ALARM for that of doze.rs, RING for that of durable.rs
+//! token  = a ticket of base::slots; LISTENER for all listeners, ALARM for the core's alarm, RING for its ring
 //! poll   = epoll_wait(set, 256, 0 ms)   never sleeps
 //! park   = a doze (doze.rs) first; if it brings nothing:
-//!          POLL_ADD on a dup of the set's own descriptor, in glommio's ring; sleeps until it is readable
+//!          the executor sleeps until the set's own descriptor is readable
 //! ```
 //!
 //! To the caller readiness is a level: what it has not read is reported again. To the kernel it is an edge, for
@@ -24,14 +24,13 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use glommio::timer::Timer;
 use socket2::Socket;
 
-use super::doze::{AWAKE_FOR_DISK_MAX, Alarm, Dozed, Habit, doze};
+use super::doze::{AWAKE_FOR_DISK_MAX, Dozed, Habit, doze};
 use super::line::{Connection, Line};
 use super::turn;
-use super::waiting::{Waiting, wait};
-use super::{Core, preflight, until};
+use super::uring::Waiting;
+use super::{Core, again_if_interrupted, preflight, until};
 use crate::base::slots::Slots;
 use crate::base::time::Instant;
 use crate::rt::epoll::{BROKEN, EDGE, ENDED, Epoll, READABLE, WRITABLE};
@@ -59,15 +58,12 @@ pub(in crate::rt) struct Net {
     line: Line,
     /// A doze has found events; the next `poll` need not ask the kernel.
     fetched: bool,
-    alarm: Arc<Alarm>,
-    /// The alarm as a waker; `None`: this kernel cannot doze.
+    /// The core's alarm as a waker; `None`: this kernel cannot doze.
     waker: Option<Waker>,
     habit: Habit,
     /// Few sockets were ready at the last `poll` that found any: the core waits for single clients, not for a crowd.
     few: bool,
     waiting: Option<Waiting>,
-    /// The ring of `durable.rs` is in the set.
-    watches_ring: bool,
     /// Descriptors from here on are for files and for waiting, not for clients.
     descriptors_high: RawFd,
     /// The descriptor of the newest connection. The kernel hands out the lowest free one, so it tells how many are in
@@ -88,14 +84,13 @@ impl Net {
                 })
             })
             .collect::<io::Result<Vec<_>>>()?;
-        let alarm = Arc::new(Alarm::new()?);
+        let alarm = Arc::clone(core.alarm());
         let set = Epoll::new()?;
         set.watch(libc::EPOLL_CTL_ADD, &alarm.fd, READABLE | EDGE, ALARM)?;
         let mut net = Net {
             core,
             fetched: false,
-            waker: Some(Waker::from(Arc::clone(&alarm))),
-            alarm,
+            waker: Some(Waker::from(alarm)),
             habit: Habit::new(),
             few: true,
             set,
@@ -104,17 +99,13 @@ impl Net {
             connections: Slots::new(),
             line: Line::default(),
             waiting: None,
-            watches_ring: false,
             descriptors_high: preflight::descriptors_for_connections(),
             newest: 0,
         };
         net.watch_listeners(libc::EPOLL_CTL_ADD, true)?;
         if let Some(ring) = net.core.ring() {
-            let descriptor = ring.descriptor();
             net.set
-                .watch(libc::EPOLL_CTL_ADD, &descriptor, READABLE, RING)?;
-            ring.watch();
-            net.watches_ring = true;
+                .watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), READABLE, RING)?;
         }
         net.core.pulse().serve();
         Ok(net)
@@ -336,18 +327,11 @@ impl Net {
             turn::settle().await;
             if self.core.is_overdue() {
                 self.core.turn_reactor().await;
+                turn::settle().await;
             }
-            let ring = self.core.ring();
-            ring.inspect(|ring| ring.submit());
-            if turn::is_awaited() || ring.is_some_and(|ring| ring.is_queued()) {
+            if self.core.ring().is_some_and(|ring| !ring.submit()) {
                 self.core.turn_reactor().await;
-            }
-            if ring.is_some_and(|ring| ring.is_queued()) {
                 return Ok(());
-            }
-            if turn::is_awaited() || turn::is_under_way() {
-                // Only the executor learns of the end of such an operation, from glommio's rings.
-                break;
             }
             match self.doze(till, ready) {
                 Dozed::Events(_) => return Ok(()),
@@ -360,13 +344,13 @@ impl Net {
                 }
             }
         }
-        turn::begin();
         let set = self.set.as_fd();
         let waiting = &mut self.waiting;
-        let timer = till.map(|till| Timer::new(until(&self.core, till)));
+        let timeout = till.map(|till| until(&self.core, till));
+        let backend = self.core.backend();
         let _parked = self.core.pulse().park();
         self.core.ring().inspect(|ring| ring.attend(false));
-        let turned = wait(set, waiting, timer, ready).await;
+        let turned = backend.wait_readable(set, waiting, timeout, ready).await;
         self.core.ring().inspect(|ring| ring.attend(true));
         match turned {
             true => self.core.note_turn(),
@@ -386,21 +370,23 @@ impl Net {
         };
         let longest = turn::interval_max();
         let pause = till.map_or(longest, |till| until(&self.core, till).min(longest));
-        self.alarm.listen();
+        let (alarm, in_flight) = (self.core.alarm(), self.core.in_flight());
+        alarm.listen();
         let dozed = if ready(&mut Context::from_waker(waker)) {
             Dozed::Events(0)
+        } else if self.core.io_threads().has_completions() {
+            Dozed::Rung
         } else {
             self.set.happened.clear();
-            let lone = self.core.ring().filter(|ring| ring.is_lone());
-            let is_lone = lone.is_some();
-            let awake = match lone {
-                Some(ring) if ring.was_quick() => AWAKE_FOR_DISK_MAX,
-                None if self.few => self.habit.awake(),
+            let is_lone = in_flight.is_lone_write();
+            let awake = match is_lone {
+                true if in_flight.was_quick() => AWAKE_FOR_DISK_MAX,
+                false if self.few => self.habit.awake(),
                 _ => Duration::ZERO,
             };
             let awake = awake.min(pause);
             let began = self.core.now();
-            let dozed = doze(&self.alarm, &mut self.set, awake, pause - awake);
+            let dozed = doze(alarm, &mut self.set, awake, pause - awake);
             if !is_lone && self.few {
                 let first = self.set.happened.first().map(|happened| happened.u64);
                 self.habit.note(self.core.now().since(began), first);
@@ -457,10 +443,9 @@ impl Net {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        if self.watches_ring
-            && let Some(ring) = self.core.ring()
-        {
-            ring.unwatch();
+        if let Some(ring) = self.core.ring() {
+            ring.attend(false);
+            ring.submit();
         }
     }
 }
@@ -473,13 +458,4 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
         return Err(io::Error::from_raw_os_error(libc::ECONNREFUSED));
     }
     Ok(TcpStream::from(OwnedFd::from(socket)))
-}
-
-fn again_if_interrupted(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
-    loop {
-        match call() {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            done => return done,
-        }
-    }
 }

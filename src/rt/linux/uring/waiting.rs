@@ -1,4 +1,4 @@
-//! How a parked core waits for its epoll set inside the executor.
+//! How a task waits inside glommio for a descriptor: the epoll set of a parked core, or the core's own ring.
 //!
 //! glommio has no public "wait for any descriptor". [`Waiting`] gets one from a glommio `UnixStream` made from a dup of
 //! the set: it arms POLL_ADD at creation; once that completes, its next read finds no socket and fails with ENOTSOCK,
@@ -11,6 +11,7 @@ use std::io;
 use std::os::fd::{BorrowedFd, FromRawFd, IntoRawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_io::AsyncRead;
 use glommio::net::UnixStream;
@@ -18,17 +19,17 @@ use glommio::timer::Timer;
 
 use crate::base::limits::ACCEPT_PAUSE;
 
-/// Waits until the set has an event, the timer is over, or `ready` says so. False if that was so at once: the reactor
-/// has not turned.
-pub(super) async fn wait(
+/// See `Backend::wait_readable`.
+pub(in crate::rt::linux) async fn wait_readable(
     set: BorrowedFd<'_>,
     waiting: &mut Option<Waiting>,
-    mut timer: Option<Timer>,
+    timeout: Option<Duration>,
     ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
 ) -> bool {
     // A completion found at the first look is stale: the last park ended before it came. A new POLL_ADD looks at the
     // set when it is submitted, so nothing since the last look at the sockets is missed.
     let mut fresh = false;
+    let mut timer = timeout.map(Timer::new);
     let mut nap: Option<Timer> = None;
     let mut looks = 0;
     poll_fn(|cx| {
@@ -72,10 +73,10 @@ pub(super) async fn wait(
 }
 
 /// One POLL_ADD on the epoll set, in flight or completed.
-pub(super) struct Waiting(UnixStream);
+pub(in crate::rt::linux) struct Waiting(UnixStream);
 
 impl Waiting {
-    pub(super) fn arm(set: BorrowedFd<'_>) -> io::Result<Waiting> {
+    fn arm(set: BorrowedFd<'_>) -> io::Result<Waiting> {
         let dup = set.try_clone_to_owned()?;
         // SAFETY: ownership moves into the stream, which closes it. It is no socket, and nothing is ever sent
         // or received on it: the only call made is the poll below.
@@ -85,7 +86,7 @@ impl Waiting {
     }
 
     /// Ready once the set has had an event since it was armed.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // This never reads anything: ENOTSOCK says that the POLL_ADD behind it has completed.
         Pin::new(&mut self.0).poll_read(cx, &mut [0]).map(|_| ())
     }
@@ -102,7 +103,7 @@ mod tests {
     /// that is no I/O error but "this is no socket".
     #[test]
     fn a_glommio_stream_on_an_epoll_set_pends_until_the_set_has_an_event() {
-        if let Err(why) = super::super::preflight() {
+        if let Err(why) = crate::rt::linux::preflight() {
             eprintln!("skipped: {why}");
             return;
         }
@@ -118,7 +119,7 @@ mod tests {
             for turn in 0..10 {
                 let polled = poll_fn(|cx| Poll::Ready(waiting.poll(cx))).await;
                 assert!(polled.is_pending(), "turn {turn}: the set is quiet");
-                super::super::turn::Turn::default().await;
+                super::super::ReactorTurn::default().await;
             }
             client.write_all(b"x").expect("send");
             let result = poll_fn(|cx| Pin::new(&mut waiting.0).poll_read(cx, &mut [0])).await;

@@ -1,0 +1,80 @@
+//! Wakes a core from any thread: with a flag while the core is awake, and with an eventfd while it sleeps.
+
+#![expect(unsafe_code, reason = "eventfd has no safe wrapper")]
+
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Wake;
+
+pub(super) struct Alarm {
+    /// Becomes readable when the alarm rings during a sleep.
+    pub(super) fd: OwnedFd,
+    /// The alarm has rung since the last [`Alarm::listen`].
+    rung: AtomicBool,
+    /// Writing to the eventfd costs a system call, which only a sleeping core needs.
+    asleep: AtomicBool,
+}
+
+impl Alarm {
+    pub(super) fn new() -> io::Result<Alarm> {
+        // SAFETY: no pointers; a fresh descriptor is returned or -1.
+        let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
+        if fd < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Alarm {
+            // SAFETY: just created, owned by nobody else.
+            fd: unsafe { OwnedFd::from_raw_fd(fd) },
+            rung: AtomicBool::new(false),
+            asleep: AtomicBool::new(false),
+        })
+    }
+
+    /// Forgets earlier rings. The caller must then check once more the condition that it waits for.
+    pub(super) fn listen(&self) {
+        self.rung.store(false, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_rung(&self) -> bool {
+        self.rung.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn ring(&self) {
+        self.rung.store(true, Ordering::SeqCst);
+        if self.is_asleep() {
+            // SAFETY: no pointers. The call fails only when the counter is full, and then the descriptor is readable.
+            unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
+        }
+    }
+
+    pub(super) fn is_asleep(&self) -> bool {
+        self.asleep.load(Ordering::SeqCst)
+    }
+
+    /// Calls `sleep`, which must end when the descriptor becomes readable, unless the alarm has rung already.
+    pub(super) fn sleep_unless_rung<T>(&self, sleep: impl FnOnce() -> T) -> Option<T> {
+        self.asleep.store(true, Ordering::SeqCst);
+        let slept = (!self.is_rung()).then(sleep);
+        self.asleep.store(false, Ordering::SeqCst);
+        slept
+    }
+
+    /// Makes the descriptor unreadable again. An edge-triggered epoll set does not need this.
+    pub(super) fn drain(&self) {
+        let mut count = 0;
+        // SAFETY: `count` lives across the call, which fails only when there is nothing to read.
+        unsafe { libc::eventfd_read(self.fd.as_raw_fd(), &raw mut count) };
+    }
+}
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        self.ring();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.ring();
+    }
+}

@@ -1,0 +1,230 @@
+//! The memory and CPU time that this process may take: those of the machine, or the lowest limits of its control groups.
+//!
+//! A process is in one group of each hierarchy that is mounted, and every group above that one limits it too.
+//!
+//! | Limit | Version 2 | Version 1 |
+//! |---|---|---|
+//! | memory, above which the process is killed | `memory.max` | `memory.limit_in_bytes` |
+//! | memory, above which the process is slowed down | `memory.high` | none |
+//! | CPU time | `cpu.max` | `cpu.cfs_quota_us` of each `cpu.cfs_period_us` |
+
+#![expect(unsafe_code, reason = "a system call without pointers")]
+
+use std::path::{Path, PathBuf};
+
+use super::usage::memory_page_bytes;
+
+/// The memory this process may take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Memory {
+    pub bytes: u64,
+    /// The file with the limit of a control group; `None`: all the machine has.
+    pub group: Option<PathBuf>,
+}
+
+/// The CPU time this process may take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CpuQuota {
+    /// In CPUs, rounded up.
+    pub(crate) cpus: usize,
+    /// The file that sets the quota.
+    pub(crate) file: PathBuf,
+}
+
+/// Returns what the kernel grants this process.
+#[must_use]
+pub fn memory() -> Memory {
+    let machine = Memory {
+        bytes: machine_bytes(),
+        group: None,
+    };
+    let limit = lowest_memory(
+        &own_groups("memory"),
+        &["memory.max", "memory.limit_in_bytes"],
+    );
+    limit
+        .filter(|it| it.bytes < machine.bytes)
+        .unwrap_or(machine)
+}
+
+/// Returns the memory above which the kernel slows this process down, if there is such a limit.
+pub(crate) fn memory_high() -> Option<Memory> {
+    lowest_memory(&own_groups("memory"), &["memory.high"])
+}
+
+/// Returns the CPU quota of this process, if it has one.
+pub(crate) fn cpu_quota() -> Option<CpuQuota> {
+    lowest_quota(&own_groups("cpu"))
+}
+
+fn lowest_memory(groups: &[PathBuf], names: &[&str]) -> Option<Memory> {
+    let files = groups
+        .iter()
+        .flat_map(|group| names.iter().map(|name| group.join(name)));
+    let limits = files.filter_map(|file| {
+        // A group without a limit says `max`, or in version 1 a number beyond any machine.
+        let bytes = read(&file)?.trim().parse().ok()?;
+        let group = Some(file);
+        Some(Memory { bytes, group })
+    });
+    limits.min_by_key(|limit| limit.bytes)
+}
+
+fn lowest_quota(groups: &[PathBuf]) -> Option<CpuQuota> {
+    let quotas = groups.iter().filter_map(|group| {
+        let (version_2, version_1) = (group.join("cpu.max"), group.join("cpu.cfs_quota_us"));
+        let (text, file) = match read(&version_2) {
+            Some(text) => (text, version_2),
+            None => {
+                let period = read(group.join("cpu.cfs_period_us"))?;
+                (format!("{} {period}", read(&version_1)?), version_1)
+            }
+        };
+        // A group without a quota says `max`, or in version 1 `-1`.
+        let mut micros = text.split_whitespace().map(|it| it.parse::<usize>().ok());
+        let (quota, period) = (micros.next()??, micros.next()??);
+        let cpus = quota.div_ceil(period.max(1)).max(1);
+        Some(CpuQuota { cpus, file })
+    });
+    quotas.min_by_key(|quota| quota.cpus)
+}
+
+fn machine_bytes() -> u64 {
+    // SAFETY: no pointers.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    pages.unsigned_abs() * memory_page_bytes() as u64
+}
+
+#[expect(clippy::disallowed_methods, reason = "files are rt's business")]
+fn read(path: impl AsRef<Path>) -> Option<String> {
+    let bytes = std::fs::read(path).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn own_groups(controller: &str) -> Vec<PathBuf> {
+    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    let mounts = read("/proc/self/mountinfo").unwrap_or_default();
+    groups_above(controller, &groups, &mounts)
+}
+
+/// The folders of the groups in which `controller` may limit the process. `groups` is the text of `/proc/self/cgroup`,
+/// and `mounts` that of `/proc/self/mountinfo`.
+fn groups_above(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for line in groups.lines() {
+        let mut parts = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else {
+            continue;
+        };
+        let kind = match controllers {
+            "" => "cgroup2",
+            some if some.split(',').any(|it| it == controller) => "cgroup",
+            _ => continue,
+        };
+        let mount = mounts.lines().find_map(|it| mounted(it, kind, controller));
+        let Some((root, point)) = mount else {
+            continue;
+        };
+        // In a container the mount may show only the process' own group, or a part of the tree.
+        let below = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
+        let own = Path::new(point).join(below);
+        let above = own.ancestors().take_while(|it| it.starts_with(point));
+        found.extend(above.map(Path::to_owned));
+    }
+    found
+}
+
+/// What a line of `mountinfo` says of this kind of hierarchy: which part of the tree is mounted, and where.
+fn mounted<'a>(line: &'a str, kind: &str, controller: &str) -> Option<(&'a str, &'a str)> {
+    let (mount, system) = line.split_once(" - ")?;
+    let mut system = system.split(' ');
+    if system.next() != Some(kind) {
+        return None;
+    }
+    let has_controller = system
+        .nth(1)
+        .is_some_and(|options| options.split(',').any(|it| it == controller));
+    let mut mount = mount.split(' ').skip(3);
+    (kind == "cgroup2" || has_controller).then_some((mount.next()?, mount.next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(controller: &str, groups: &str, mounts: &str, wanted: &[&str]) {
+        let wanted: Vec<&Path> = wanted.iter().map(Path::new).collect();
+        assert_eq!(groups_above(controller, groups, mounts), wanted);
+    }
+
+    #[test]
+    fn every_group_above_counts() {
+        check(
+            "memory",
+            "0::/system.slice/kv.service\n",
+            "31 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
+            &[
+                "/sys/fs/cgroup/system.slice/kv.service",
+                "/sys/fs/cgroup/system.slice",
+                "/sys/fs/cgroup",
+            ],
+        );
+    }
+
+    /// A container of version 1 sees its own group at the mount, and its full name in the list.
+    #[test]
+    fn a_mount_may_show_a_part_of_the_tree() {
+        let mounts = "35 32 0:32 /docker/ab /sys/fs/cgroup/cpuset ro - cgroup cgroup rw,cpuset\n\
+            36 32 0:33 /docker/ab /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu,cpuacct\n\
+            37 32 0:34 /docker/ab /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        let groups = "6:cpuset:/docker/ab\n5:cpu,cpuacct:/docker/ab\n4:memory:/docker/ab\n";
+        let memory = ["/sys/fs/cgroup/memory"];
+        check("memory", groups, mounts, &memory);
+        check("cpu", groups, mounts, &["/sys/fs/cgroup/cpu"]);
+        check("memory", "4:memory:/elsewhere\n", mounts, &memory);
+        check("memory", "nonsense\n4:memory\n0::/\n", mounts, &[]);
+    }
+
+    /// Creates a folder for each group, with these files in it.
+    #[expect(clippy::disallowed_methods, reason = "the test makes groups")]
+    fn with_groups<T>(groups: &[&[(&str, &str)]], ask: impl Fn(&[PathBuf]) -> T) -> T {
+        let dirs: Vec<_> = groups
+            .iter()
+            .map(|_| tempfile::tempdir().unwrap())
+            .collect();
+        for (dir, files) in dirs.iter().zip(groups) {
+            for (name, text) in *files {
+                std::fs::write(dir.path().join(name), text).unwrap();
+            }
+        }
+        ask(&dirs.iter().map(|it| it.path().into()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_lowest_quota_counts_and_is_rounded_up() {
+        let cpus = |groups: &[&[_]]| with_groups(groups, lowest_quota).map(|it| it.cpus);
+        let max = |text| [("cpu.max", text)];
+        let old = |us| [("cpu.cfs_quota_us", us), ("cpu.cfs_period_us", "100000\n")];
+        assert_eq!(cpus(&[&max("max 100000\n"), &old("-1\n"), &[]]), None);
+        assert_eq!(cpus(&[&max("200000 100000\n")]), Some(2));
+        assert_eq!(cpus(&[&max("10000 100000\n")]), Some(1));
+        assert_eq!(cpus(&[&old("250000\n")]), Some(3));
+        let nested = [max("800000 100000"), max("60000 20000"), max("max 100000")];
+        assert_eq!(cpus(&[&nested[0], &nested[1], &nested[2]]), Some(3));
+    }
+
+    #[test]
+    fn the_lowest_memory_limit_counts() {
+        let limits = ["max\n", "4096\n", "8192\n"].map(|text| [("memory.high", text)]);
+        let high = |groups: &[PathBuf]| lowest_memory(groups, &["memory.high"]);
+        let lowest = with_groups(&[&limits[0], &limits[1], &limits[2]], high);
+        assert_eq!(lowest.map(|it| it.bytes), Some(4096));
+        assert_eq!(with_groups(&[&limits[0]], high), None);
+    }
+
+    #[test]
+    fn this_process_may_take_something() {
+        let memory = memory();
+        assert!(memory.bytes > 1 << 20, "{memory:?}");
+    }
+}

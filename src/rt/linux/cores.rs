@@ -1,0 +1,334 @@
+//! Starts one executor per CPU, runs a body on each, and makes sure that no failure goes unheard.
+//!
+//! No body runs before every executor has started, so a node that cannot start has served no request, and a start with
+//! io_uring that fails can be repeated with the epoll backend. A core whose body fails asks the others to stop.
+
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::thread::JoinHandle;
+
+use super::alarm::Alarm;
+use super::backend::{Backend, Executor};
+use super::direct_io::Probe;
+use super::error::StartError;
+use super::heap::Heap;
+use super::io_threads::IoThreads;
+use super::panics::abort_on_panic;
+use super::watchdog::{Pulse, watch};
+use super::{Core, preflight, uring};
+use crate::rt::plain::Clock;
+use crate::rt::room::Room;
+use crate::rt::stop::Stop;
+use crate::rt::{Inner, Rt};
+
+/// Why [`run`] ended without all bodies returning Ok.
+#[derive(Debug)]
+pub enum RunError<E> {
+    /// No body ran.
+    Start(StartError),
+    /// The first body that failed, in the order of cores; the others were asked to stop and have ended.
+    Body { core: usize, error: E },
+}
+
+impl<E: fmt::Display> fmt::Display for RunError<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Start(error) => error.fmt(f),
+            Self::Body { core, error } => write!(f, "core {core}: {error}"),
+        }
+    }
+}
+
+impl<E> From<StartError> for RunError<E> {
+    fn from(error: StartError) -> Self {
+        Self::Start(error)
+    }
+}
+
+/// Runs `body` once per CPU of `cpus`, each pinned to it, and returns when all have returned. Core `i` gets
+/// `seeds[i]` (its end of the mesh, say). The cores use io_uring where it works, and the epoll backend elsewhere. Call
+/// [`preflight`](super::preflight()) first; blocks the caller.
+///
+/// Creates `data_dir` if need be, and writes `data_dir/tmp/probe`. A body's Err raises `stop` for the others. A panic
+/// in any task aborts the process: the WAL is the remedy, not unwinding.
+pub fn run<S, E, B, F>(
+    cpus: &[usize],
+    data_dir: &Path,
+    stop: &Stop,
+    seeds: Vec<S>,
+    body: B,
+) -> Result<(), RunError<E>>
+where
+    S: Send + 'static,
+    E: Send + 'static,
+    B: Fn(Rt, S) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<(), E>> + 'static,
+{
+    let cores = Cores::start(None, cpus, data_dir)?;
+    let _watchdog = cores.watch()?;
+    cores.run(stop, seeds, body)
+}
+
+/// [`run`] without the watchdog: for the test that must see the hang it would cure.
+pub fn run_unwatched<S, E, B, F>(
+    cpus: &[usize],
+    data_dir: &Path,
+    stop: &Stop,
+    seeds: Vec<S>,
+    body: B,
+) -> Result<(), RunError<E>>
+where
+    S: Send + 'static,
+    E: Send + 'static,
+    B: Fn(Rt, S) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<(), E>> + 'static,
+{
+    Cores::start(None, cpus, data_dir)?.run(stop, seeds, body)
+}
+
+/// Runs `body` on one core to read the files of a stopped node, and returns what it returns. Nothing in `dir` changes;
+/// `out` is a folder that is written to. It uses the epoll backend, which runs everywhere. Call
+/// [`preflight`](super::preflight()) first; blocks the caller.
+pub fn run_offline<T, B, F>(dir: &Path, out: Option<&Path>, body: B) -> Result<T, StartError>
+where
+    T: Send + 'static,
+    B: Fn(Rt) -> F + Clone + Send + 'static,
+    F: Future<Output = T> + 'static,
+{
+    let mut probes: Vec<Probe> = Probe::find(dir).into_iter().collect();
+    probes.extend(out.map(Probe::create).transpose()?);
+    let cpus = preflight::available_cpus()?;
+    let cores = Cores::start_with(Some(Backend::Epoll), &cpus[..1], &probes)?;
+    let results = cores.run_each(&Stop::default(), vec![body]);
+    Ok(results.into_iter().next().expect("one core has run"))
+}
+
+/// Executors that have started and wait for their bodies. If they are dropped instead, their threads end.
+pub(crate) struct Cores {
+    pub(crate) backend: Backend,
+    /// Why the cores have fallen back to the epoll backend.
+    pub(crate) io_uring_refusal: Option<StartError>,
+    /// Why files are read and written through the page cache.
+    pub(crate) direct_io_refusal: Option<io::Error>,
+    threads: Vec<CoreThread>,
+}
+
+/// One core, seen from the main thread.
+struct CoreThread {
+    pulse: Arc<Pulse>,
+    assign: SyncSender<Assignment>,
+    handle: JoinHandle<()>,
+}
+
+/// What a core is to run, and what it shares with the other cores.
+struct Assignment {
+    shared: Shared,
+    body: Box<dyn FnOnce(Rt) -> Task + Send>,
+}
+
+type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// What all cores of a process have in common.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) backend: Backend,
+    pub(super) has_direct_io: bool,
+    pub(super) started: Clock,
+    pub(super) stop: Stop,
+    pub(super) heap: Heap,
+    pub(super) room: Room,
+}
+
+/// What belongs to one core alone, and is created before any body runs because that can fail.
+pub(super) struct Resources {
+    pub(super) index: usize,
+    pub(super) pulse: Arc<Pulse>,
+    pub(super) alarm: Arc<Alarm>,
+    pub(super) io_threads: IoThreads,
+}
+
+impl Cores {
+    /// Starts an executor on each of `cpus`. Without a `backend`, io_uring is used if it works and epoll otherwise.
+    /// Creates `data_dir` if need be, and writes `data_dir/tmp/probe`.
+    pub(crate) fn start(
+        backend: Option<Backend>,
+        cpus: &[usize],
+        data_dir: &Path,
+    ) -> Result<Cores, StartError> {
+        Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])
+    }
+
+    fn start_with(
+        backend: Option<Backend>,
+        cpus: &[usize],
+        probes: &[Probe],
+    ) -> Result<Cores, StartError> {
+        let first_choice = backend.unwrap_or(Backend::IoUring);
+        let (backend, io_uring_refusal, threads) = match start_threads(first_choice, cpus) {
+            Err(why) if backend.is_none() => {
+                let threads = start_threads(Backend::Epoll, cpus)?;
+                (Backend::Epoll, Some(why), threads)
+            }
+            threads => (first_choice, None, threads?),
+        };
+        Ok(Cores {
+            backend,
+            io_uring_refusal,
+            direct_io_refusal: probes.iter().find_map(Probe::refusal),
+            threads,
+        })
+    }
+
+    /// Starts the watchdog, which runs until the result is dropped.
+    pub(crate) fn watch(&self) -> Result<SyncSender<()>, StartError> {
+        let pulses = self.threads.iter().map(|core| Arc::clone(&core.pulse));
+        let pulses = pulses.collect();
+        let (keep_running, dropped) = mpsc::sync_channel(0);
+        let thread = std::thread::Builder::new().name("watchdog".into());
+        let spawned = thread.spawn(move || watch(pulses, &dropped));
+        spawned.map_err(|error| cannot_start(0, &error))?;
+        Ok(keep_running)
+    }
+
+    /// Runs `body` on every core, as the function [`run`] describes.
+    pub(crate) fn run<S, E, B, F>(
+        self,
+        stop: &Stop,
+        seeds: Vec<S>,
+        body: B,
+    ) -> Result<(), RunError<E>>
+    where
+        S: Send + 'static,
+        E: Send + 'static,
+        B: Fn(Rt, S) -> F + Clone + Send + 'static,
+        F: Future<Output = Result<(), E>> + 'static,
+    {
+        let bodies = seeds.into_iter().map(|seed| {
+            let (body, stop) = (body.clone(), stop.clone());
+            move |rt| async move { body(rt, seed).await.inspect_err(|_| stop.raise()) }
+        });
+        let mut results = self.run_each(stop, bodies.collect()).into_iter().zip(0..);
+        results
+            .try_for_each(|(result, core)| result.map_err(|error| RunError::Body { core, error }))
+    }
+
+    /// Runs one body on each core, and returns their results in the order of the cores.
+    fn run_each<B, F>(self, stop: &Stop, bodies: Vec<B>) -> Vec<F::Output>
+    where
+        B: FnOnce(Rt) -> F + Send + 'static,
+        F: Future<Output: Send> + 'static,
+    {
+        assert_eq!(self.threads.len(), bodies.len(), "one body per core");
+        let shared = Shared {
+            backend: self.backend,
+            has_direct_io: self.direct_io_refusal.is_none(),
+            started: Clock::start(),
+            stop: stop.clone(),
+            heap: Heap::start(),
+            room: Room::default(),
+        };
+        let mut running = Vec::new();
+        for (thread, body) in self.threads.into_iter().zip(bodies) {
+            let (sender, result) = mpsc::sync_channel(1);
+            let task = move |rt| -> Task {
+                Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() })
+            };
+            let assigned = thread.assign.send(Assignment {
+                shared: shared.clone(),
+                body: Box::new(task),
+            });
+            assert!(assigned.is_ok(), "a started core waits for its body");
+            running.push((thread.handle, result));
+        }
+        let join = |(handle, result): (JoinHandle<()>, Receiver<F::Output>)| {
+            handle.join().expect("a panic on a core aborts the process");
+            result.recv().expect("the body has returned")
+        };
+        running.into_iter().map(join).collect()
+    }
+}
+
+/// Starts a thread with an executor on each CPU. After an error, all of these threads have ended.
+fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, StartError> {
+    if backend == Backend::IoUring {
+        uring::check_io_uring()?;
+        preflight::register_membarrier();
+    }
+    let (mut threads, mut reports) = (Vec::new(), Vec::new());
+    let mut outcome = cpus.iter().enumerate().try_for_each(|(index, &cpu)| {
+        let pulse = Arc::<Pulse>::default();
+        let (report, reported) = mpsc::sync_channel(1);
+        let (assign, assigned) = mpsc::sync_channel(1);
+        let own_pulse = Arc::clone(&pulse);
+        let main = move || match prepare_core(backend, index, cpu, own_pulse) {
+            Ok((executor, resources)) => {
+                report.send(Ok(())).unwrap_or_default();
+                if let Ok(assignment) = assigned.recv() {
+                    executor.run(abort_on_panic(run_core(resources, assignment)));
+                }
+            }
+            Err(error) => report.send(Err(error)).unwrap_or_default(),
+        };
+        let thread = std::thread::Builder::new().name(format!("kvstore-{index}"));
+        let handle = thread
+            .spawn(main)
+            .map_err(|why| cannot_start(index, &why))?;
+        reports.push(reported);
+        threads.push(CoreThread {
+            pulse,
+            assign,
+            handle,
+        });
+        Ok(())
+    });
+    for (index, reported) in reports.into_iter().enumerate() {
+        let panicked = |_| Err(cannot_start(index, &"its thread has panicked"));
+        outcome = outcome.and(reported.recv().unwrap_or_else(panicked));
+    }
+    if outcome.is_err() {
+        for CoreThread { assign, handle, .. } in threads.drain(..) {
+            drop(assign);
+            // A panic of the thread has been reported above.
+            handle.join().unwrap_or_default();
+        }
+    }
+    outcome.map(|()| threads)
+}
+
+/// Runs on the core's own thread. The thread is pinned first, so that its I/O threads inherit the CPU.
+fn prepare_core(
+    backend: Backend,
+    index: usize,
+    cpu: usize,
+    pulse: Arc<Pulse>,
+) -> Result<(Executor, Resources), StartError> {
+    preflight::pin_to(cpu)?;
+    pulse.runs_on(preflight::thread_id());
+    let create = || {
+        let alarm = Arc::new(Alarm::new()?);
+        let resources = Resources {
+            index,
+            pulse,
+            io_threads: IoThreads::start(Arc::clone(&alarm))?,
+            alarm,
+        };
+        Ok((backend.executor()?, resources))
+    };
+    create().map_err(|error: io::Error| cannot_start(index, &error))
+}
+
+async fn run_core(resources: Resources, Assignment { shared, body }: Assignment) {
+    let core = Core::start(resources, shared);
+    body(Rt(Inner::Linux(core.clone()))).await;
+    core.finish();
+}
+
+fn cannot_start(core: usize, why: &dyn fmt::Display) -> StartError {
+    let why = why.to_string();
+    StartError::Executor { core, why }
+}

@@ -1,0 +1,189 @@
+//! What direct I/O needs: aligned buffers, descriptors that bypass the page cache, and a file system that allows both.
+//!
+//! All files are written in pages of [`DISK_PAGE_BYTES`]. Where direct I/O is refused, or needs larger units than
+//! that, the same pages go through the page cache and are followed by the same syncs.
+
+#![expect(unsafe_code, reason = "statx and fcntl have no safe wrapper")]
+#![expect(clippy::disallowed_methods, reason = "files are rt's business")]
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::ops::{Deref, DerefMut};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::error::StartError;
+use super::paths;
+use crate::base::limits::DISK_PAGE_BYTES;
+
+const PAGE: u32 = DISK_PAGE_BYTES as u32;
+/// The content of `tmp/probe`.
+const PROBE: [u8; DISK_PAGE_BYTES] = [b'k'; DISK_PAGE_BYTES];
+
+/// Zero-filled bytes that begin at a multiple of [`DISK_PAGE_BYTES`] in memory, whatever the size of memory pages.
+pub(in crate::rt) struct Buf {
+    bytes: Vec<u8>,
+    start: usize,
+}
+
+impl Buf {
+    pub(in crate::rt) fn zeroed(len: usize) -> Buf {
+        let mut bytes = vec![0; len + DISK_PAGE_BYTES];
+        let start = bytes.as_ptr().align_offset(DISK_PAGE_BYTES);
+        bytes.truncate(start + len);
+        Buf { bytes, start }
+    }
+}
+
+impl Deref for Buf {
+    type Target = [u8];
+    fn deref(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+}
+
+impl DerefMut for Buf {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[self.start..]
+    }
+}
+
+/// Turns direct I/O on for `file`, and returns the unit in which it can be read.
+pub(super) fn enable(file: &File) -> io::Result<u64> {
+    let sector = sector_bytes(required_alignment(file))?;
+    let fd = file.as_raw_fd();
+    // SAFETY: no pointers, and the descriptor is open.
+    let result = unsafe {
+        let flags = libc::fcntl(fd, libc::F_GETFL);
+        libc::fcntl(fd, libc::F_SETFL, flags | libc::O_DIRECT)
+    };
+    match result {
+        0 => Ok(sector),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// The alignment that direct I/O needs in the file and in memory. Kernels before 6.1 and some file systems do not say.
+fn required_alignment(file: &File) -> Option<(u32, u32)> {
+    let (fd, wanted) = (file.as_raw_fd(), libc::STATX_DIOALIGN);
+    // SAFETY: plain numbers, which stay zero unless the kernel fills them in; the path ends in a zero.
+    let told = unsafe {
+        let mut told: libc::statx = std::mem::zeroed();
+        let (path, flags) = (c"".as_ptr(), libc::AT_EMPTY_PATH);
+        libc::syscall(libc::SYS_statx, fd, path, flags, wanted, &raw mut told);
+        told
+    };
+    (told.stx_mask & wanted != 0).then_some((told.stx_dio_offset_align, told.stx_dio_mem_align))
+}
+
+/// The smallest unit of a read. Less than a page pays, because a block of a table seldom lies within one page.
+fn sector_bytes(alignment: Option<(u32, u32)>) -> io::Result<u64> {
+    let refused = |why: String| Err(io::Error::new(ErrorKind::Unsupported, why));
+    match alignment {
+        None => Ok(PAGE.into()),
+        Some((0, _)) => refused("the file system does not offer it".to_owned()),
+        Some((offset, memory)) if offset.max(memory) > PAGE => {
+            refused(format!("it needs units of {} bytes", offset.max(memory)))
+        }
+        Some((offset, _)) => Ok(offset.max(512).into()),
+    }
+}
+
+/// A file of at least one page, on which direct I/O is tried before the cores start.
+pub(super) struct Probe {
+    path: PathBuf,
+    /// The file is ours, so writing is tried too.
+    is_ours: bool,
+}
+
+impl Probe {
+    /// Creates `dir` and `tmp/probe` in it. A probe file from an earlier start is reused, because the disk may be full.
+    pub(super) fn create(dir: &Path) -> Result<Probe, StartError> {
+        let path = dir.join("tmp/probe");
+        let write = || {
+            paths::create_dir(&dir.join("tmp"))?;
+            if paths::read_whole(&path).is_ok_and(|bytes| bytes == PROBE) {
+                return Ok(());
+            }
+            let mut probe = File::create(&path)?;
+            probe.write_all(&PROBE)?;
+            probe.sync_all()
+        };
+        write().map_err(|why| StartError::DirUnusable {
+            dir: dir.to_owned(),
+            why,
+        })?;
+        let is_ours = true;
+        Ok(Probe { path, is_ours })
+    }
+
+    /// Finds a readable file in or below a directory in which nothing may change.
+    pub(super) fn find(dir: &Path) -> Option<Probe> {
+        let mut folders = Vec::new();
+        for entry in std::fs::read_dir(dir).ok()?.flatten() {
+            let (path, kind) = (entry.path(), entry.file_type().ok()?);
+            let mut page = [0; DISK_PAGE_BYTES];
+            if kind.is_dir() {
+                folders.push(path);
+            } else if kind.is_file()
+                && File::open(&path).is_ok_and(|mut file| file.read_exact(&mut page).is_ok())
+            {
+                let is_ours = false;
+                return Some(Probe { path, is_ours });
+            }
+        }
+        folders.iter().find_map(|folder| Probe::find(folder))
+    }
+
+    /// Why direct I/O cannot be used here, if it cannot. Other errors, such as a full or read-only disk, say nothing
+    /// about direct I/O; the store reports them when it meets them.
+    pub(super) fn refusal(&self) -> Option<io::Error> {
+        let open = |write| File::options().read(true).write(write).open(&self.path);
+        let file = open(self.is_ours).or_else(|_| open(false)).ok()?;
+        let transfer = || {
+            let mut page = Buf::zeroed(DISK_PAGE_BYTES);
+            file.read_exact_at(&mut page, 0)?;
+            match self.is_ours {
+                true => file.write_all_at(&page, 0),
+                false => Ok(()),
+            }
+        };
+        let is_refusal = |error: &io::Error| {
+            matches!(
+                error.kind(),
+                ErrorKind::InvalidInput | ErrorKind::Unsupported
+            )
+        };
+        enable(&file)
+            .err()
+            .or_else(|| transfer().err().filter(is_refusal))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sectors_larger_than_a_page_rule_direct_io_out() {
+        let sector = |alignment| sector_bytes(alignment).map_err(|error| error.to_string());
+        assert_eq!(sector(None), Ok(4096));
+        assert_eq!(sector(Some((512, 4))), Ok(512));
+        assert_eq!(sector(Some((4096, 512))), Ok(4096));
+        for alignment in [(16384, 512), (512, 16384)] {
+            let why = "it needs units of 16384 bytes".to_owned();
+            assert_eq!(sector(Some(alignment)), Err(why));
+        }
+        assert!(sector(Some((0, 0))).is_err());
+    }
+
+    #[test]
+    fn buffers_are_aligned_and_zeroed() {
+        for len in [512, DISK_PAGE_BYTES, 1 << 20] {
+            let buf = Buf::zeroed(len);
+            assert!(buf.as_ptr().addr().is_multiple_of(DISK_PAGE_BYTES));
+            assert!(*buf == vec![0; len]);
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! An open file of the real machine.
+//!
+//! With the io_uring backend, direct reads and writes go through the core's ring. Every other operation, and every
+//! operation of the epoll backend, runs on one of the core's I/O threads. glommio's own files are not used
+//! (docs/decisions/0019-files.md).
+
+#![expect(unsafe_code, reason = "fallocate has no safe wrapper")]
+
+use std::cell::Cell;
+use std::io::{self, ErrorKind};
+use std::ops::Deref;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use super::direct_io::{self, Buf};
+use super::io_threads::{Pool, Queue};
+use super::paths::named;
+use super::uring::{Operation, Ring};
+use super::{Core, again_if_interrupted, preflight};
+use crate::rt::file::Mode;
+
+/// A longer read belongs to a merge or a long value, and a kernel worker may have to carry it out.
+const SHORT_READ_BYTES_MAX: usize = 64 << 10;
+
+pub(in crate::rt) struct File {
+    core: Core,
+    descriptor: Arc<Descriptor>,
+    len: Cell<u64>,
+    /// Direct reads begin and end at multiples of this. `None`: the file uses the page cache.
+    sector: Option<u64>,
+    durability: Durability,
+}
+
+/// What makes a write durable before it returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Durability {
+    /// Nothing does: the caller syncs the file.
+    None,
+    /// `O_DSYNC`, on a disk that needs no flush of its cache for that.
+    WriteThrough,
+    /// An `fdatasync` after the write (docs/decisions/0011-flush.md).
+    Flush,
+}
+
+/// An open descriptor, shared by a file and its operations in flight. An I/O thread closes it, because closing a
+/// removed table frees all of its blocks.
+pub(super) struct Descriptor {
+    file: Option<std::fs::File>,
+    closer: Arc<Pool>,
+}
+
+impl Deref for Descriptor {
+    type Target = std::fs::File;
+    fn deref(&self) -> &std::fs::File {
+        self.file.as_ref().expect("only a drop takes the file")
+    }
+}
+
+impl Drop for Descriptor {
+    fn drop(&mut self) {
+        let file = self.file.take();
+        self.closer.push(Box::new(move || drop(file)));
+    }
+}
+
+impl File {
+    pub(super) async fn open(core: &Core, path: &Path, mode: Mode) -> io::Result<File> {
+        let (path, tries_direct_io) = (path.to_owned(), core.has_direct_io());
+        let closer = Arc::clone(core.io_threads().pool(Queue::Data));
+        let open = move || {
+            let (file, durability) =
+                open_blocking(&path, mode).map_err(|error| named("open", &path, &error))?;
+            let len = file.metadata()?.len();
+            let sector = tries_direct_io.then(|| direct_io::enable(&file).ok());
+            let file = Some(file);
+            Ok((
+                Descriptor { file, closer },
+                len,
+                sector.flatten(),
+                durability,
+            ))
+        };
+        let (descriptor, len, sector, durability) = core.blocking(Queue::Data, open).await?;
+        Ok(File {
+            core: core.clone(),
+            descriptor: Arc::new(descriptor),
+            len: Cell::new(len),
+            sector,
+            durability,
+        })
+    }
+
+    pub(in crate::rt) fn len(&self) -> u64 {
+        self.len.get()
+    }
+
+    pub(in crate::rt) fn may_stay_open(&self) -> bool {
+        self.descriptor.as_raw_fd() < preflight::descriptors_for_tables()
+    }
+
+    pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
+        let sector = self.sector.unwrap_or(1);
+        let end = pos
+            .checked_add(len as u64)
+            .and_then(|end| end.checked_next_multiple_of(sector))
+            .filter(|end| i64::try_from(*end).is_ok())
+            .ok_or(ErrorKind::UnexpectedEof)?;
+        if len == 0 {
+            return Ok(Vec::new());
+        }
+        if self.sector.is_none() {
+            let read = move |file: &std::fs::File| {
+                let mut bytes = vec![0; len];
+                file.read_exact_at(&mut bytes, pos).map(|()| bytes)
+            };
+            return self.blocking(Queue::Data, read).await;
+        }
+        let first = pos - pos % sector;
+        let head = usize::try_from(pos - first).expect("less than a page");
+        let span = usize::try_from(end - first).map_err(|_| ErrorKind::UnexpectedEof)?;
+        let (buf, count) = self.read_sectors(Buf::zeroed(span), first).await?;
+        // The range is copied out, so that a cached block does not keep the padding around it.
+        let bytes = buf[..count].get(head..head + len);
+        Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
+    }
+
+    /// Returns the buffer, and how much of it was filled: less than all only at the end of the file.
+    async fn read_sectors(&self, mut buf: Buf, pos: u64) -> io::Result<(Buf, usize)> {
+        if let Some(ring) = self.ring() {
+            let is_long = buf.len() > SHORT_READ_BYTES_MAX;
+            let _counted = is_long.then(|| self.core.in_flight().on_thread());
+            return ring.run(Operation::Read, &self.descriptor, buf, pos).await;
+        }
+        let read = move |file: &std::fs::File| {
+            let count = again_if_interrupted(|| file.read_at(&mut buf, pos))?;
+            Ok((buf, count))
+        };
+        self.blocking(Queue::Data, read).await
+    }
+
+    pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<()> {
+        let (len, in_flight) = (buf.len(), self.core.in_flight());
+        let (_counted, queue, operation) = match self.durability {
+            Durability::None => (in_flight.on_thread(), Queue::Data, Operation::Write),
+            durability => {
+                let flush = durability == Durability::Flush;
+                let operation = Operation::DurableWrite { flush };
+                (in_flight.durable_write(len), Queue::Log, operation)
+            }
+        };
+        let count = match self.ring() {
+            Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?.1,
+            None => {
+                let write = move |file: &std::fs::File| {
+                    let count = again_if_interrupted(|| file.write_at(&buf, pos))?;
+                    if count == len && operation.is_flushed() {
+                        file.sync_data()?;
+                    }
+                    Ok(count)
+                };
+                self.blocking(queue, write).await?
+            }
+        };
+        if count < len {
+            // The disk is full, or file sizes are limited. The rest is not written separately: the caller relies on
+            // this being one write.
+            let why = format!("only {count} of {len} bytes written");
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
+        }
+        self.len.set(self.len.get().max(pos + len as u64));
+        Ok(())
+    }
+
+    pub(in crate::rt) async fn allocate(&self, bytes: u64) -> io::Result<()> {
+        let len = libc::off_t::try_from(bytes).map_err(|_| ErrorKind::FileTooLarge)?;
+        let allocate = move |file: &std::fs::File| {
+            // SAFETY: no pointers, and the descriptor is open.
+            again_if_interrupted(
+                || match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) } {
+                    0 => Ok(()),
+                    _ => Err(io::Error::last_os_error()),
+                },
+            )
+        };
+        self.blocking(Queue::Data, allocate).await?;
+        self.len.set(self.len.get().max(bytes));
+        Ok(())
+    }
+
+    pub(in crate::rt) async fn sync(&self) -> io::Result<()> {
+        self.blocking(Queue::Data, std::fs::File::sync_data).await
+    }
+
+    /// Buffered I/O stays off the ring: the kernel would hand it to a worker anyway, and may cut a read short.
+    fn ring(&self) -> Option<&Ring> {
+        self.core.ring().filter(|_| self.sector.is_some())
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        queue: Queue,
+        call: impl FnOnce(&std::fs::File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let descriptor = Arc::clone(&self.descriptor);
+        self.core.blocking(queue, move || call(&descriptor)).await
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "files are rt's business")]
+fn open_blocking(path: &Path, mode: Mode) -> io::Result<(std::fs::File, Durability)> {
+    let mut how = std::fs::File::options();
+    how.read(true).write(mode != Mode::Read);
+    how.create(mode == Mode::Create)
+        .truncate(mode == Mode::Create);
+    let durability = match mode {
+        Mode::Read | Mode::Create => Durability::None,
+        Mode::WriteDurable if preflight::writes_through(path.metadata()?.dev()) => {
+            how.custom_flags(libc::O_DSYNC);
+            Durability::WriteThrough
+        }
+        Mode::WriteDurable => Durability::Flush,
+    };
+    Ok((how.open(path)?, durability))
+}

@@ -1,0 +1,55 @@
+//! A whole file in memory, for recovery and for offline commands.
+
+#![expect(unsafe_code, reason = "a memory map has no safe wrapper")]
+
+use std::io;
+use std::path::Path;
+
+use super::bus::Watched;
+use super::paths::named;
+use super::usage::memory_page_bytes;
+
+/// A memory-mapped file. A page that the disk cannot deliver ends the process with a message (`bus.rs`).
+pub(in crate::rt) struct Mapped {
+    map: memmap2::Mmap,
+    _watched: Watched,
+}
+
+impl Mapped {
+    /// With buffered I/O the file is synced first. A process that was killed between a write to its log and the sync
+    /// has left that write in the page cache only, and recovery must not build on what a power loss can take back.
+    #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
+    pub(super) fn open(path: &Path, is_buffered: bool) -> io::Result<Mapped> {
+        let file = std::fs::File::open(path).map_err(|error| named("open", path, &error))?;
+        if is_buffered
+            && let Err(error) = file.sync_data()
+            // A read-only file system has no unsynced writes.
+            && !matches!(error.raw_os_error(), Some(libc::EROFS | libc::EINVAL))
+        {
+            return Err(named("sync", path, &error));
+        }
+        let watched = Watched::begin(path);
+        // The map is private because some FUSE file systems refuse shared ones.
+        // SAFETY: the folder is locked by this process (locks.rs) and a file is mapped only in recovery, before
+        // anything writes to it or truncates it; the map outlives the descriptor by design of mmap.
+        let map = unsafe { memmap2::MmapOptions::new().map_copy_read_only(&file) }?;
+        // The file is read once, from start to end.
+        map.advise(memmap2::Advice::Sequential).unwrap_or_default();
+        Ok(Mapped {
+            map,
+            _watched: watched,
+        })
+    }
+
+    pub(in crate::rt) fn as_slice(&self) -> &[u8] {
+        &self.map
+    }
+
+    pub(in crate::rt) fn pass(&self, upto: usize) {
+        let advice = memmap2::UncheckedAdvice::DontNeed;
+        let pages = upto - upto % memory_page_bytes();
+        // SAFETY: the map is read-only and of a file that does not change: a page that is read again is the same.
+        let passed = unsafe { self.map.unchecked_advise_range(advice, 0, pages) };
+        passed.unwrap_or_default();
+    }
+}

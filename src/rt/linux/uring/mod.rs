@@ -1,0 +1,61 @@
+//! The io_uring backend: a glommio executor for tasks and timers, and a ring of the core's own for file I/O.
+//!
+//! Invariants (the reasons are in docs/decisions/0001-nested-epoll.md and 0002-yields.md): one task queue per executor,
+//! no `Latency::Matters`, no glommio TCP, a preemption timer of an hour, and every yield goes through the reactor. Each
+//! of them closes one way for glommio 0.9.0 to sleep although there is work.
+
+mod availability;
+mod reactor_turn;
+mod ring;
+mod waiting;
+
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+
+use glommio::timer::Timer;
+use glommio::{LocalExecutorBuilder, Placement};
+
+pub(crate) use availability::check_io_uring;
+pub(super) use glommio::LocalExecutor as Executor;
+pub(super) use reactor_turn::ReactorTurn;
+pub(super) use ring::{Operation, Ring};
+pub(super) use waiting::{Waiting, wait_readable};
+
+/// Nothing may interrupt a task queue: preemption is what makes glommio sleep with work at hand.
+const PREEMPT: Duration = Duration::from_secs(3600);
+/// glommio's rings carry only timers and polls, and it needs no I/O memory. Both count as locked memory, so they are
+/// kept small.
+const RING_ENTRIES: usize = 32;
+const IO_MEMORY_BYTES: usize = 64 << 10;
+
+/// Creates the executor of the calling thread, which is pinned already.
+pub(super) fn executor() -> io::Result<Executor> {
+    LocalExecutorBuilder::new(Placement::Unbound)
+        .preempt_timer(PREEMPT)
+        .ring_depth(RING_ENTRIES)
+        .io_memory(IO_MEMORY_BYTES)
+        .make()
+        .map_err(io::Error::from)
+}
+
+pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
+    glommio::spawn_local(task).detach();
+}
+
+pub(super) async fn sleep(pause: Duration) {
+    let mut timer = Timer::new(pause);
+    let mut has_waited = false;
+    poll_fn(|cx| {
+        let polled = Pin::new(&mut timer).poll(cx).map(drop);
+        has_waited |= polled.is_pending();
+        polled
+    })
+    .await;
+    // A short pause may be over at the first poll (it was zero, or the thread lost its CPU), and then the reactor has
+    // not turned.
+    if !has_waited {
+        ReactorTurn::default().await;
+    }
+}

@@ -1,0 +1,88 @@
+//! The limits of a container, and a number of shards that does not suit the cores.
+
+use std::path::Path;
+
+use crate::backends::warnings;
+use crate::machine::in_own_mounts;
+use crate::process::{Node, free_port, output, scratch};
+
+/// Starts a node that finds `limit` in the file `name` of its control group. The file is on a private mount over the
+/// real hierarchy, so the kernel enforces nothing. `None` if that cannot be done here.
+fn start_with(name: &str, limit: &str, cwd: &Path, flags: &[&str]) -> Option<Node> {
+    let mount = format!(
+        "group=$(findmnt -nfo TARGET -t cgroup2) && mount -t tmpfs none $group && echo '{limit}' >$group/{name}"
+    );
+    if !output(&mut in_own_mounts(cwd, &mount)).status.success() {
+        println!("skipped: the control groups cannot be covered by a mount");
+        return None;
+    }
+    let program = in_own_mounts(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
+    let node = Node::try_run(program, cwd, free_port(), flags);
+    Some(node.unwrap_or_else(|printed| panic!("{printed}")))
+}
+
+/// The value in a row of the banner.
+fn row(node: &Node, name: &str) -> String {
+    let printed = node.printed();
+    let value = printed.lines().find_map(|line| line.strip_prefix(name));
+    value.expect("the banner has the row").trim().to_owned()
+}
+
+#[test]
+fn a_cpu_quota_limits_the_cores_of_a_new_directory() {
+    if std::thread::available_parallelism().map_or(1, usize::from) < 2 {
+        return println!("skipped: it takes two CPUs to tell the difference");
+    }
+    let (new, old) = (scratch(), scratch());
+    for (dir, flags, shards, cores, warns) in [
+        (&new, &[][..], "1", "1", false),
+        (&new, &[], "1", "1", false),
+        (&old, &["-cores", "2"], "2", "2", false),
+        (&old, &[], "2", "2", true),
+    ] {
+        let Some(node) = start_with("cpu.max", "50000 100000", dir.path(), flags) else {
+            return;
+        };
+        assert_eq!(
+            [row(&node, "Shards:"), row(&node, "Cores:")],
+            [shards, cores]
+        );
+        let told = warnings(&node, "CPU quota");
+        assert_eq!(told.len(), usize::from(warns), "{}", node.printed());
+    }
+}
+
+#[test]
+fn memory_high_shrinks_the_memtable_and_refuses_no_request() {
+    let (dir, high) = (scratch(), (40 << 20).to_string());
+    let start = |flags| start_with("memory.high", &high, dir.path(), flags);
+    let Some(node) = start(&["-cores", "1"]) else {
+        return;
+    };
+    assert_ne!(row(&node, "MemTable Size:"), "64 MB");
+    assert!(row(&node, "Memory Limit:").ends_with("/memory.high)"));
+    // Escapes make the body longer than a node with that much memory as its limit would take.
+    let put = node.connect().put("k", &"\\u0041".repeat(2 << 20));
+    assert_eq!(put.expect("an answer").status, 200);
+    drop(node);
+    let node = start(&["-cores", "1", "-memory-limit", "2GB"]).expect("it worked before");
+    assert_eq!(row(&node, "MemTable Size:"), "64 MB");
+}
+
+#[test]
+fn too_few_and_too_many_shards_are_warned_of() {
+    for (shards, cores, warning) in [
+        ("1", "2", "only 1 of the 2 cores can store data"),
+        ("5", "1", "a core serves 5 shards"),
+    ] {
+        let (dir, settings) = (scratch(), [("KVSTORE_SHARED_CPUS", "true")]);
+        let node = Node::start(dir.path(), &settings, &["-shards", shards, "-cores", cores]);
+        let told = warnings(&node, warning);
+        let cure = format!("kvstore reshard -shards {cores} ");
+        assert!(
+            told.len() == 1 && told[0].contains(&cure),
+            "{}",
+            node.printed()
+        );
+    }
+}

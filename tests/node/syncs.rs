@@ -1,0 +1,149 @@
+//! The epoll backend answers a write only after its sync has returned, and a failed sync ends the node.
+//!
+//! A seccomp filter hands every `fdatasync` of the node to the test, which decides when and how the call returns.
+
+#![expect(unsafe_code, reason = "seccomp notifications have no safe wrapper")]
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+
+use crate::process::{Node, PATIENCE, scratch};
+use crate::seccomp;
+
+/// The syncs of a log that holds this value are held up.
+const VALUE: &str = "a value that waits for its sync";
+
+/// An `fdatasync` that has not returned yet.
+struct HeldSync {
+    listener: Arc<File>,
+    id: u64,
+}
+
+impl HeldSync {
+    /// Lets the call fail with `errno`, or without one lets the kernel carry it out.
+    fn finish(self, errno: Option<i32>) {
+        let carry_out = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
+        let response = libc::seccomp_notif_resp {
+            id: self.id,
+            val: 0,
+            error: -errno.unwrap_or(0),
+            flags: errno.map_or(carry_out, |_| 0),
+        };
+        let (fd, request) = (self.listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND);
+        // SAFETY: the response lives across the call, which fails only if the node has ended meanwhile.
+        unsafe { libc::ioctl(fd, request, &raw const response) };
+    }
+}
+
+/// Waits for the next `fdatasync`, and returns it with the path of its descriptor. `None` once the node has ended.
+fn next_sync(listener: &Arc<File>) -> Option<(HeldSync, String)> {
+    let (fd, events) = (listener.as_raw_fd(), libc::POLLIN);
+    let mut entry = libc::pollfd {
+        fd,
+        events,
+        revents: 0,
+    };
+    // SAFETY: both structs are plain numbers that live across the calls; the kernel wants the second one zeroed.
+    let call = unsafe {
+        libc::poll(&raw mut entry, 1, -1);
+        let mut call: libc::seccomp_notif = std::mem::zeroed();
+        let receive = libc::SECCOMP_IOCTL_NOTIF_RECV;
+        (entry.revents & events != 0 && libc::ioctl(fd, receive, &raw mut call) == 0)
+            .then_some(call)?
+    };
+    let (listener, id) = (Arc::clone(listener), call.id);
+    let path = format!("/proc/{}/fd/{}", call.pid, call.data.args[0]);
+    Some((HeldSync { listener, id }, path))
+}
+
+/// Starts a node on `data`, and returns it with the syncs of the log that holds [`VALUE`]. Other syncs go through.
+fn start_held(cwd: &Path, data: &str) -> io::Result<(Node, Receiver<HeldSync>)> {
+    let (sender, held) = mpsc::channel();
+    let (action, flag) = (
+        libc::SECCOMP_RET_USER_NOTIF,
+        libc::SECCOMP_FILTER_FLAG_NEW_LISTENER,
+    );
+    let start = || {
+        let fd = seccomp::install(libc::SYS_fdatasync, None, action, flag)?;
+        // SAFETY: the descriptor is new, and nothing else owns it.
+        let listener = Arc::new(unsafe { File::from_raw_fd(fd) });
+        std::thread::spawn(move || {
+            while let Some((sync, path)) = next_sync(&listener) {
+                let bytes = std::fs::read(path).unwrap_or_default();
+                match memchr::memmem::find(&bytes, VALUE.as_bytes()) {
+                    Some(_) => sender.send(sync).unwrap_or_default(),
+                    None => sync.finish(None),
+                }
+            }
+        });
+        let settings = [("IO_BACKEND", "epoll"), ("KVSTORE_DIR", data)];
+        Ok((Node::start(cwd, &settings, &["-cores", "1"]), held))
+    };
+    std::thread::scope(|scope| scope.spawn(start).join().expect("the node starts"))
+}
+
+/// Sends a put, and calls `check` once the node waits for the sync of it.
+fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldSync, Receiver<HeldSync>)) {
+    // On a disk that writes through its cache the node would use O_DSYNC, and make no call that could be held up.
+    let (dir, Ok(memory)) = (scratch(), tempfile::tempdir_in("/dev/shm")) else {
+        return println!("skipped: /dev/shm cannot be used");
+    };
+    let (node, held) = match start_held(dir.path(), &memory.path().to_string_lossy()) {
+        Ok(started) => started,
+        Err(error) => return println!("skipped: no seccomp notifications: {error}"),
+    };
+    let mut writer = TcpStream::connect(("127.0.0.1", node.port)).expect("the node accepts");
+    let head = "PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close";
+    write!(
+        writer,
+        "{head}\r\nContent-Length: {}\r\n\r\n{VALUE}",
+        VALUE.len()
+    )
+    .expect("it reads");
+    let sync = held.recv_timeout(PATIENCE).expect("the node syncs its log");
+    check(node, writer, sync, held);
+}
+
+fn answer_of(mut writer: TcpStream) -> String {
+    let mut answer = String::new();
+    writer.set_nonblocking(false).expect("a socket");
+    writer.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    writer
+        .read_to_string(&mut answer)
+        .expect("the node answers");
+    answer
+}
+
+#[test]
+fn no_write_is_answered_or_seen_before_its_sync_has_returned() {
+    with_a_held_put(|node, mut writer, sync, _held| {
+        // The core goes on serving meanwhile, so each of these reads is a turn in which it could have answered.
+        let mut reader = node.connect();
+        for _ in 0..100 {
+            assert_eq!(reader.get("/kv/k").expect("an answer").status, 404);
+        }
+        writer.set_nonblocking(true).expect("a socket");
+        let early = writer.read(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(early, Err(ErrorKind::WouldBlock));
+        sync.finish(None);
+        assert!(answer_of(writer).starts_with("HTTP/1.1 200 "));
+        assert_eq!(reader.get("/kv/k").expect("an answer").text(), VALUE);
+    });
+}
+
+#[test]
+fn a_failed_sync_is_not_retried_and_ends_the_node() {
+    with_a_held_put(|node, writer, sync, held| {
+        sync.finish(Some(libc::EIO));
+        let answer = answer_of(writer);
+        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+        assert!(answer.contains("outcome: unknown"), "{answer}");
+        assert_eq!(node.ended().code(), Some(74));
+        assert!(held.try_recv().is_err(), "the log was synced again");
+    });
+}
