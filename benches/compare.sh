@@ -54,13 +54,14 @@ until_open() { # port
 
 # --- The servers. Ports of their own, so that nothing that runs already is disturbed. ---
 
-start_kvstore() {
-    on_core_0 "$kvstore" -port 28081 -dir "$dir/kvstore" -cores 1
+start_kvstore() { # [port] [name of its directory]
+    local port=${1-28081}
+    on_core_0 "$kvstore" -port "$port" -dir "$dir/${2-kvstore}" -cores 1
     kv=$last
-    until_open 28081
+    until_open "$port"
     value=$(printf 'v%.0s' $(seq 100))
-    curl -sf -X POST localhost:28081/put -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
-    "$kvstore" bench -quiet -load -n 1 -workload get localhost:28081 >/dev/null
+    curl -sf -X POST "localhost:$port/put" -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
+    "$kvstore" bench -quiet -load -n 1 -workload get "localhost:$port" >/dev/null
 }
 
 start_nginx() { # [more words for listen] [more directives]
@@ -336,6 +337,33 @@ encrypted() {
     unset nginx
 }
 
+# The epoll backend, and beside it the io_uring backend of the same program.
+backends() {
+    wanted epollget || wanted epollput || return 0
+    local uring=$kv kv epoll row port pid server
+    if [[ $(curl -sf localhost:28081/metrics) != *'"io_uring":1'* ]]; then
+        say "skipped: the rows of the epoll backend, because io_uring cannot be used beside it"
+        return 0
+    fi
+    IO_BACKEND=epoll start_kvstore 28082 epoll
+    epoll=$kv
+    local body="{\"key\":\"bench:{{rand 100000}}\",\"value\":\"$value\"}"
+    for round in $(seq "$rounds"); do
+        for row in epollget epollput; do
+            wanted $row || continue
+            for server in "kvstore $epoll 28082" "io_uring $uring 28081"; do
+                read -r server pid port <<<"$server"
+                rest "$epoll" "$uring"
+                case $row in
+                    epollget) http $row "$server" "$pid" -c 64 "http://127.0.0.1:$port/get?key=hot" ;;
+                    epollput) http $row "$server" "$pid" -c 64 -m POST -d "$body" "http://127.0.0.1:$port/put" ;;
+                esac
+            done
+        done
+    done
+    stop "$epoll"
+}
+
 # --- The run. ---
 
 start_kvstore
@@ -343,6 +371,7 @@ start_kvstore
 etcd_keys="-keys 100000 -key-format {seq:08}"
 etcd_put="{\"key\":\"{{key}}\",\"value\":\"$(base64_of "$value")\"}"
 etcd_get="{\"key\":\"$(base64_of hot)\"}"
+backends
 start_nginx
 start_redis
 for round in $(seq "$rounds"); do
@@ -438,6 +467,7 @@ awk -F'\t' '
     }
     BEGIN {
         split("get1 GET,_one_key,_1_connection|get64 GET,_64_connections|get512 GET,_512_connections|get16x GET,_64_connections,_16_requests_pipelined|" \
+              "epollget epoll_backend,_GET,_64_connections|epollput epoll_backend,_durable_PUT,_64_connections|" \
               "tls64 GET_through_TLS,_64_connections|tlsnew GET_through_TLS,_a_handshake_for_each|" \
               "hey50 GET_by_hey_-c_50|hey500 GET_by_hey_-c_500|put64 durable_PUT,_64_connections|put512 durable_PUT,_512_connections|" \
               "put1 durable_PUT,_1_connection|put1a the_same,_client_always_awake|batch batch_of_100,_16_connections|scan scan_of_100_rows_from_anywhere,_16_connections|scan1 the_same_100_rows_each_time|" \
@@ -448,7 +478,8 @@ awk -F'\t' '
         # row, what is judged, beside whom, the target
         count = split("get64 cpu nginx 0.85|get512 cpu nginx 0.85|get16x us - 1.0|hey50 rate nginx 1|hey500 rate nginx 1|" \
               "put64 cpu nginx 1.1|put64 rate redis 1.2|put512 cpu nginx 1.1|put512 rate redis 1|put1a p50 fio 1.3|batch us - 100|" \
-              "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4", targets, "|")
+              "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4|" \
+              "epollget cpu io_uring 1.15|epollput cpu io_uring 1.5", targets, "|")
         print "| Work | requests/s | p50 µs | p99 µs | p99.9 µs | CPU µs | CPU / nginx | / redis | / etcd | Target |"
         print "|---|---:|---:|---:|---:|---:|---:|---:|---:|---|"
     }
