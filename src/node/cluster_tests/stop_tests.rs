@@ -3,14 +3,19 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::tests::{Client, get, post, put};
 use super::{A, B, C, SOON, Town, address, ip_of, put_with, with_majorities};
+use crate::base::hash::KeyHash;
 use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net};
+use crate::store::format::Owner;
+use crate::store::rescue::reshard::{NewShard, OldShards};
+use crate::store::rescue::{Layout, Tree};
 
 /// A core that has no clients left still sends to other members what the last client of another core asks for.
 #[test]
@@ -22,7 +27,7 @@ fn the_last_request_reaches_all_members_from_every_core() {
             .map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"v\"}}"))
             .collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
-        let request = post("/batch?w=3", &body);
+        let request = post(&format!("/batch?w={}", town.copies), &body);
         let (most, last) = request.split_at(request.len() - 1);
         let (rt, most) = (town.client.clone(), most.to_owned());
         let mut client = town.world.run(&town.client, async move {
@@ -233,7 +238,7 @@ fn fill(town: &Town, rows: usize) {
             .map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"{value}\"}}"))
             .collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
-        let stored = town.ask(A, &post("/batch?w=3", &body));
+        let stored = town.ask(A, &post(&format!("/batch?w={}", town.copies), &body));
         assert_eq!(stored, "200 Batch Processed", "{}", town.seed());
     }
 }
@@ -280,6 +285,75 @@ fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
         }
         end_scan(&town, client, ROWS);
     }
+}
+
+/// Gives a stopped node twice as many shards.
+fn double_shards(town: &Town, node: u16) {
+    let (setup, disk) = (town.setup(node), town.world.disk(ip_of(node)));
+    let count = setup.shards.replace(2 * setup.shards.get());
+    let tree = |dir: &str, shard| Tree {
+        dir: dir.into(),
+        below: PathBuf::new(),
+        owner: Owner {
+            node: setup.uuid.get(),
+            shard,
+        },
+    };
+    let new_shard = |shard| NewShard {
+        tree: tree("/new", shard),
+        sources: shard / 2..shard / 2 + 1,
+        added_rows: Vec::new(),
+        is_required: true,
+    };
+    let layout = Layout {
+        keys_per_block_max: 16,
+        bloom: 10,
+    };
+    let rt = town.world.boot(ip_of(node), 1).remove(0);
+    let written = town.world.run(&rt, async {
+        let mut old = OldShards::new(&rt, count, layout, Path::new("/scratch")).await?;
+        for shard in 0..count {
+            old.load(&tree("/data", shard)).await?;
+        }
+        let new: Vec<NewShard> = (0..2 * count).map(new_shard).collect();
+        old.write(&new, |row| Some(KeyHash::of(row.key)), &mut |_| {})
+            .await
+    });
+    written.expect("nothing is damaged");
+    town.world.kill(ip_of(node));
+    let paths: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
+    for path in paths.iter().filter(|path| path.starts_with("/data/shards")) {
+        disk.remove(path);
+    }
+    for path in &paths {
+        if let Ok(name) = path.strip_prefix("/new") {
+            disk.write(
+                &Path::new("/data").join(name),
+                &disk.read(path).expect("it is listed"),
+            );
+        }
+    }
+}
+
+/// The client reads nothing meanwhile, so no request of the scan notices that a member is away.
+#[test]
+fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
+    const ROWS: usize = 3_000;
+    let town = Town {
+        copies: 2,
+        ..Town::new(0)
+    }
+    .started();
+    fill(&town, ROWS);
+    let client = town.world.run(&town.client, begin_scan(&town));
+    town.world.run_for(Duration::from_secs(1));
+    for node in [B, C] {
+        town.world.kill(ip_of(node));
+        double_shards(&town, node);
+        town.boot(node);
+        town.until(A, "\"status\":\"ok\"");
+    }
+    end_scan(&town, client, ROWS);
 }
 
 /// A replica that hangs keeps its links: the scan goes on without it when NETWORK_TIMEOUT has passed.

@@ -112,7 +112,7 @@ impl Router {
     }
 
     /// `lost`: a reader that has failed in this way, and is left out with all that have failed before.
-    fn choose_anew(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
+    pub(super) fn choose_anew(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
         let (own_shards, epoch) = (self.shards.owners.shards(), self.epoch());
         let (Some(Waiting::Scan(run)), Some(cluster)) =
             (self.waiting.get_mut(ticket), &mut self.cluster)
@@ -218,6 +218,7 @@ pub(super) fn streams(
         (0..shards).map(move |shard| Stream {
             node,
             shard,
+            shards,
             slices: slices.clone(),
         })
     };

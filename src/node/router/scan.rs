@@ -172,6 +172,11 @@ impl Router {
     ) {
         let shard = stream.shard;
         if let Some(node) = stream.node {
+            // The member was resharded while the client did not read, so its shard numbers now mean other keys.
+            let members = self.cluster.as_ref().map(|cluster| &cluster.members);
+            if members.is_some_and(|members| members.peers.shards(node) != stream.shards) {
+                return self.choose_anew(ticket, None);
+            }
             return self.ask_peer_page(ticket, at, (node, shard), &range, rows_max);
         }
         let asker = Asker::Page {

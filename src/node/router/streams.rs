@@ -37,6 +37,8 @@ pub(crate) struct Stream {
     /// `None`: this node.
     pub node: Option<NodeId>,
     pub shard: u16,
+    /// The number of shards that the node had when the stream was chosen.
+    pub shards: u16,
     /// `None`: all slices.
     pub slices: Option<Box<Slices>>,
 }
@@ -88,6 +90,7 @@ impl Sources {
         let stream = |shard| Stream {
             node: None,
             shard,
+            shards,
             slices: None,
         };
         Sources {

@@ -50,10 +50,11 @@ pub(super) fn choose(
             .node;
         let (node, mut slices) = ((node != me).then_some(node), Slices::NONE);
         slices.insert(slice);
-        let shard = hash.shard(node.map_or(own_shards, |node| peers.shards(node)));
+        let shards = node.map_or(own_shards, |node| peers.shards(node));
         return Ok(vec![Stream {
             node,
-            shard,
+            shard: hash.shard(shards),
+            shards,
             slices: node.map(|_| Box::new(slices)),
         }]);
     }
