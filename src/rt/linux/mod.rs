@@ -188,8 +188,9 @@ impl Core {
 
     pub(in crate::rt) async fn give_way(&self, crowd: bool) {
         turn::Pass::default().await;
-        // Gives the CPU to the threads that read, write or flush: on a busy CPU they would wait for the next tick.
-        if self.in_flight().needs_other_threads() {
+        // Gives the CPU to the threads that read, write or flush: on a busy CPU they would wait for the next tick. A
+        // call that has finished comes first, because another process may keep the CPU for that long too.
+        if self.in_flight().needs_other_threads() && !self.io_threads().has_completions() {
             std::thread::yield_now();
         }
         let now = self.now();
