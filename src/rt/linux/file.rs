@@ -4,7 +4,7 @@
 //! operation of the epoll backend, runs on one of the core's I/O threads. glommio's own files are not used
 //! (docs/decisions/0019-files.md).
 
-#![expect(unsafe_code, reason = "fallocate has no safe wrapper")]
+#![expect(unsafe_code, reason = "fallocate and fadvise have no safe wrapper")]
 
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
@@ -156,7 +156,7 @@ impl File {
                 let write = move |file: &std::fs::File| {
                     let count = again_if_interrupted(|| file.write_at(&buf, pos))?;
                     if count == len && operation.is_flushed() {
-                        file.sync_data()?;
+                        sync_data(file)?;
                     }
                     Ok(count)
                 };
@@ -190,7 +190,7 @@ impl File {
     }
 
     pub(in crate::rt) async fn sync(&self) -> io::Result<()> {
-        self.blocking(Queue::Data, std::fs::File::sync_data).await
+        self.blocking(Queue::Data, sync_data).await
     }
 
     /// Buffered I/O stays off the ring: the kernel would hand it to a worker anyway, and may cut a read short.
@@ -206,6 +206,15 @@ impl File {
         let descriptor = Arc::clone(&self.descriptor);
         self.core.blocking(queue, move || call(&descriptor)).await
     }
+}
+
+/// After a failed sync, the kernel keeps the pages that it could not write in its cache, marks them clean and forgets
+/// the error. They are evicted here, or the next start would replay writes that are not on the disk and build on them.
+fn sync_data(file: &std::fs::File) -> io::Result<()> {
+    file.sync_data().inspect_err(|_| {
+        // SAFETY: no pointers, and the descriptor is open.
+        unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    })
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]

@@ -16,18 +16,9 @@ pub(in crate::rt) struct Mapped {
 }
 
 impl Mapped {
-    /// With buffered I/O the file is synced first. A process that was killed between a write to its log and the sync
-    /// has left that write in the page cache only, and recovery must not build on what a power loss can take back.
     #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-    pub(super) fn open(path: &Path, is_buffered: bool) -> io::Result<Mapped> {
+    pub(super) fn open(path: &Path) -> io::Result<Mapped> {
         let file = std::fs::File::open(path).map_err(|error| named("open", path, &error))?;
-        if is_buffered
-            && let Err(error) = file.sync_data()
-            // A read-only file system has no unsynced writes.
-            && !matches!(error.raw_os_error(), Some(libc::EROFS | libc::EINVAL))
-        {
-            return Err(named("sync", path, &error));
-        }
         let watched = Watched::begin(path);
         // The map is private because some FUSE file systems refuse shared ones.
         // SAFETY: the folder is locked by this process (locks.rs) and a file is mapped only in recovery, before

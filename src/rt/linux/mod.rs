@@ -251,9 +251,8 @@ impl Core {
     }
 
     pub(in crate::rt) async fn map(&self, path: &Path) -> io::Result<Mapped> {
-        let (path, is_buffered) = (path.to_owned(), !self.has_direct_io());
-        self.on_paths(move || Mapped::open(&path, is_buffered))
-            .await
+        let path = path.to_owned();
+        self.on_paths(move || Mapped::open(&path)).await
     }
 
     pub(in crate::rt) async fn read_whole(&self, path: &Path) -> io::Result<Vec<u8>> {
