@@ -130,7 +130,7 @@ impl Rt {
         either!(&self.0, it => it.give_way(crowd).await);
     }
 
-    /// Runs `task` on this core, detached. A panic in it ends the process.
+    /// Runs `task` on this core, detached. It is first polled within this call. A panic in it ends the process.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         either!(&self.0, it => it.spawn(task));
     }

@@ -194,6 +194,21 @@ fn an_error_on_one_core_stops_the_others_and_is_returned() {
 }
 
 #[test]
+fn a_task_runs_until_its_first_wait_within_spawn() {
+    isolated("a_task_runs_until_its_first_wait_within_spawn", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let (sender, steps) = std::sync::mpsc::channel();
+            rt.spawn(async move {
+                sender.send("first").expect("the test listens");
+                std::future::pending::<()>().await;
+            });
+            assert_eq!(steps.try_recv(), Ok("first"));
+        });
+    });
+}
+
+#[test]
 fn a_panic_in_a_task_aborts_the_process() {
     let outputs = children("a_panic_in_a_task_aborts_the_process", || {
         let dir = data_dir();

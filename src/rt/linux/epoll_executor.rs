@@ -204,11 +204,12 @@ fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
     unsafe { libc::ppoll(entries.as_mut_ptr(), count, timeout, no_mask) };
 }
 
+/// Polls the task once at once, as glommio and the simulator do.
 pub(super) fn spawn(task: Pin<Box<dyn Future<Output = ()>>>) {
     let inbox = with_state(|state| state.inbox.clone()).expect("only tasks spawn tasks");
     let (runnable, handle) = async_task::spawn_local(task, move |task| inbox.schedule(task));
     handle.detach();
-    runnable.schedule();
+    runnable.run();
 }
 
 /// Returns after the next turn of the reactor. A wake-up from another task does not end it.
