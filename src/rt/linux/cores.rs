@@ -310,6 +310,7 @@ fn prepare_core(
     preflight::pin_to(cpu)?;
     pulse.runs_on(preflight::thread_id());
     let create = || {
+        let executor = backend.executor()?;
         let alarm = Arc::new(Alarm::new()?);
         let resources = Resources {
             index,
@@ -317,7 +318,7 @@ fn prepare_core(
             io_threads: IoThreads::start(Arc::clone(&alarm))?,
             alarm,
         };
-        Ok((backend.executor()?, resources))
+        Ok((executor, resources))
     };
     create().map_err(|error: io::Error| cannot_start(index, &error))
 }

@@ -74,7 +74,7 @@ impl fmt::Display for StartError {
         match self {
             Self::IoUringMissing { kernel } => write!(
                 f,
-                "this kernel ({kernel}) or sandbox (gVisor, old WSL, old podman) has no io_uring; Linux 5.8 or newer is needed"
+                "this kernel ({kernel}) or sandbox (gVisor, old WSL, old podman) has no io_uring"
             ),
             Self::IoUringDisabled { sysctl } => write!(
                 f,
@@ -140,7 +140,7 @@ impl StartError {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::IoUringMissing { .. } => {
-                "use Linux 5.8 or newer, on the machine itself or in a container that passes io_uring through"
+                "use Linux 5.8 or newer, on the machine itself or in a container whose seccomp profile allows io_uring"
             }
             Self::IoUringDisabled { sysctl: 1 } => {
                 "sysctl -w kernel.io_uring_disabled=0, or put the user's group into kernel.io_uring_group"
@@ -217,7 +217,7 @@ pub fn remedy(kind: io::ErrorKind) -> &'static str {
             "raise the limit of threads: ulimit -u | TasksMax= (systemd) | docker run --pids-limit"
         }
         _ => {
-            "check mount, limit of open files (ulimit -n) and kernel log (dmesg), or choose another -dir"
+            "check mount, limits of open files and threads (ulimit -n, ulimit -u) and kernel log (dmesg), or choose another -dir"
         }
     }
 }

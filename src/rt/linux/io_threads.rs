@@ -1,8 +1,8 @@
 //! The threads on which one core makes the file system calls that would block it.
 //!
 //! Each core has its own threads, which inherit its CPU. They form three pools, so that a write to the log never waits
-//! behind reads or behind the removal of a large table. A pool starts with one thread and grows only when a call finds
-//! all of its threads busy.
+//! behind reads or behind the removal of a large table. A pool grows only when a call finds all of its threads busy.
+//! The pool for the log starts empty, because the io_uring backend seldom needs it; the others start with one thread.
 //!
 //! A finished call wakes its task, sets a flag that makes the core's loop turn the reactor, and rings the alarm that
 //! ends a doze.
@@ -58,18 +58,19 @@ struct Reply<T> {
 
 impl IoThreads {
     pub(super) fn start(alarm: Arc<Alarm>) -> io::Result<IoThreads> {
+        let data = Pool::new("io-data", THREADS_MAX, None);
         let threads = IoThreads {
             pools: [
-                Pool::new("io-paths", 1),
-                Pool::new("io-log", THREADS_MAX),
-                Pool::new("io-data", THREADS_MAX),
+                Pool::new("io-paths", 1, None),
+                Pool::new("io-log", THREADS_MAX, Some(Arc::clone(&data))),
+                data,
             ],
             completions: Arc::new(Completions {
                 any: AtomicBool::new(false),
                 alarm,
             }),
         };
-        for pool in &threads.pools {
+        for pool in [Queue::Paths, Queue::Data].map(|queue| threads.pool(queue)) {
             pool.add_thread(&mut lock(&pool.state))?;
         }
         Ok(threads)
@@ -144,6 +145,8 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct Pool {
     name: &'static str,
     threads_max: usize,
+    /// Takes the jobs while this pool has no thread and the system grants none.
+    fallback: Option<Arc<Pool>>,
     state: Mutex<State>,
     job_added: Condvar,
     thread_ended: Condvar,
@@ -159,10 +162,11 @@ struct State {
 }
 
 impl Pool {
-    fn new(name: &'static str, threads_max: usize) -> Arc<Pool> {
+    fn new(name: &'static str, threads_max: usize, fallback: Option<Arc<Pool>>) -> Arc<Pool> {
         Arc::new(Pool {
             name,
             threads_max,
+            fallback,
             state: Mutex::default(),
             job_added: Condvar::new(),
             thread_ended: Condvar::new(),
@@ -177,11 +181,15 @@ impl Pool {
             drop(state);
             return;
         }
-        state.jobs.push_back(job);
-        if state.busy + state.jobs.len() > state.threads && state.threads < self.threads_max {
+        if state.busy + state.jobs.len() >= state.threads && state.threads < self.threads_max {
             // If the system grants no further thread, the job waits for one of the others.
             self.add_thread(&mut state).unwrap_or_default();
         }
+        if let Some(fallback) = self.fallback.as_ref().filter(|_| state.threads == 0) {
+            drop(state);
+            return fallback.push(job);
+        }
+        state.jobs.push_back(job);
         drop(state);
         self.job_added.notify_one();
     }
@@ -265,6 +273,16 @@ mod tests {
         assert_eq!(lock(&threads.pool(Queue::Data).state).threads, THREADS_MAX);
         release.wait();
         assert_eq!(finished.recv(), Ok("read"));
+    }
+
+    #[test]
+    fn a_pool_that_gets_no_thread_uses_its_fallback() {
+        let threads = threads();
+        let starved = Pool::new("starved", 0, Some(Arc::clone(threads.pool(Queue::Data))));
+        let (sender, finished) = mpsc::channel();
+        let name = || std::thread::current().name().map(str::to_owned);
+        starved.push(Box::new(move || sender.send(name()).unwrap()));
+        assert_eq!(finished.recv().unwrap().as_deref(), Some("io-data"));
     }
 
     #[test]
