@@ -1,8 +1,8 @@
 //! From settings to a running node, and back to an exit code.
 //!
 //! ```text
-//! judge settings ─▶ preflight ─▶ port ─▶ directory ─▶ log ─▶ identity ─▶ banner ─▶ cores ─▶ node
-//!                                  └─ held until the process ends ─┘
+//! check settings ─▶ limits ─▶ port ─▶ directory ─▶ log ─▶ identity ─▶ cores ─▶ banner ─▶ node
+//!                               └─ held until the process ends ─┘
 //! ```
 //!
 //! What can fail is tried before anything is written: a node that cannot start leaves the directory as it was.

@@ -85,8 +85,8 @@ const IMPORT: &str = "kvstore import [flags] [URL..] < FILE\n\n\
     \x20 -w N          copies a write waits for [a majority]\n";
 
 const BACKUP: &str = "kvstore backup [flags] NAME [URL..]\n\n\
-    Has each node copy its data to backups/NAME in its data directory, by hard links, while it serves. Name all members\n\
-    of a cluster. The copy is a data directory: take it to another disk.\n\n\
+    Has each node copy its data to backups/NAME in its data directory, by hard links where it can, while it serves. Name all\n\
+    members of a cluster. The copy is a data directory: take it to another disk.\n\n\
     \x20 -rm           remove it instead; exit code 1 if there is none\n\
     \x20 -list         without NAME: list the backups\n";
 

@@ -1,7 +1,7 @@
 //! Clock, threads and client sockets without io_uring, for tools that talk to servers.
 //!
-//! The load generator must run where io_uring is refused (a laptop, a container), must cost less than what it measures,
-//! and needs no files and no tasks: plain threads with an epoll set each. Threads share nothing; [`threads`] carries
+//! The load generator must cost less than what it measures, and needs no files and no tasks, so it runs on plain threads
+//! with an epoll set each. Threads share nothing; [`threads`] carries
 //! their messages.
 
 #![expect(clippy::disallowed_methods, reason = "rt owns the clock")]
