@@ -1,10 +1,13 @@
 //! Machines that offer too little: low limits, memory instead of a disk, a disk that refuses writes.
 
+use std::fs::{DirEntry, File};
+use std::io::Read;
 use std::path::Path;
 use std::process::Command;
 
 use crate::client::Connection;
 use crate::process::{Node, command, free_port, output, scratch};
+use crate::seccomp;
 use crate::start::refused;
 
 /// Returns the program, to be started by a shell that first runs `before` (`ulimit`, say).
@@ -157,10 +160,22 @@ fn a_limit_hit_at_the_start_is_named_as_one() {
     assert!(node.stop().success());
 }
 
-/// A file system that has room left, on a disk that has none, as happens with thin provisioning. Its blocks are in a
-/// file in memory; while the node runs, the blocks of its log are released from that file and the memory is filled up.
 #[test]
 fn what_the_disk_refuses_is_not_answered_ok() {
+    refuse_a_write(false);
+}
+
+/// The page cache must not keep the refused write, because the next start would replay it as if it were on the disk.
+#[test]
+fn what_the_disk_refuses_does_not_stay_in_the_page_cache() {
+    refuse_a_write(true);
+}
+
+/// Runs a node on a file system that has room left, on a disk that has none, as happens with thin provisioning. The
+/// disk's blocks are in a file in memory; while the node runs, the blocks of its log are released from that file and the
+/// memory is filled up.
+fn refuse_a_write(is_buffered: bool) {
+    const LOST: &str = "a value that the disk refuses";
     let dir = scratch();
     let thin = "mkdir ram data && mount -t tmpfs -o size=400m none ram && truncate -s 1G ram/disk \
         && mkfs.ext4 -q ram/disk && mount -o loop ram/disk data";
@@ -171,8 +186,17 @@ fn what_the_disk_refuses_is_not_answered_ok() {
         return;
     }
     let program = in_own_mounts(&format!("{thin} && exec \"$0\" \"$@\""));
-    let node = Node::try_run(program, dir.path(), free_port(), &["-cores", "1"]);
+    let start = || {
+        if is_buffered {
+            // The node turns direct I/O on with this call.
+            let set_flags = (1, libc::F_SETFL.unsigned_abs());
+            seccomp::refuse(libc::SYS_fcntl, libc::EINVAL, Some(set_flags));
+        }
+        Node::try_run(program, dir.path(), free_port(), &["-cores", "1"])
+    };
+    let node = std::thread::scope(|scope| scope.spawn(start).join().expect("no panic"));
     let node = node.expect("there is room for a start");
+    assert_eq!(node.printed().contains("without direct I/O"), is_buffered);
     let mut client = node.connect();
     assert_eq!(client.put("kept", "1").expect("an answer").status, 200);
     let take_back = r#"cd "/proc/$0/root$PWD" && sync -f data && for log in data/shards/*/wal/*; do
@@ -184,7 +208,11 @@ fn what_the_disk_refuses_is_not_answered_ok() {
     let taken = output(taker.arg(node.pid().to_string()));
     let said = String::from_utf8_lossy(&taken.stderr).into_owned();
     assert!(said.contains("No space left on device"), "{said}");
-    let refused = client.put("lost", "1").expect("an answer");
+    // Open files keep the file system alive after the node has ended.
+    let logs = std::fs::read_dir(format!("/proc/{}/cwd/data/shards/0000/wal", node.pid()));
+    let open = |log: std::io::Result<DirEntry>| File::open(log.ok()?.path()).ok();
+    let logs: Vec<File> = logs.expect("a log").filter_map(open).collect();
+    let refused = client.put("lost", LOST).expect("an answer");
     assert_eq!(refused.status, 503, "{}", refused.text());
     assert!(refused.text().starts_with("outcome: unknown"));
     assert_eq!(
@@ -192,4 +220,10 @@ fn what_the_disk_refuses_is_not_answered_ok() {
         Some(74),
         "the disk failed while serving"
     );
+    assert!(!logs.is_empty());
+    for mut log in logs {
+        let mut bytes = Vec::new();
+        log.read_to_end(&mut bytes).expect("the disk still reads");
+        assert_eq!(memchr::memmem::find(&bytes, LOST.as_bytes()), None);
+    }
 }

@@ -61,7 +61,7 @@ fn unusable(name: &str) -> bool {
 
 /// Makes io_uring_setup fail for this thread with `errno`. With `entries`, only rings of that size fail.
 fn forbid_io_uring(errno: i32, entries: Option<u32>) {
-    seccomp::refuse(libc::SYS_io_uring_setup, errno, entries);
+    seccomp::refuse(libc::SYS_io_uring_setup, errno, entries.map(|it| (0, it)));
 }
 
 /// The commands that run the test `name` as a child, one for each backend that works here.

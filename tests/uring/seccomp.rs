@@ -5,8 +5,8 @@
 use std::io;
 
 /// Makes `call` fail with `errno` for this thread, and for the threads and programs that it starts. With `argument`,
-/// the call fails only if that is its first argument.
-pub(crate) fn refuse(call: libc::c_long, errno: i32, argument: Option<u32>) {
+/// an index from 0 and a value, the call fails only if that argument has that value.
+pub(crate) fn refuse(call: libc::c_long, errno: i32, argument: Option<(u32, u32)>) {
     let action = libc::SECCOMP_RET_ERRNO | errno.unsigned_abs();
     install(call, argument, action, 0).expect("any process may restrict itself");
 }
@@ -14,7 +14,7 @@ pub(crate) fn refuse(call: libc::c_long, errno: i32, argument: Option<u32>) {
 /// Installs a filter that answers `call` with `action`, and returns what the system call `seccomp` returns.
 pub(crate) fn install(
     call: libc::c_long,
-    argument: Option<u32>,
+    argument: Option<(u32, u32)>,
     action: u32,
     flags: libc::c_ulong,
 ) -> io::Result<i32> {
@@ -24,9 +24,9 @@ pub(crate) fn install(
         jf,
         k,
     };
-    let (is_such, argument) = match argument {
+    let (is_such, (index, value)) = match argument {
         Some(argument) => (libc::BPF_JEQ, argument),
-        None => (libc::BPF_JGE, 0),
+        None => (libc::BPF_JGE, (0, 0)),
     };
     let mut filter = [
         // The first word that a filter sees is the number of the system call.
@@ -37,9 +37,14 @@ pub(crate) fn install(
             0,
             3,
         ),
-        // The fifth is the call's first argument.
-        op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 16, 0, 0),
-        op(libc::BPF_JMP | is_such | libc::BPF_K, argument, 0, 1),
+        // The arguments begin at byte 16, and have 8 bytes each.
+        op(
+            libc::BPF_LD | libc::BPF_W | libc::BPF_ABS,
+            16 + 8 * index,
+            0,
+            0,
+        ),
+        op(libc::BPF_JMP | is_such | libc::BPF_K, value, 0, 1),
         op(libc::BPF_RET | libc::BPF_K, action, 0, 0),
         op(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, 0, 0),
     ];

@@ -154,11 +154,13 @@ impl File {
             Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?.1,
             None => {
                 let write = move |file: &std::fs::File| {
-                    let count = again_if_interrupted(|| file.write_at(&buf, pos))?;
-                    if count == len && operation.is_flushed() {
-                        sync_data(file)?;
-                    }
-                    Ok(count)
+                    evict_on_error(file, || {
+                        let count = again_if_interrupted(|| file.write_at(&buf, pos))?;
+                        if count == len && operation.is_flushed() {
+                            file.sync_data()?;
+                        }
+                        Ok(count)
+                    })
                 };
                 self.blocking(queue, write).await?
             }
@@ -190,7 +192,8 @@ impl File {
     }
 
     pub(in crate::rt) async fn sync(&self) -> io::Result<()> {
-        self.blocking(Queue::Data, sync_data).await
+        let sync = |file: &std::fs::File| evict_on_error(file, || file.sync_data());
+        self.blocking(Queue::Data, sync).await
     }
 
     /// Buffered I/O stays off the ring: the kernel would hand it to a worker anyway, and may cut a read short.
@@ -208,10 +211,11 @@ impl File {
     }
 }
 
-/// After a failed sync, the kernel keeps the pages that it could not write in its cache, marks them clean and forgets
-/// the error. They are evicted here, or the next start would replay writes that are not on the disk and build on them.
-fn sync_data(file: &std::fs::File) -> io::Result<()> {
-    file.sync_data().inspect_err(|_| {
+/// Runs `call`, which may sync `file`. After a failed sync, the kernel keeps the pages that it could not write in its
+/// cache, marks them clean and forgets the error. They are evicted here, or the next start would replay writes that are
+/// not on the disk and build on them.
+fn evict_on_error<T>(file: &std::fs::File, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    call().inspect_err(|_| {
         // SAFETY: no pointers, and the descriptor is open.
         unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
     })
