@@ -13,12 +13,16 @@ use super::{FROZEN_MAX, Refused, State, Store};
 use crate::base::limits::L0_FILES_WAIT_MIN;
 use crate::base::planted::{self, Bug};
 use crate::base::record::Row;
+use crate::base::version::Version;
 use crate::rt::usage::Space;
 
 /// While puts are refused, their clients make the shard look for room at most this often.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// A shard that takes writes looks for room whenever it has written this part of a memtable.
 const LOOKS_PER_MEMTABLE: u64 = 16;
+/// While the reserve is below its full size, the shard looks after at most this many bytes of log, so that the reserve
+/// grows ahead of the data.
+const LOOK_BYTES_WHILE_SMALL: u64 = 256 << 10;
 
 impl Store {
     /// Queues one atomic record of at least one row. Its outcome arrives in `Shared::completions` under `ticket`, once;
@@ -50,9 +54,13 @@ impl Store {
 
     /// Called after each group of the log.
     pub(crate) fn keep_room(&self) {
-        let written = self.wal.stats().bytes - self.looked.get().1;
-        let every = self.options.memtable_bytes / LOOKS_PER_MEMTABLE;
-        if written > every || self.wal.is_at_its_end() {
+        let looked_at = self.looked.get().1;
+        let (written, is_first) = (self.wal.stats().bytes - looked_at, looked_at == 0);
+        let mut every = self.options.memtable_bytes / LOOKS_PER_MEMTABLE;
+        if self.reserve.may_grow() {
+            every = every.min(LOOK_BYTES_WHILE_SMALL);
+        }
+        if is_first || written > every || self.wal.is_at_its_end() {
             self.regulate();
         }
     }
@@ -70,9 +78,12 @@ impl Store {
             // With less room there is more to compact.
             self.shared.wake();
         }
+        self.grow_with_data();
         let queued = self.wal.queued_bytes() as u64;
         let puts = free.map_or(u64::MAX, |free| needs.put_bytes_max(free + queued));
-        self.wal.set_room(puts, room == Room::Full);
+        // A shard that has never held a row makes no segment ahead; its reserve has the room for the next start.
+        let is_unused = self.state.borrow().max_version() == Version::ZERO && needs.reserve > 0;
+        self.wal.set_room(puts, room == Room::Full || is_unused);
         if self.has_begun.get() && (room > Room::Ample || self.wal.is_refusing()) {
             self.relieve_log();
         }
@@ -217,15 +228,5 @@ impl Store {
     pub(crate) fn leaves_room_for_flushes(&self) -> bool {
         let needed = self.needs(&self.state.borrow()).in_memory;
         self.free_bytes().is_none_or(|free| free > needed)
-    }
-
-    /// Lets the reserve take what it lacks, unless a job may be living on that room.
-    pub(crate) async fn make_reserve(&self) {
-        let is_spared = self.jobs.get() == 0 || self.room.get() == Room::Ample;
-        if self.has_begun.get() && is_spared {
-            let needs = self.needs(&self.state.borrow());
-            let free = self.free_bytes().unwrap_or(0);
-            self.reserve.make(needs.leave_of(free)).await;
-        }
     }
 }

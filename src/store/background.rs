@@ -94,6 +94,8 @@ impl Lane {
 /// The next thing to do.
 pub(crate) enum Work {
     Flush,
+    /// Remove the segments of the log up to this group.
+    ReleaseLog(u64),
     Compact(Job),
     /// Put right the table of this id.
     Mend(u64),
@@ -144,8 +146,10 @@ impl Store {
             return None;
         }
         if lane == Lane::Flush {
-            let waiting = state.frozen.len();
-            return (waiting > 0).then_some((waiting as f64, Work::Flush));
+            return match state.frozen.len() {
+                0 => Some((1.0, Work::ReleaseLog(self.release_due.get()?))),
+                waiting => Some((waiting as f64, Work::Flush)),
+            };
         }
         let mut tables = state.levels.with_levels();
         if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
@@ -281,6 +285,7 @@ impl Store {
     async fn attempt(&self, work: &Work, pace: &Pace, made: &Made) -> Result<(), JobError> {
         match work {
             Work::Flush => self.flush_oldest(pace, made).await,
+            Work::ReleaseLog(seq) => self.release_log(*seq).await,
             Work::Mend(table) => self.mend(*table, pace, made).await,
             Work::Compact(job) => {
                 if job.from == 0 {

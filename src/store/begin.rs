@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::Store;
 use super::backlog::Backlog;
+use super::footprint::first_bytes;
 use super::format::{ASIDE_SUFFIX, TMP_SUFFIX, table_id};
 use super::replay::Resume;
 use super::reserve::is_full;
-use super::segments::first_bytes;
 use super::unreadable::Unreadable;
 
 /// Pause between two attempts.
@@ -27,9 +27,17 @@ impl Store {
         backlog: Option<Backlog>,
     ) -> Result<(), Unreadable> {
         // A limit on the length of files looks like a full disk, and goes away with a restart only.
-        let fits = self.rt.file_bytes_max() >= first_bytes(self.options.wal_segment_bytes);
+        let needed = first_bytes(self.options.wal_segment_bytes);
+        if self.rt.file_bytes_max() < needed {
+            let why = format!(
+                "the limit on file sizes is below {} KiB, the size of a log segment",
+                needed >> 10
+            );
+            let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
+            return Err(Unreadable::io(&self.dir.join("wal"))(error));
+        }
         let refused = match self.begin(&mut resume).await {
-            Err(error) if fits && error.io.is_some_and(lets_read) => Some(error),
+            Err(error) if error.io.is_some_and(lets_read) => Some(error),
             begun => {
                 begun?;
                 None
@@ -121,7 +129,7 @@ impl Store {
             .clear(&self.rt, &wal)
             .await
             .map_err(Unreadable::io(&wal))?;
-        let manifest = self.manifest.begin().await;
+        let manifest = self.manifest.begin_small().await;
         manifest.map_err(Unreadable::io(&self.dir))?;
         let sst = self.dir.join("sst");
         let made = self.rt.create_dir(&sst).await;

@@ -150,6 +150,16 @@ impl Found {
 impl Manifest {
     /// Starts a new manifest file. After an error nothing has changed, and it may be tried again.
     pub(crate) async fn begin(&self) -> io::Result<()> {
+        self.begin_with(None).await
+    }
+
+    /// As [`Manifest::begin`], but the file is short if the shard has no tables. Its successors have the usual length.
+    pub(crate) async fn begin_small(&self) -> io::Result<()> {
+        let is_empty = self.turn().await.inner.contents.tables.is_empty();
+        self.begin_with(is_empty.then_some(SHORT_PAGES[0])).await
+    }
+
+    async fn begin_with(&self, spare: Option<usize>) -> io::Result<()> {
         let mut turn = self.turn().await;
         for name in &self.names {
             let stale = manifest_id(name).is_some_and(|id| Some(id) != turn.inner.current);
@@ -157,7 +167,7 @@ impl Manifest {
                 discard(&self.rt, &self.dir.join(name)).await;
             }
         }
-        self.roll(&mut turn.inner, &Edit::default()).await
+        self.roll(&mut turn.inner, &Edit::default(), spare).await
     }
 
     /// Makes `edit` durable. Calls may overlap; they take effect one after the other.
@@ -183,7 +193,7 @@ impl Manifest {
                 turn.inner.log = written.await.is_ok().then_some(log);
             }
             Some(full) => {
-                if let Err(error) = self.roll(&mut turn.inner, edit).await {
+                if let Err(error) = self.roll(&mut turn.inner, edit, None).await {
                     if turn.inner.current.is_none() {
                         return Err(AppendError::Unknown(error));
                     }
@@ -196,7 +206,7 @@ impl Manifest {
         }
         if turn.inner.log.is_none() {
             // After a failed write. If the disk is still at fault, writing the new file reports it.
-            self.roll(&mut turn.inner, edit)
+            self.roll(&mut turn.inner, edit, None)
                 .await
                 .map_err(AppendError::Unknown)?;
         }
@@ -224,9 +234,9 @@ impl Manifest {
     }
 
     /// Starts a new manifest that holds the state after `edit`, and makes it the current one. After an error
-    /// `inner.current` is set if the one before is still in force.
-    async fn roll(&self, inner: &mut Inner, edit: &Edit) -> io::Result<()> {
-        let log = self.create(inner, edit).await?;
+    /// `inner.current` is set if the one before is still in force. `spare` is as for [`Manifest::write`].
+    async fn roll(&self, inner: &mut Inner, edit: &Edit, spare: Option<usize>) -> io::Result<()> {
+        let log = self.create(inner, edit, spare).await?;
         let old = inner.current.take();
         let current = self.dir.join(CURRENT);
         let name = manifest_name(log.id);
@@ -251,13 +261,18 @@ impl Manifest {
     }
 
     /// Writes a new manifest that holds the state after `edit`. It is not in force yet. An error leaves no file behind.
-    async fn create(&self, inner: &mut Inner, edit: &Edit) -> io::Result<Tape> {
+    async fn create(
+        &self,
+        inner: &mut Inner,
+        edit: &Edit,
+        spare: Option<usize>,
+    ) -> io::Result<Tape> {
         let mut contents = inner.contents.clone();
         contents.apply(edit);
         let id = inner.next_id;
         inner.next_id += 1;
         let name = manifest_name(id);
-        let mut written = self.write(id, &name, &contents, None).await;
+        let mut written = self.write(id, &name, &contents, spare).await;
         for pages in SHORT_PAGES {
             if written.as_ref().is_err_and(is_full) {
                 written = self.write(id, &name, &contents, Some(pages)).await;

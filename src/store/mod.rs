@@ -26,7 +26,7 @@ pub mod anew;
 mod background;
 mod backlog;
 mod begin;
-mod begun;
+pub(crate) mod begun;
 mod cache;
 mod clean;
 mod compact;
@@ -34,6 +34,7 @@ pub mod completions;
 mod ends;
 pub(crate) mod feed;
 mod flush;
+mod footprint;
 pub mod format;
 mod gaps;
 mod levels;
@@ -51,6 +52,7 @@ mod recover;
 pub mod replay;
 pub mod rescue;
 mod reserve;
+mod resize;
 mod rest;
 pub mod room;
 mod scan;
@@ -136,6 +138,8 @@ pub struct Store {
     /// By lane.
     rests: [RefCell<Rest>; Lane::ALL.len()],
     quiet: RefCell<Quiet>,
+    /// The log has shrunk: its segments up to this group are to be released once no frozen memtable is left.
+    release_due: Cell<Option<u64>>,
     /// The last flush failed because the disk was full, returned an error or damaged the new table.
     flush_finds_no_room: Cell<bool>,
     /// A task is waiting to unlink replaced tables that are still being read.
@@ -431,6 +435,7 @@ impl Store {
         })
         .await;
         // The next start needs room, whatever others write until then.
+        self.reserve.settle().await;
         self.make_reserve().await;
     }
 

@@ -1,4 +1,5 @@
 //! Pure. When the tombstones of a memtable should go to a table although it is not full: in memory they free nothing.
+//! Also whether a shard is idle, so that its log and reserve may shrink.
 
 use std::time::Duration;
 
@@ -6,6 +7,9 @@ use crate::base::time::Instant;
 
 /// Pause in the writes to a shard after which no more deletions are expected to join the ones there are.
 const AFTER_LAST_WRITE: Duration = Duration::from_secs(20);
+/// A shard is idle when it has not been written to for this long, counted from the first look that saw its last write.
+/// Looks are 10 s apart, so a shard is found idle 10 to 20 s after that write.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Where writes never pause, tombstones wait this long.
 const AFTER_FIRST_TOMBSTONE: Duration = Duration::from_secs(600);
 
@@ -32,6 +36,11 @@ impl Quiet {
         }
         let dead_since = *self.dead_since.get_or_insert(now);
         now - self.since >= AFTER_LAST_WRITE || now - dead_since >= AFTER_FIRST_TOMBSTONE
+    }
+
+    /// Whether the shard had no writes between the last two calls of [`Quiet::look`].
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        now - self.since >= IDLE_AFTER
     }
 
     /// Another memtable is the active one from now on.

@@ -48,12 +48,11 @@ impl Store {
     ) -> Result<(Rc<Store>, Opened), Unreadable> {
         let dir = options.dir.join(shard_dir(options.shard));
         let (disk, parts) = (rt.space(&dir), shared.disk_parts());
-        let options = room::fit(options, disk, parts);
+        let (options, began) = (room::fit(options, disk, parts), rt.now());
         let owner = Owner {
             node: options.node_uuid,
             shard: options.shard,
         };
-        let began = rt.now();
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = Found::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.by_kind();
@@ -95,6 +94,7 @@ impl Store {
             rests: Default::default(),
             throttle: Cell::default(),
             quiet: Default::default(),
+            release_due: Cell::new(None),
             room: Cell::default(),
             told_room: Cell::default(),
             promised: Cell::default(),

@@ -12,9 +12,9 @@
 //! into a compaction. So a flush always has room; it frees log, and compactions free what was overwritten or deleted.
 //! Each shard reckons with its part of the free space, because all shards of a node lie on one disk.
 
+use super::footprint::first_bytes;
 use super::manifest::MANIFEST_BYTES;
 use super::options::Options;
-use super::segments::first_bytes;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::rt::usage::Space;
 
@@ -49,7 +49,7 @@ pub(crate) struct Needs {
     pub(crate) promised: u64,
     /// The length of the longest table: long values make it more than was aimed at.
     pub(crate) table: u64,
-    /// What the reserve has when it is whole.
+    /// The full length of the reserve, even if the shard keeps a smaller one so far.
     pub(crate) reserve: u64,
 }
 
@@ -103,8 +103,8 @@ pub(crate) fn fit(options: Options, disk: Option<Space>, parts: u64) -> Options 
     }
 }
 
-/// The length of the reserve of such a shard: what a start takes, the log of deletions on a full disk, and a table;
-/// less on a small disk. None where the size of the disk is not known.
+/// The full length of the reserve of such a shard: what a start takes, the log of deletions on a full disk, and a
+/// table; less on a small disk. None where the size of the disk is not known.
 pub(crate) fn reserve_bytes(options: &Options, disk: Option<Space>, parts: u64) -> u64 {
     let wanted = 2 * first_bytes(options.wal_segment_bytes) + MANIFEST_BYTES + table_bytes(options);
     disk.map_or(0, |disk| {

@@ -10,11 +10,12 @@
 //! metadata change, and every commit would wait for the file system's journal. Why a recycled segment is not zeroed
 //! again: its old groups carry the old salt and the old id, so they cannot pass for new ones.
 //!
-//! A file that carries a segment's name but no header with its own id has not been used yet. Segments start small (a
-//! start must not wait for 64 MiB of zeros) and grow fourfold up to the configured size; on a nearly full disk they are
-//! made as small as the first one. When no segment can be made ready (the disk is full, or fails) and no ready one is
-//! large enough, the pool refuses and says so in the log: writes that do not fit the current segment are answered
-//! "full" until a retry succeeds, or until what is ready suffices again; reads are unaffected.
+//! A file that carries a segment's name but no header with its own id has not been used yet. Segments start at a base
+//! size (a start must not wait for 64 MiB of zeros) and grow up to the configured size; `footprint.rs` has the sizes.
+//! They return to the base size when the log is idle, and on a nearly full disk. When no segment can be made ready (the
+//! disk is full, or fails) and no ready one is large enough, the pool refuses and says so in the log: writes that do
+//! not fit the current segment are answered "full" until a retry succeeds, or until what is ready suffices again; reads
+//! are unaffected.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -26,15 +27,14 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::footprint::{first_bytes, next_segment_bytes};
 use super::format::segment_name;
 use super::reserve::{Reserve, is_full};
 use crate::base::bell::Bell;
-use crate::base::limits::SLICE;
+use crate::base::limits::{DISK_PAGE_BYTES, SLICE};
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
 
-/// Size of the first segment of a boot.
-const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// Zeros are written in pieces of this size.
 const CHUNK_BYTES: u64 = 1 << 20;
 /// Segments kept ready: one always, a second one only when it costs no more than a rename.
@@ -79,8 +79,14 @@ struct State {
     /// Bytes that the task in `take` waits for; 0: none waits.
     wanted: u64,
     next_id: u64,
-    /// Size of the ordinary segment made last.
-    grown: u64,
+    /// Size of the smallest segment that the pool makes.
+    base: u64,
+    /// Size of the ordinary segment made last; `None`: the next one has the base size.
+    grown: Option<u64>,
+    /// Size of the segment taken last, which the log is writing to.
+    taken: u64,
+    /// The log has shrunk and has not filled a segment since, so released segments are removed instead of recycled.
+    is_shrunk: bool,
     /// Set when the last attempt failed and no ready segment is large enough.
     refusing: Option<io::ErrorKind>,
     /// There may be more room since then.
@@ -107,7 +113,6 @@ impl Pool {
         log: Rc<dyn Fn(&str)>,
         reserve: Rc<Reserve>,
     ) -> Rc<Pool> {
-        let first = first_bytes(segment_bytes);
         Rc::new(Pool {
             rt: rt.clone(),
             dir: dir.to_path_buf(),
@@ -119,7 +124,10 @@ impl Pool {
                 spare: Vec::new(),
                 wanted: 0,
                 next_id,
-                grown: first,
+                base: first_bytes(segment_bytes),
+                grown: None,
+                taken: 0,
+                is_shrunk: false,
                 refusing: None,
                 hopes: false,
                 is_frugal: false,
@@ -132,7 +140,7 @@ impl Pool {
 
     /// Makes the first, small segment, and supplies more from then on. After an error it may be tried again.
     pub(crate) async fn start(self: &Rc<Self>) -> io::Result<()> {
-        let first = first_bytes(self.segment_bytes);
+        let first = self.state.borrow().base;
         // Somebody waits for it: no pauses.
         self.state.borrow_mut().wanted = first;
         self.make_what_fits(first).await?;
@@ -143,12 +151,42 @@ impl Pool {
 
     /// The next segment, of at least `bytes`. Waits for the keeper; an error says that it cannot make one now.
     pub(crate) async fn take(&self, bytes: u64) -> io::Result<Ready> {
+        self.state.borrow_mut().is_shrunk = false;
+        self.next_ready(bytes).await
+    }
+
+    /// Removes the segments that are ready, and returns a new one of the base size. Growth starts again from there.
+    pub(crate) async fn shrink(&self) -> io::Result<Ready> {
+        let base = {
+            let mut state = self.state.borrow_mut();
+            let ready = std::mem::take(&mut state.ready);
+            state.spare.extend(ready.into_iter().map(Spare::from));
+            (state.is_shrunk, state.grown) = (true, None);
+            state.base
+        };
+        self.next_ready(base).await
+    }
+
+    /// Sets the size of the smallest segment that the pool makes from now on.
+    pub(crate) fn set_base(&self, bytes: u64) {
+        self.state.borrow_mut().base = bytes;
+    }
+
+    /// Total size of the segment that was taken last and of those that wait to be taken.
+    pub(crate) fn bytes(&self) -> u64 {
+        let state = self.state.borrow();
+        let ready = state.ready.iter().map(|ready| ready.bytes);
+        let spare = state.spare.iter().map(|spare| spare.bytes);
+        state.taken + ready.chain(spare).sum::<u64>()
+    }
+
+    async fn next_ready(&self, bytes: u64) -> io::Result<Ready> {
         poll_fn(|cx| {
             let mut state = self.state.borrow_mut();
             if state.suffices(bytes)
                 && let Some(ready) = state.ready.pop_front()
             {
-                state.wanted = 0;
+                (state.wanted, state.taken) = (0, ready.bytes);
                 drop(state);
                 self.keeper.ring();
                 return Poll::Ready(Ok(ready));
@@ -175,7 +213,7 @@ impl Pool {
     pub(crate) fn wants(&self, bytes: u64) -> bool {
         let state = self.state.borrow();
         let stock = state.ready.len() + state.spare.len();
-        bytes == self.segment_bytes && stock < READY_MAX && !state.closed
+        bytes == self.segment_bytes && stock < READY_MAX && !state.closed && !state.is_shrunk
     }
 
     /// Hands over a segment whose content is no longer needed.
@@ -289,10 +327,12 @@ impl Pool {
     async fn make_what_fits(&self, mut bytes: u64) -> io::Result<()> {
         loop {
             let made = self.make(bytes).await;
-            let least = FIRST_SEGMENT_BYTES.max(self.state.borrow().wanted);
+            let least = self.state.borrow().least_bytes();
             match &made {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull && bytes > least => {
-                    bytes = (bytes / 4).max(least);
+                    bytes = (bytes / 4)
+                        .next_multiple_of(DISK_PAGE_BYTES as u64)
+                        .max(least);
                 }
                 Err(error) if is_full(error) && self.reserve.give().await => {}
                 _ => return made,
@@ -310,7 +350,7 @@ impl Pool {
         written?;
         self.name(&tmp, bytes).await?;
         let mut state = self.state.borrow_mut();
-        state.grown = bytes.min(self.segment_bytes);
+        state.grown = Some(bytes.min(self.segment_bytes));
         Ok(())
     }
 
@@ -367,12 +407,18 @@ impl Pool {
     }
 }
 
-/// Length of the first segment of a boot, where others may have `segment_bytes`.
-pub(crate) fn first_bytes(segment_bytes: u64) -> u64 {
-    FIRST_SEGMENT_BYTES.min(segment_bytes)
+impl From<Ready> for Spare {
+    fn from(Ready { path, bytes, .. }: Ready) -> Spare {
+        Spare { path, bytes }
+    }
 }
 
 impl State {
+    /// Size of the smallest segment that is worth making now.
+    fn least_bytes(&self) -> u64 {
+        self.base.max(self.wanted)
+    }
+
     /// Whether the next segment has at least `bytes`.
     fn suffices(&self, bytes: u64) -> bool {
         self.ready.front().is_some_and(|next| next.bytes >= bytes)
@@ -391,7 +437,8 @@ impl State {
             return Some(Job::Make(self.wanted));
         }
         if let Some(spare) = self.spare.pop() {
-            let recycle = spare.bytes == segment_bytes && self.ready.len() < READY_MAX;
+            let recycle =
+                spare.bytes == segment_bytes && self.ready.len() < READY_MAX && !self.is_shrunk;
             return Some(if recycle {
                 Job::Recycle(spare)
             } else {
@@ -402,10 +449,10 @@ impl State {
             if self.is_frugal {
                 // Only a segment ends a refusal.
                 let is_needed = self.wanted > 0 || self.refusing.is_some();
-                return is_needed.then(|| Job::Make(first_bytes(segment_bytes).max(self.wanted)));
+                return is_needed.then(|| Job::Make(self.least_bytes()));
             }
-            let grown = (self.grown * 4).max(self.wanted).min(segment_bytes);
-            return Some(Job::Make(grown));
+            let next = self.grown.map_or(0, next_segment_bytes);
+            return Some(Job::Make(next.max(self.least_bytes()).min(segment_bytes)));
         }
         None
     }
@@ -425,125 +472,11 @@ impl State {
                 .partition(|old| old.bytes < self.wanted);
             self.ready = usable;
             let small: VecDeque<Ready> = small;
-            self.spare.extend(small.into_iter().map(|old| Spare {
-                path: old.path,
-                bytes: old.bytes,
-            }));
+            self.spare.extend(small.into_iter().map(Spare::from));
         }
         self.ready.push_back(ready);
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rt::sim::World;
-    use crate::rt::sim::disk::{Disk, Fault};
-
-    const DIR: &str = "/wal";
-    const SEGMENT: u64 = 16 * FIRST_SEGMENT_BYTES;
-    const LONG: Duration = Duration::from_secs(60);
-
-    fn run<T>(body: impl AsyncFnOnce(&Rt, &Disk) -> T) -> T {
-        let world = World::new(1);
-        let rt = world.boot(1, 1).remove(0);
-        let disk = world.disk(1);
-        world.run(&rt, async {
-            rt.create_dir(Path::new(DIR)).await.unwrap();
-            body(&rt, &disk).await
-        })
-    }
-
-    async fn start(rt: &Rt, segment_bytes: u64) -> io::Result<Rc<Pool>> {
-        let (log, reserve) = (Rc::new(|_: &str| {}), Rc::new(Reserve::none(rt)));
-        let pool = Pool::new(rt, Path::new(DIR), segment_bytes, 1, log, reserve);
-        pool.start().await.map(|()| pool)
-    }
-
-    #[test]
-    fn a_segment_that_cannot_be_used_again_is_no_reason_to_refuse() {
-        // Rename, sync of the directory, open.
-        for op in 0..3 {
-            run(async |rt, disk| {
-                let pool = start(rt, FIRST_SEGMENT_BYTES).await.unwrap();
-                let used = pool.take(0).await.unwrap();
-                rt.sleep(LONG).await;
-                assert_eq!(disk.files().len(), 2, "the one in use and the one ready");
-                disk.fail_at(disk.ops() + op, Fault::Io);
-                pool.give(Spare {
-                    path: used.path,
-                    bytes: used.bytes,
-                });
-                rt.sleep(LONG).await;
-                assert!(!pool.is_refusing(), "operation {op}");
-                assert_eq!(disk.files().len(), 1, "operation {op}: a file stays");
-                for _ in 0..3 {
-                    pool.take(0).await.unwrap();
-                }
-            });
-        }
-    }
-
-    #[test]
-    fn a_segment_too_large_for_the_disk_is_refused_and_smaller_writes_go_on() {
-        run(async |rt, disk| {
-            let pool = start(rt, SEGMENT).await.unwrap();
-            rt.sleep(LONG).await;
-            disk.set_capacity(2 * FIRST_SEGMENT_BYTES);
-            let refused = pool.take(SEGMENT).await.map(|_| ());
-            assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::StorageFull);
-            assert!(!pool.is_refusing(), "one is ready");
-            rt.sleep(LONG).await;
-            disk.heal();
-            assert_eq!(
-                pool.take(SEGMENT).await.unwrap().bytes,
-                SEGMENT,
-                "asked again"
-            );
-        });
-    }
-
-    #[test]
-    fn attempts_that_fail_do_not_make_the_next_segment_larger() {
-        run(async |rt, disk| {
-            disk.set_capacity(2 * FIRST_SEGMENT_BYTES - 1);
-            let pool = start(rt, SEGMENT).await.unwrap();
-            pool.take(0).await.unwrap();
-            rt.sleep(LONG).await;
-            assert!(pool.is_refusing());
-            disk.heal();
-            rt.sleep(LONG).await;
-            let next = pool.take(0).await.unwrap();
-            assert_eq!(next.bytes, 4 * FIRST_SEGMENT_BYTES);
-        });
-    }
-
-    #[test]
-    fn a_nearly_full_disk_gets_smaller_segments() {
-        run(async |rt, disk| {
-            let pool = start(rt, SEGMENT).await.unwrap();
-            for _ in 0..3 {
-                pool.take(0).await.unwrap();
-                rt.sleep(LONG).await;
-            }
-            let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
-            disk.set_capacity(used + FIRST_SEGMENT_BYTES);
-            assert_eq!(pool.take(0).await.unwrap().bytes, SEGMENT);
-            assert_eq!(pool.take(0).await.unwrap().bytes, FIRST_SEGMENT_BYTES);
-        });
-    }
-
-    #[test]
-    fn a_segment_that_gets_no_name_gives_its_space_back() {
-        for fault in [Fault::Io, Fault::Full] {
-            for op in 0..9 {
-                run(async |rt, disk| {
-                    disk.fail_at(disk.ops() + op, fault);
-                    let started = start(rt, FIRST_SEGMENT_BYTES).await;
-                    let files = disk.files().len();
-                    assert_eq!(files, usize::from(started.is_ok()), "operation {op}");
-                });
-            }
-        }
-    }
-}
+mod tests;

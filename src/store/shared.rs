@@ -303,6 +303,7 @@ async fn review(rt: Rt, shared: Weak<Shared>) {
             store.regulate();
             store.tell_room();
             store.freeze_deletions();
+            store.shrink_if_idle().await;
             store.make_reserve().await;
             if has_time_passed {
                 store.freeze_settled();

@@ -24,6 +24,7 @@ mod gap_tests;
 mod rescue_tests;
 mod room_tests;
 mod shape_tests;
+mod size_tests;
 mod throttle_tests;
 mod trouble_tests;
 

@@ -19,6 +19,8 @@
 //! What it does not do: apply records (the store does, in `durable`), read (replay.rs), make segments
 //! (segments.rs).
 
+mod shrink;
+
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::{pending, poll_fn};
@@ -112,6 +114,8 @@ pub struct Wal {
     relief: RefCell<Option<Relief>>,
     /// Asked before a group that needs it is written. False: there is no room for what has to come first.
     leave: RefCell<Option<Leave>>,
+    /// Set while a request to shrink waits for the committer.
+    on_shrunk: Cell<Option<shrink::OnShrunk>>,
     /// Segments no longer written to, oldest first.
     held: RefCell<VecDeque<OldSegment>>,
     stats: Cell<WalStats>,
@@ -121,6 +125,7 @@ pub struct Wal {
 enum Work {
     Group(Pending),
     Refuse(Pending),
+    Shrink(shrink::OnShrunk),
     Idle,
     Closed,
 }
@@ -163,6 +168,7 @@ impl Wal {
             work: Bell::default(),
             relief: RefCell::default(),
             leave: RefCell::default(),
+            on_shrunk: Cell::new(None),
             held: RefCell::default(),
             stats: Cell::default(),
             tape: Cell::new(None),
@@ -331,6 +337,7 @@ impl Wal {
                     failed(&group.tickets, &error);
                     self.queue.borrow_mut().done(group);
                 }
+                Work::Shrink(on_shrunk) => tape = self.roll_to_base(tape, on_shrunk).await?,
                 Work::Idle => self.mark(&mut tape, Kind::Seal).await?,
                 Work::Closed if tape.is_sealed() => return Ok(()),
                 Work::Closed => return self.mark(&mut tape, Kind::Seal).await,
@@ -355,6 +362,8 @@ impl Wal {
             } else {
                 self.gate.get()
             };
+            // A request to shrink is dropped if a write has arrived since.
+            let on_shrunk = self.on_shrunk.take().filter(|_| queue.bytes() == 0);
             if !gate.waits()
                 && let Some(group) = queue.take()
             {
@@ -366,6 +375,9 @@ impl Wal {
             }
             if queue.is_closed() {
                 return Poll::Ready(Work::Closed);
+            }
+            if let Some(on_shrunk) = on_shrunk {
+                return Poll::Ready(Work::Shrink(on_shrunk));
             }
             self.work.register(cx);
             idle.as_mut().poll(cx).map(|()| Work::Idle)

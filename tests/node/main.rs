@@ -36,6 +36,7 @@ mod reshard;
 #[path = "../uring/seccomp.rs"]
 mod seccomp;
 mod settings;
+mod size;
 mod start;
 mod stop;
 mod syncs;

@@ -1,0 +1,39 @@
+//! The log's part in giving back disk space: it continues in a small segment, so that the large ones can be released.
+
+use std::io;
+
+use super::Wal;
+use crate::store::tape::Tape;
+
+/// Called between two groups, with the number of the last group in the segments that the log has left.
+pub(crate) type OnShrunk = Box<dyn FnOnce(u64)>;
+
+impl Wal {
+    /// Total size of the log's segments, used or not.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.held_bytes() + self.pool.bytes()
+    }
+
+    /// Sets the size of the first segment after a start or a shrink, and of every segment on a full disk.
+    pub(crate) fn set_base_segment_bytes(&self, bytes: u64) {
+        self.pool.set_base(bytes);
+    }
+
+    /// Asks the committer to remove the unused segments and to continue in a segment of the base size. `on_shrunk` is
+    /// not called if a write arrives first, or if that segment cannot be made.
+    pub(crate) fn shrink(&self, on_shrunk: OnShrunk) {
+        self.on_shrunk.set(Some(on_shrunk));
+        self.work.ring();
+    }
+
+    /// Carries out [`Wal::shrink`]. An error is a failed write, which poisons the log.
+    pub(super) async fn roll_to_base(&self, tape: Tape, on_shrunk: OnShrunk) -> io::Result<Tape> {
+        let Ok(ready) = self.pool.shrink().await else {
+            // The pool has logged the error and retries by itself.
+            return Ok(tape);
+        };
+        let tape = self.roll(tape, ready).await?;
+        on_shrunk(tape.seq());
+        Ok(tape)
+    }
+}
