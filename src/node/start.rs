@@ -26,6 +26,7 @@ use crate::base::member::NodeId;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
+use crate::store::begun::Begun;
 use crate::store::format::newborn;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -33,6 +34,14 @@ use crate::store::{OpenError, Opened, Store};
 
 /// Damage that is found while a shard opens is looked for once more after this pause.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
+/// Shards that one core opens at a time. Opening a small shard is mostly waiting for a series of syncs.
+const OPENING_SHARDS_MAX: usize = 8;
+/// With less free space per shard, shards open one by one: a shard that frees space for its own start must not lose
+/// that space to another shard.
+const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
+
+/// The outcome of opening a shard; the inner error says how the shard is damaged.
+type Opening = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
 /// Loads what an earlier run has left on disk: the other members, and the version at which all clocks of this node
 /// begin, which is returned.
@@ -70,7 +79,7 @@ pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
     cluster.changing.record_start().await.map_err(failed)
 }
 
-/// Opens the shards of this core, one after the other: recovery is bound by the disk. A damaged one stays closed.
+/// Opens the shards of this core. A damaged one stays closed.
 pub(super) async fn open_shards(
     rt: &Rt,
     router: &mut Router,
@@ -78,14 +87,12 @@ pub(super) async fn open_shards(
     floor: Version,
 ) -> Result<Started, NodeError> {
     let mut started = Started::default();
+    let openings = open_in_batches(rt, &router.shards, options, &mut started).await;
     let has_other_copies = router.has_other_copies();
     let shards = &mut router.shards;
-    for shard in shards.owners.shards_of(rt.core()) {
-        let own = Options {
-            shard,
-            ..options.clone()
-        };
-        let rows = match open(rt, &own, &shards.shared).await? {
+    for (own, opening) in openings {
+        let shard = own.shard;
+        let rows = match opening? {
             Ok((store, opened)) => {
                 if opened.torn_tail {
                     shards.logger.warn(&format!(
@@ -93,9 +100,7 @@ pub(super) async fn open_shards(
                     ));
                 }
                 started.tables += opened.tables;
-                started.tables_time += opened.tables_time;
                 started.wal_entries += opened.wal_entries;
-                started.wal_time += opened.wal_time;
                 shards.add_store(store, opened.max_version, floor);
                 opened.max_version > Version::ZERO
             }
@@ -121,12 +126,53 @@ pub(super) async fn open_shards(
     Ok(started)
 }
 
-/// Opens one shard; the inner error says how it is damaged.
-async fn open(
+/// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the
+/// order of the shards, and end with the first batch that has an error other than damage.
+async fn open_in_batches(
     rt: &Rt,
+    shards: &Shards,
     options: &Options,
-    shared: &Rc<Shared>,
-) -> Result<Result<(Rc<Store>, Opened), String>, NodeError> {
+    started: &mut Started,
+) -> Vec<(Options, Opening)> {
+    let needed = OPENING_FREE_BYTES_MIN * u64::from(shards.owners.shards());
+    let batch_size = match rt.space(&options.dir) {
+        Some(space) if space.free_bytes < needed => 1,
+        _ => OPENING_SHARDS_MAX,
+    };
+    let numbers: Vec<u16> = shards.owners.shards_of(rt.core()).collect();
+    let mut openings: Vec<(Options, Opening)> = Vec::new();
+    for batch in numbers.chunks(batch_size) {
+        let begin = |&shard: &u16| {
+            let own = Options {
+                shard,
+                ..options.clone()
+            };
+            let (task_rt, shared) = (rt.clone(), Rc::clone(&shards.shared));
+            Begun::start(rt, async move {
+                let opening = open(&task_rt, &own, &shared).await;
+                (own, opening)
+            })
+        };
+        let (mut tables_time, mut wal_time) = (Duration::ZERO, Duration::ZERO);
+        for task in batch.iter().map(begin).collect::<Vec<_>>() {
+            let (own, opening) = task.end().await;
+            if let Ok(Ok((_, opened))) = &opening {
+                tables_time = tables_time.max(opened.tables_time);
+                wal_time = wal_time.max(opened.wal_time);
+            }
+            openings.push((own, opening));
+        }
+        started.tables_time += tables_time;
+        started.wal_time += wal_time;
+        if openings.iter().any(|(_, opening)| opening.is_err()) {
+            break;
+        }
+    }
+    openings
+}
+
+/// Opens one shard.
+async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> Opening {
     let opened = match Store::open(rt, options.clone(), shared).await {
         // Memory or a cable may have been at fault.
         Err(OpenError(_, None)) => {
