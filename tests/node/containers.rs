@@ -8,6 +8,7 @@ use crate::process::{Node, free_port, output, scratch};
 
 /// Starts a node that finds `limit` in the file `name` of its control group. The file is on a private mount over the
 /// real hierarchy, so the kernel enforces nothing. `None` if that cannot be done here.
+#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn start_with(name: &str, limit: &str, cwd: &Path, flags: &[&str]) -> Option<Node> {
     let mount = format!(
         "group=$(findmnt -nfo TARGET -t cgroup2) && mount -t tmpfs none $group && echo '{limit}' >$group/{name}"

@@ -174,6 +174,7 @@ fn what_the_disk_refuses_does_not_stay_in_the_page_cache() {
 /// Runs a node on a file system that has room left, on a disk that has none, as happens with thin provisioning. The
 /// disk's blocks are in a file in memory; while the node runs, the blocks of its log are released from that file and the
 /// memory is filled up.
+#[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn refuse_a_write(is_buffered: bool) {
     const LOST: &str = "a value that the disk refuses";
     let dir = scratch();
