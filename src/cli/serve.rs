@@ -47,8 +47,8 @@ const FAREWELL: &str = "error: a second signal ends the node at once and cuts of
 
 /// If fewer files than this may be open, clients and tables soon use them up.
 const DESCRIPTORS_FEW: u64 = 1024;
-/// Disk space a shard's log takes soon after its first write: segments of 4, 16 and 64 MiB, allocated in advance.
-const SHARD_BYTES_SOON: u64 = 84 << 20;
+/// Disk space that the log of a shard takes under load: segments of 4, 16 and 64 MiB, allocated in advance.
+const BUSY_SHARD_LOG_BYTES: u64 = 84 << 20;
 /// File systems that are memory.
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
@@ -177,16 +177,16 @@ fn odd_places(dir: &Path, descriptors: u64) -> Vec<String> {
     warnings
 }
 
-/// A warning when a new directory will not have the room its shards soon take.
+/// A warning when a new directory lacks the room that its shards take under load.
 fn too_little_room(dir: &Path, shards: u16, free: u64) -> Option<String> {
-    let soon = u64::from(shards) * SHARD_BYTES_SOON;
-    (free < soon).then(|| {
+    let needed = u64::from(shards) * BUSY_SHARD_LOG_BYTES;
+    (free < needed).then(|| {
         format!(
-            "{} has {} MiB free, and the logs of {shards} shards soon take {} MiB, before any table; fewer -shards \
-             of a new directory take less",
+            "{} has {} MiB free, and under load the logs of {shards} shards take {} MiB, before any table; fewer \
+             -shards of a new directory take less",
             dir.display(),
             free >> 20,
-            soon >> 20
+            needed >> 20
         )
     })
 }
