@@ -1,7 +1,7 @@
 # Three nodes on one machine: CLUSTER_SECRET=$(openssl rand -hex 32) docker compose -f deploy/docker/compose.yaml up
 #
-# They share its cores and its disk, so this shows how a cluster behaves and not how fast it is. Tried with
-# podman-compose 1.0 and lower `ulimits`.
+# They share its cores and its disk, so this shows how a cluster behaves and not how fast it is. Where the engine's
+# seccomp profile refuses io_uring, the nodes use epoll; compose.io-uring.yaml allows io_uring.
 
 x-node: &node
   image: kvstore:0.7.2
@@ -10,9 +10,7 @@ x-node: &node
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
-  # Since version 25 Docker's default profile refuses io_uring.
-  security_opt: ["no-new-privileges:true", "seccomp=./seccomp.json"]
-  ulimits: { memlock: -1, nofile: 1048576 }
+  security_opt: ["no-new-privileges:true"]
 
 x-settings: &settings
   KVSTORE_PEERS: kv1:8081,kv2:8081,kv3:8081

@@ -4,12 +4,18 @@
 #
 #   deploy/docker/try.sh            # with docker
 #   deploy/docker/try.sh podman     # or another engine, with its global options
-#   LIMITS="--ulimit nofile=20000:20000 --ulimit nproc=4096:4096" deploy/docker/try.sh     # if limits cannot be raised
+#   IO_BACKEND=io_uring deploy/docker/try.sh     # with seccomp.json instead of the engine's default profile
+#   LIMITS="--ulimit nofile=20000:20000 --ulimit nproc=4096:4096" deploy/docker/try.sh     # instead of the engine's limits
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 engine=("${@:-docker}")
-read -ra limits <<<"${LIMITS---ulimit memlock=-1 --ulimit nofile=1048576}"
+options=(-e IO_BACKEND="${IO_BACKEND:-auto}")
+if [ "${IO_BACKEND-}" = io_uring ]; then
+    options+=(--security-opt seccomp=deploy/docker/seccomp.json)
+    : "${LIMITS=--ulimit memlock=-1}"
+fi
+read -ra limits <<<"${LIMITS-}"
 image=$(sed -n 's/^  image: //p' deploy/docker/compose.yaml)
 net=kvstore-try-$$
 members=$net-1:8081,$net-2:8081,$net-3:8081
@@ -24,7 +30,7 @@ trap 'exit 130' INT TERM
 
 start() { # name, options and arguments
     "${engine[@]}" run -d --name "$net-$1" -m 256m --read-only --cap-drop ALL "${limits[@]}" \
-        --security-opt no-new-privileges --security-opt seccomp=deploy/docker/seccomp.json "${@:2}" >/dev/null
+        --security-opt no-new-privileges "${options[@]}" "${@:2}" >/dev/null
 }
 
 until_well() { # node
@@ -44,6 +50,7 @@ for at in 1 2 3; do
         -e CLUSTER_READ_QUORUM=2 -e KVSTORE_INSECURE_NO_AUTH=true "$image"
 done
 until_well 1
+"${engine[@]}" logs "$net-1" 2>&1 | grep "I/O Backend:" || true
 # Through ports of this machine: a container may have another address after a restart.
 start judge --network host "$image" verify -duration 40s localhost:28481 localhost:28482 localhost:28483
 for at in 1 2 3; do
