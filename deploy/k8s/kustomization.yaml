@@ -1,5 +1,4 @@
-# kubectl apply -k deploy/k8s, after the steps in deploy/README.md for io_uring and the secret.
-# Tried with `kubectl kustomize` only: the pods have run nowhere yet, their image has.
+# kubectl apply -k deploy/k8s, after creating the secret as deploy/README.md describes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [services.yaml, statefulset.yaml, disruption.yaml, network.yaml]

@@ -20,15 +20,14 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        # deploy/docker/seccomp.json as /var/lib/kubelet/seccomp/kvstore.json on every machine: RuntimeDefault refuses
-        # io_uring.
-        seccompProfile: { type: Localhost, localhostProfile: kvstore.json }
-      # Copies on one machine are lost together.
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          labelSelector: { matchLabels: { app: kvstore } }
+        # Where this profile refuses io_uring, the node uses epoll. components/io-uring allows io_uring.
+        seccompProfile: { type: RuntimeDefault }
+      # Replicas on one machine are lost together, so a pod stays Pending until it has a machine without another member.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: { matchLabels: { app: kvstore } }
       containers:
         - name: kvstore
           image: kvstore:0.7.2
@@ -36,6 +35,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            # Member names determine which member stores a key. They must never change for an existing cluster.
             - { name: KVSTORE_ADVERTISE, value: "$(POD_NAME).kvstore-peers:8081" }
             # A pod sees all cores of its machine, however few it may use.
             - name: KVSTORE_CORES
@@ -57,7 +57,14 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           # No startupProbe: a pod is not ready for as long as it waits to be added.
-          readinessProbe: { httpGet: { path: /ready, port: http }, periodSeconds: 5, failureThreshold: 2 }
+          readinessProbe:
+            httpGet: { path: /ready, port: http }
+            # A new pod has a new address, which the other members learn only after the cluster's DNS cache has expired
+            # (usually 30 s) and they have looked again (every 5 s). If an update or a drain stopped the next member
+            # before that, the third would have no quorum.
+            initialDelaySeconds: 45
+            periodSeconds: 5
+            failureThreshold: 2
           # A node that stops answers for one more second: the Service must have heard of it before.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
           # No livenessProbe: if a core hangs, the process ends by itself, and a restart cures nothing else that makes a
@@ -67,6 +74,6 @@ spec:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
-        # A local disk, or one that is as fast; ext4 or xfs.
+        # A local disk, or one that is as fast.
         # storageClassName: local-nvme
         resources: { requests: { storage: 50Gi } }

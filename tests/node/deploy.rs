@@ -48,17 +48,23 @@ fn rules_and_dashboard_name_metrics_that_exist() {
 /// Lines that are commented out are checked too: they are there to be used.
 #[test]
 fn settings_in_the_files_are_settings_of_the_program() {
-    const OTHERS: [&str; 1] = ["POD_NAME"];
+    const OTHERS: [&str; 3] = ["POD_NAME", "POD_NAMESPACE", "POD_DOMAIN"];
     for name in [
         "systemd/kvstore.env",
         "systemd/kvstore.service",
         "docker/Dockerfile",
         "docker/compose.yaml",
+        "docker/compose.io-uring.yaml",
+        "k8s/components/io-uring/kustomization.yaml",
+        "k8s/components/qualified-names/kustomization.yaml",
+        "k8s/components/tls/kustomization.yaml",
         "k8s/kustomization.yaml",
         "k8s/statefulset.yaml",
     ] {
         let text = file(name);
-        let prefixes = ["KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "POD_"];
+        let prefixes = [
+            "KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "TLS_", "IO_", "POD_",
+        ];
         let named = words(&text).filter(|word| prefixes.iter().any(|it| word.starts_with(it)));
         let unknown =
             |word: &&str| !SETTINGS.iter().any(|row| row.env == *word) && !OTHERS.contains(word);
@@ -85,20 +91,40 @@ fn the_service_starts_again_after_trouble_that_may_pass() {
 #[test]
 fn all_files_name_the_same_image() {
     let image = concat!("kvstore:", env!("CARGO_PKG_VERSION"));
-    for (name, before) in [
-        ("README.md", "-t "),
-        ("README.md", "--ulimit nofile=1048576 "),
-        ("docker/Dockerfile", "-t "),
-        ("docker/compose.yaml", "image: "),
-        ("k8s/statefulset.yaml", "image: "),
+    for name in [
+        "README.md",
+        "docker/Dockerfile",
+        "docker/compose.yaml",
+        "k8s/statefulset.yaml",
     ] {
         let text = file(name);
-        let named = text.split(before).skip(1);
-        let named: Vec<_> = named.map(|it| it.split_whitespace().next()).collect();
-        assert_eq!(named, [Some(image)], "{name}: after {before:?}");
+        let is_image = |word: &&str| word.starts_with("kvstore:") && word.contains('.');
+        let named: Vec<&str> = text.split_whitespace().filter(is_image).collect();
+        assert!(!named.is_empty(), "{name}");
+        assert!(named.iter().all(|it| *it == image), "{name}: {named:?}");
     }
     // A tag here would replace that of the manifest.
     assert!(!file("k8s/kustomization.yaml").contains("newTag"));
+}
+
+/// Member names determine the ring, and Kubernetes refuses to change the other lines in an existing StatefulSet.
+#[test]
+fn the_manifests_can_be_applied_to_an_existing_cluster() {
+    let text = file("k8s/statefulset.yaml") + &file("k8s/kustomization.yaml");
+    let lines: BTreeSet<&str> = text.lines().map(str::trim).collect();
+    for line in [
+        r#"- { name: KVSTORE_ADVERTISE, value: "$(POD_NAME).kvstore-peers:8081" }"#,
+        "- KVSTORE_PEERS=kvstore-0.kvstore-peers:8081,kvstore-1.kvstore-peers:8081,kvstore-2.kvstore-peers:8081",
+        "metadata: { name: kvstore }",
+        "serviceName: kvstore-peers",
+        "podManagementPolicy: Parallel",
+        "selector: { matchLabels: { app: kvstore } }",
+        "- metadata: { name: data }",
+        "accessModes: [ReadWriteOnce]",
+        "resources: { requests: { storage: 50Gi } }",
+    ] {
+        assert!(lines.contains(line), "deploy/k8s has lost: {line}");
+    }
 }
 
 /// The node refuses a file of tokens that others may read, and `kvstore.tmpfiles.conf` sets its mode at every boot.
