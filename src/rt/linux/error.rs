@@ -74,7 +74,7 @@ impl fmt::Display for StartError {
         match self {
             Self::IoUringMissing { kernel } => write!(
                 f,
-                "this kernel ({kernel}) or sandbox (gVisor, old WSL, old podman) has no io_uring"
+                "this kernel ({kernel}) or sandbox (gVisor, old WSL, old podman) has no io_uring, or a seccomp profile hides it"
             ),
             Self::IoUringDisabled { sysctl } => write!(
                 f,
