@@ -330,3 +330,29 @@ fn writes_that_arrive_during_a_shrink_survive_a_crash() {
         .unwrap();
     }
 }
+
+/// No memtable is flushed here, so only the edit that releases the log can keep the promises.
+#[test]
+fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
+    let (world, disk) = large_disk(7);
+    let promised = boot(&world, async |rt, shard| {
+        for n in 0..1000 {
+            let ballot = Version {
+                hlc: shard.hlc + 1,
+                ..Version::ZERO
+            };
+            shard.store.promise(key(n).as_bytes(), ballot, 0).unwrap();
+            shard.in_flight += 1;
+            shard.settle(0).await;
+        }
+        let (before, promised) = (log_bytes(&disk), shard.store.promises_open());
+        rt.sleep(HALF_A_MINUTE).await;
+        let after = log_bytes(&disk);
+        assert!(after < before / 2, "{before} to {after}");
+        assert_eq!(promised.len(), 1000);
+        promised
+    });
+    world.crash(1);
+    let found = boot(&world, async |_, shard| shard.store.promises_open());
+    assert!(found.is_some() && found == promised);
+}
