@@ -16,7 +16,7 @@ use kvstore::rt::stop::Stop;
 use tempfile::TempDir;
 
 use crate::authority::{Authority, settings};
-use crate::process::{Node, command, scratch};
+use crate::process::{Node, command, has_io_uring, scratch};
 use crate::trio::{get, is, list, member, plan, ports, put, until};
 
 /// Commits whose programs may still be members of a cluster, oldest first.
@@ -26,8 +26,11 @@ const REQUESTS_PER_STEP: u64 = 200;
 /// Keys that nobody changes meanwhile.
 const LASTING: usize = 40;
 
-/// Returns the program of a released commit, or why there is none.
+/// Returns the program of a released commit, or why it cannot be run.
 fn released(commit: &str) -> Result<PathBuf, String> {
+    if !has_io_uring() {
+        return Err("the released programs need io_uring, which cannot be used here".to_owned());
+    }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let program = root.join(format!("target/released/{commit}/kvstore"));
     if program.exists() {
