@@ -1,8 +1,8 @@
-//! Pure. The command line: clap, with Go's single dash.
+//! Pure. Parses the command line with clap, and accepts flags with a single dash, as Go programs do.
 //!
-//! The original is a Go program, so `-port 8081`, `-port=8081`, `--port 8081` and `--port=8081` are the same. clap
-//! knows two dashes only, so `rewrite` turns one into two. The process keeps its own argv, so that
-//! `pkill -f "kvstore.*8083"` and `ps` still see what was typed.
+//! kvstore is compatible with the original implementation in Go, so `-port 8081`, `-port=8081`, `--port 8081` and
+//! `--port=8081` are equivalent. clap needs two dashes for long flags, so `rewrite` adds the second one. It works on a
+//! copy of the arguments, so that `pkill -f "kvstore.*8083"` and `ps` still see the command as it was typed.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
@@ -17,14 +17,14 @@ use super::settings::{SETTINGS, Setting};
 use super::values::truth;
 use super::words::nearest_command;
 
-/// What the command line asks for.
+/// The parsed command line of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Args {
     pub help: bool,
     pub version: bool,
-    /// Read instead of `.env`.
+    /// The file to read instead of `.env`.
     pub env_file: Option<String>,
-    /// (flag, value) as typed, in the order of the settings table.
+    /// The (flag, value) pairs, not yet validated, in the order of the settings table.
     pub values: Vec<(&'static str, String)>,
 }
 
@@ -49,22 +49,22 @@ pub fn parse(argv: &[String]) -> Result<Args, StartError> {
     Ok(args)
 }
 
-/// What is asked of the simulator.
+/// The arguments of `kvstore sim`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sim {
-    /// One seed, reported in detail.
+    /// Run one seed and report it in detail.
     Seed(u64),
-    /// Many seeds on this many threads; `None`: as many threads as the machine runs at once.
+    /// Run a range of seeds on `jobs` threads. If `jobs` is `None`, the available parallelism of the host is used.
     Seeds {
         seeds: Range<u64>,
         jobs: Option<usize>,
     },
 }
 
-/// What may follow the word `sim`.
+/// The usage text of `kvstore sim`.
 pub const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]";
 
-/// Parses what follows the word `sim`.
+/// Parses the arguments after `sim`.
 pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
     let command = command_of([valued("seed"), valued("seeds"), valued("jobs")]);
     let refused = |error: String| StartError::usage(error, SIM_USAGE);
@@ -90,10 +90,10 @@ pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
     }
 }
 
-/// The most threads of the simulator: more than any machine gains from.
+/// The maximum number of simulator threads. No host benefits from more.
 const JOBS_MAX: u64 = 1024;
 
-/// The text of `-help`, made from the settings table.
+/// Returns the text of `-help`, which is generated from the settings table.
 #[must_use]
 pub fn help() -> String {
     let mut text = String::from(
@@ -105,20 +105,20 @@ pub fn help() -> String {
          kvstore scan [PREFIX]        (lists keys and values: kvstore scan -help)\n       \
          kvstore watch [PREFIX]       (prints changes as they happen: kvstore watch -help)\n       \
          kvstore export > FILE        (prints all rows: kvstore export -help)\n       \
-         kvstore import < FILE        (stores them: kvstore import -help)\n       \
-         kvstore backup -to DIR [URL] (copies a cluster while it serves: kvstore backup -help)\n       \
-         kvstore restore DIR DATA_DIR (puts a member's copy in place: kvstore restore -help)\n       \
+         kvstore import < FILE        (stores rows from a file: kvstore import -help)\n       \
+         kvstore backup -to DIR [URL] (backs up a running cluster: kvstore backup -help)\n       \
+         kvstore restore DIR DATA_DIR (restores one member from a backup: kvstore restore -help)\n       \
          kvstore cluster [add ..]     (shows and changes the members: kvstore cluster -help)\n       \
-         kvstore bench [flags] URL... (loads a server: kvstore bench -help)\n       \
-         kvstore status [URL...]      (how nodes are: kvstore status -help)\n       \
-         kvstore verify URL...        (watches a cluster keep its promises)\n       \
-         kvstore check DIR            (looks for damage in the files of a stopped node)\n       \
-         kvstore salvage DIR OUT      (copies what is left of them to a new directory)\n       \
+         kvstore bench [flags] URL... (runs a benchmark: kvstore bench -help)\n       \
+         kvstore status [URL...]      (shows the state of nodes: kvstore status -help)\n       \
+         kvstore verify URL...        (checks the consistency guarantees of a running cluster)\n       \
+         kvstore check DIR            (checks the files of a stopped node for damage)\n       \
+         kvstore salvage DIR OUT      (copies the readable data to a new directory)\n       \
          kvstore reshard -shards N DIR OUT   (copies a stopped node to N shards: kvstore reshard -help)\n       \
          kvstore sim -seed <number>   (replays a simulated cluster)\n       \
-         kvstore sim -seeds <first>..<end> [-jobs <threads>]   (many of them)\n       \
-         kvstore completion SHELL     (completion for bash, zsh or fish)\n       \
-         kvstore help [COMMAND]       (how a command is used)\n       \
+         kvstore sim -seeds <first>..<end> [-jobs <threads>]   (runs many simulated clusters)\n       \
+         kvstore completion SHELL     (prints a completion script for bash, zsh or fish)\n       \
+         kvstore help [COMMAND]       (prints the usage of a command)\n       \
          kvstore version\n\n\
          Flags (one dash or two; -name value or -name=value):\n",
     );
@@ -141,7 +141,7 @@ pub fn help() -> String {
         ".env",
     );
     entry("-version".to_string(), "print the version and exit", "");
-    entry("-help, -h".to_string(), "print this and exit", "");
+    entry("-help, -h".to_string(), "print this help and exit", "");
     text.push_str("\nEnvironment (flag > environment > .env > default in brackets):\n");
     for Setting {
         env, help, default, ..
@@ -156,7 +156,7 @@ pub fn help() -> String {
     text
 }
 
-/// Whether the flag needs no value; one given after `=` counts, as in Go.
+/// True if the flag is a boolean switch, which needs no value. As in Go, it may still be given one after `=`.
 fn is_switch(flag: &str) -> bool {
     ["insecure-no-auth", "join", "reform"].contains(&flag)
 }
@@ -173,16 +173,17 @@ fn command() -> Command {
     )
 }
 
+/// Builds a clap command with these arguments, and without clap's built-in help and version flags.
 pub(super) fn command_of(args: impl IntoIterator<Item = Arg>) -> Command {
     Command::new("kvstore")
         .disable_help_flag(true)
         .disable_version_flag(true)
-        // As in Go, the last of several wins.
+        // As in Go, the last occurrence of a repeated flag wins.
         .args_override_self(true)
         .args(args)
 }
 
-/// A flag that needs no value.
+/// Defines a flag that needs no value.
 pub(super) fn switch(name: &'static str) -> Arg {
     Arg::new(name)
         .long(name)
@@ -192,12 +193,13 @@ pub(super) fn switch(name: &'static str) -> Arg {
         .action(ArgAction::Set)
 }
 
+/// Defines a flag that takes one value.
 pub(super) fn valued(name: &'static str) -> Arg {
     Arg::new(name).long(name).num_args(1)
 }
 
-/// `-name[=value]` to `--name[=value]`; a known flag is joined to its value, so that `-dir -odd` works as in
-/// Go. Everything after a bare `--` stays.
+/// Rewrites `-name[=value]` to `--name[=value]`. A known flag is joined to its value with `=`, so that the value may
+/// begin with a dash (`-dir -odd`), as in Go. Arguments after a bare `--` are left unchanged.
 pub(super) fn rewrite(command: &Command, argv: &[impl AsRef<OsStr>]) -> Vec<OsString> {
     let takes_value = |name: &[u8]| {
         command
@@ -220,7 +222,7 @@ pub(super) fn rewrite(command: &Command, argv: &[impl AsRef<OsStr>]) -> Vec<OsSt
         let name = match bytes.strip_prefix(b"--").or(bytes.strip_prefix(b"-")) {
             Some(b"h") => &b"help"[..],
             Some(name) if !name.is_empty() => name,
-            // A lone dash is treated as a word.
+            // A lone dash is a positional argument.
             _ => {
                 out.push(token.to_owned());
                 continue;
@@ -240,7 +242,7 @@ pub(super) fn rewrite(command: &Command, argv: &[impl AsRef<OsStr>]) -> Vec<OsSt
     out
 }
 
-/// Turns clap's error into an error and a hint of ours, with the single dash people typed.
+/// Converts a clap error into a usage error whose hint suggests the intended flag, setting or command.
 fn usage_error(error: &clap::Error) -> StartError {
     let Mistake {
         message,
@@ -274,11 +276,12 @@ fn usage_error(error: &clap::Error) -> StartError {
     StartError::usage(message, hint)
 }
 
-/// What clap has found, in our words.
+/// A clap error, reworded and with single-dash flags.
 pub(super) struct Mistake {
     pub(super) message: String,
-    /// What was typed.
+    /// The argument that caused the error.
     pub(super) what: String,
+    /// A similar flag, if clap has found one.
     pub(super) suggested: Option<String>,
 }
 
@@ -306,7 +309,7 @@ pub(super) fn mistake(error: &clap::Error) -> Mistake {
 const ALL_FLAGS: &str = "kvstore -help lists all flags";
 const ALL_COMMANDS: &str = "kvstore -help lists all commands and flags";
 
-/// Parses what follows the name of a command. `hint`: where an error sends its reader.
+/// Parses the arguments of a subcommand. `hint` is the hint of any usage error.
 pub(super) fn matches(
     command: &Command,
     argv: &[impl AsRef<OsStr>],
@@ -316,7 +319,7 @@ pub(super) fn matches(
     matches.map_err(|error| StartError::usage(mistake(&error).message, hint))
 }
 
-/// Whether a switch was given, and not as `false`.
+/// True if the switch was given, unless its value is false.
 pub(super) fn is_on(matches: &ArgMatches, name: &str, hint: &str) -> Result<bool, StartError> {
     let value = matches.get_one::<String>(name);
     let on = value.map_or(Ok(false), |value| truth(value));
@@ -372,7 +375,7 @@ mod tests {
             parsed("-insecure-no-auth").unwrap().values,
             [("insecure-no-auth", "true".to_string())]
         );
-        // Kept: it must win over the environment.
+        // The value is kept even if it is false, because it must override the environment.
         for value in ["false", "1", "T", "maybe"] {
             assert_eq!(
                 parsed(&format!("-insecure-no-auth={value}"))

@@ -1,6 +1,7 @@
-//! Pure. What the original prints when it starts, line by line, with a few rows of our own after `Read Quorum`.
+//! Pure. The startup banner. It has the same lines as that of the original implementation, with additional rows after
+//! `Read Quorum`.
 //!
-//! Scripts wait for `kv-store Node running on port`, so the last part is printed only once clients are served.
+//! Scripts wait for `kv-store Node running on port`, so that part is printed only once the node accepts clients.
 
 use super::VERSION;
 use super::cluster::{Replication, is_guarded};
@@ -13,27 +14,27 @@ use crate::rt::tls::Mode;
 
 const RULE: &str = "===============================================";
 
-/// Facts of the start that are not settings.
+/// The values in the banner that are determined at startup and are not settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     pub replication: Replication,
     pub shards: u16,
     pub cores: usize,
-    /// As the memory limit allows.
+    /// The memtable size, after the memory limit has been applied.
     pub memtable_bytes: u64,
-    /// The memory limit, and where it comes from.
+    /// The memory limit and its source.
     pub memory: &'a str,
-    /// Addresses listened on, as `host:port`, separated by commas.
+    /// The listen addresses as `host:port`, separated by commas.
     pub listen: &'a str,
 }
 
-/// Printed before anything is opened.
+/// Returns the first part of the banner, which is printed before the shards are opened.
 #[must_use]
 pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
     starting_on(None, settings, facts)
 }
 
-/// [`starting`] with a row for the I/O backend, if that is known.
+/// Like [`starting`], with a row for the I/O backend if that is known.
 pub(super) fn starting_on(
     backend: Option<Backend>,
     settings: &Settings,
@@ -64,7 +65,7 @@ pub(super) fn starting_on(
     if members > 1 {
         text.push_str(&format!("{:<18}{members} members\n", "Cluster:"));
     }
-    // A node that waits has the N of the cluster that takes it in.
+    // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
     if replication.copies < settings.replication_factor && !may_wait {
         let nodes = if members == 1 { "node" } else { "nodes" };
@@ -89,7 +90,7 @@ pub(super) fn starting_on(
     text
 }
 
-/// Printed once all shards are open and every core accepts connections.
+/// Returns the second part of the banner, which is printed once all shards are open and every core accepts connections.
 #[must_use]
 pub fn running(port: u16, started: &Started) -> String {
     format!(
@@ -110,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// The lines of docs/operating.md as they stand there, with the N that a cluster of one has.
+    /// The expected text is the banner in docs/operating.md, with the N of a single node.
     #[test]
     fn the_originals_lines_in_the_originals_order() {
         let settings = Settings {

@@ -1,7 +1,7 @@
-//! `kvstore check DIR`: reads every file of a stopped node or of a backup, and names what is damaged. It changes nothing.
+//! `kvstore check DIR`: reads every file of a stopped node or a backup, and reports corruption. It changes nothing.
 //!
-//! Exit codes: 0 whole, 1 damaged, 2 usage, 3 not readable: no data directory, one in use, or one that this user may
-//! not read.
+//! Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable. The last means that DIR is not a data directory, is in
+//! use, or cannot be read by this user.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ use crate::store::rescue::{self, Damage, Seen};
 
 const USAGE: &str = "kvstore check [-json] DIR\n\
     \x20 DIR     a backup, or the data directory of a stopped node; nothing in it is changed\n\
-    \x20 -json   print the same for programs\n\n\
-    Exit codes: 0 whole, 1 damaged, 2 usage, 3 not readable";
+    \x20 -json   print the report as JSON\n\n\
+    Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable";
 
-/// Runs `kvstore check` with the arguments after that word.
+/// Runs `kvstore check` with the arguments that follow the subcommand.
 pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);
@@ -77,7 +77,7 @@ fn parse(argv: &[String]) -> Result<(String, bool), StartError> {
     }
 }
 
-/// What has been printed.
+/// The report that is being printed, with its running totals.
 #[derive(Clone, Copy)]
 struct Report {
     json: bool,
@@ -87,7 +87,7 @@ struct Report {
 }
 
 impl Report {
-    /// Checks the data directory `folder` below `root`. Files are named by their paths below `root`.
+    /// Checks the data directory `folder` within `root`. The report names files by their paths relative to `root`.
     fn check(&mut self, root: &Path, folder: &Path, out: &mut dyn Write) -> Result<(), StartError> {
         let dir: PathBuf = root.components().chain(folder.components()).collect();
         let stopped = Stopped::open(&dir)?;
@@ -129,7 +129,7 @@ impl Report {
         Ok(())
     }
 
-    /// Prints a damage at once: there may be many.
+    /// Prints one finding immediately instead of collecting it, because there may be many.
     fn tell(&mut self, damage: &Damage, out: &mut dyn Write) {
         let text = match (self.json, self.damages) {
             (true, 0) => format!("{{\"damages\":[\n{}", damage::as_json(damage)),
@@ -146,7 +146,7 @@ impl Report {
         );
     }
 
-    /// `below`: what follows `dir` in the path of a data directory.
+    /// Prints the summary. `below` is what must be appended to `dir` to name a data directory for `kvstore salvage`.
     fn end(&self, dir: &str, below: &str, out: &mut dyn Write) {
         let shards = self.shards;
         let Seen {

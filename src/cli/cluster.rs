@@ -1,13 +1,12 @@
-//! Pure. Judges the settings that make sense only together: who the members are, how they reach each other, and
-//! N, W and R.
+//! Pure. Validates the cluster settings that depend on each other: the members, their addresses, and N, W and R.
 //!
-//! ```text
-//! -peers (with this node or without) + this node ─▶ members, each once ─▶ topology, equal on all of them
-//! ```
+//! The members are the nodes in `-peers` and this node, without duplicates. They determine the topology, which must be
+//! the same on all of them.
 //!
-//! Members are told apart by their ring names, `host:port` as the others write it, so all must spell them alike;
-//! loopback addresses count as `localhost`, otherwise two nodes of one machine could never agree. Whether they do is
-//! checked again at every handshake. Settings that cannot work are refused at the start, by name.
+//! A member is identified by its ring name, the `host:port` under which the others list it, so all members must spell
+//! it alike. Loopback addresses are normalized to `localhost`, since two nodes on one host could otherwise never agree.
+//! Every handshake checks the agreement again. Settings that cannot work are rejected at startup, with an error that
+//! names the setting.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,32 +21,34 @@ use crate::node::peer::cluster::{Cluster, Comparing};
 use crate::node::peer::config::Changes;
 use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
 
-/// N, W and R as they will be used.
+/// The effective N, W and R, and the number of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replication {
-    /// Copies of each key: what was asked for, capped to the number of members.
+    /// The replication factor N: the configured value, capped at the number of members.
     pub copies: u32,
     pub write_quorum: u32,
     pub read_quorum: u32,
     pub members: u32,
 }
 
-/// What the settings amount to.
+/// The cluster configuration that results from valid settings.
 #[derive(Debug)]
 pub struct Judged {
     pub replication: Replication,
-    /// `None`: this node is alone. The addresses are still empty: looking them up is not done here.
+    /// `None` for a standalone node. The addresses of the members are still empty, because this module does not resolve
+    /// names.
     pub cluster: Option<Cluster>,
-    /// For the operator.
+    /// Informational messages for the operator's log.
     pub notes: Vec<String>,
 }
 
-/// Checks members, quorums, secret and exposure.
+/// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
 pub fn judge(settings: &Settings) -> Result<Judged, StartError> {
     judge_member(settings, false)
 }
 
-/// The same. `has_voted`: the data directory has taken part in a change of members, so the flags need not name them.
+/// Like [`judge`]. `has_voted` is true if the data directory has taken part in a membership change, in which case the
+/// flags need not list the current members.
 pub(super) fn judge_member(settings: &Settings, has_voted: bool) -> Result<Judged, StartError> {
     let (mut names, own) = members(settings)?;
     let changes = changes(settings, &own)?;
@@ -90,7 +91,7 @@ pub(super) fn judge_member(settings: &Settings, has_voted: bool) -> Result<Judge
     })?;
     let me = topology.find(&own).unwrap_or(NodeId(0));
     let accepts = settings.accept_member.iter().map(|name| {
-        format!("{name} is accepted with any data directory and sent all it lacks; remove -accept-member before the next start")
+        format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
     });
     let notes = balance(&topology).into_iter().chain(accepts).collect();
 
@@ -118,7 +119,7 @@ pub(super) fn judge_member(settings: &Settings, has_voted: bool) -> Result<Judge
     })
 }
 
-/// All ring names, each once, and this node's own.
+/// Returns the sorted ring names of all members, without duplicates, and the ring name of this node.
 fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
     let mut names: Vec<String> = settings.peers.iter().map(|peer| ring_name(peer)).collect();
     let listed = settings.peers.iter().find(|peer| is_self(settings, peer));
@@ -136,7 +137,7 @@ fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
                 "KVSTORE_PEERS ({}): {far} is on another machine, and cannot reach this node as {own}",
                 settings.source("KVSTORE_PEERS")
             ),
-            "say how the others reach this node: -advertise host:port, as it stands in their -peers",
+            "set -advertise host:port to the name under which the other members list this node in -peers",
         ));
     }
     names.push(own.clone());
@@ -145,6 +146,7 @@ fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
     Ok((names, own))
 }
 
+/// Collects and validates the settings for joining, reforming and other membership changes.
 fn changes(settings: &Settings, own: &str) -> Result<Changes, StartError> {
     let spelt = |names: &[String]| names.iter().map(|name| ring_name(name)).collect::<Vec<_>>();
     let peers = spelt(&settings.peers);
@@ -152,13 +154,13 @@ fn changes(settings: &Settings, own: &str) -> Result<Changes, StartError> {
     if waits && settings.reform {
         return Err(StartError::new(
             format!("-reform with -join: -peers does not name this node, {own}"),
-            "give all members that are left the same -peers, which names them all",
+            "give all remaining members the same -peers, which must list them all",
         ));
     }
     if waits && settings.join == Join::Asks && peers.is_empty() {
         return Err(StartError::new(
             format!(
-                "KVSTORE_JOIN ({}): auto, but there is nobody to ask",
+                "KVSTORE_JOIN ({}): auto needs a member to contact, but -peers is empty",
                 settings.source("KVSTORE_JOIN")
             ),
             "name some members with -peers",
@@ -182,7 +184,7 @@ fn check_quorums(settings: &Settings, copies: u32, members: u32) -> Result<(), S
     if copies as usize > REPLICAS_MAX {
         return Err(StartError::new(
             format!(
-                "CLUSTER_REPLICATION_FACTOR ({}): {copies} copies are too many",
+                "CLUSTER_REPLICATION_FACTOR ({}): {copies} replicas are too many",
                 settings.source("CLUSTER_REPLICATION_FACTOR")
             ),
             format!("3 or 5 are usual, at most {REPLICAS_MAX} are possible"),
@@ -196,7 +198,7 @@ fn check_quorums(settings: &Settings, copies: u32, members: u32) -> Result<(), S
         if quorum > copies && source != Source::Default {
             return Err(StartError::new(
                 format!(
-                    "{name} ({source}): {quorum} copies can never be reached, a key has {copies} with {members} member(s)"
+                    "{name} ({source}): a quorum of {quorum} can never be reached: N is {copies} with {members} member(s)"
                 ),
                 format!("set {name} to at most {copies}, or name more members with -peers"),
             ));
@@ -205,14 +207,14 @@ fn check_quorums(settings: &Settings, copies: u32, members: u32) -> Result<(), S
     Ok(())
 }
 
-/// Whether everybody who reads and writes must prove that they may: clients with a token, and members, which are told
-/// everything, with the secret.
+/// True if all access to the data is authenticated: clients need a token and, unless the node is alone, members need
+/// the cluster secret, because a member can read everything.
 pub(super) fn is_guarded(settings: &Settings, members: usize) -> bool {
     settings.token.is_set() && (members == 1 || settings.cluster_secret.is_some())
 }
 
-/// Refuses settings that would silently let others in, unless that was asked for. A token without a secret is refused
-/// on loopback addresses too: it would only look like a lock.
+/// Rejects settings that would allow unauthenticated access, unless `-insecure-no-auth` is set. In a cluster, a token
+/// without a cluster secret is rejected even on loopback addresses, because it only appears to protect the data.
 fn check_exposure(settings: &Settings, members: usize) -> Result<(), StartError> {
     if settings.insecure_no_auth || is_guarded(settings, members) {
         return Ok(());
@@ -238,7 +240,7 @@ fn check_exposure(settings: &Settings, members: usize) -> Result<(), StartError>
     }
 }
 
-/// The zone of each member that has one, by ring name.
+/// Returns the zone of each member that has one, by ring name.
 fn zones(
     settings: &Settings,
     names: &[String],
@@ -253,7 +255,7 @@ fn zones(
                     "CLUSTER_ZONES ({}): {member} {what}",
                     settings.source("CLUSTER_ZONES")
                 ),
-                "name each member once, as it stands in -peers",
+                "name each member once, as it appears in -peers",
             )
         };
         if !names.contains(&name) && !may_grow {
@@ -266,7 +268,8 @@ fn zones(
     Ok(zones)
 }
 
-/// The members to be accepted with a new data directory. This node cannot be one of them.
+/// Resolves `-accept-member` to the members that are accepted with a new data directory. This node cannot be one of
+/// them.
 fn accepted(
     settings: &Settings,
     topology: &Topology,
@@ -280,10 +283,10 @@ fn accepted(
         found.ok_or_else(|| {
             StartError::new(
                 format!(
-                    "KVSTORE_ACCEPT_MEMBER ({}): {name} is no other member of this cluster",
+                    "KVSTORE_ACCEPT_MEMBER ({}): {name} is not another member of this cluster",
                     settings.source("KVSTORE_ACCEPT_MEMBER")
                 ),
-                "name a member as it stands in -peers, and not this node itself",
+                "name a member as it appears in -peers, and not this node itself",
             )
         })
     });
@@ -305,7 +308,8 @@ fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {
     })
 }
 
-/// With more members than copies: how unevenly few virtual nodes spread the data, and what more of them would give.
+/// Returns a note if more virtual nodes would spread the data more evenly. That is possible only with more members than
+/// replicas.
 fn balance(topology: &Topology) -> Option<String> {
     const BETTER: u32 = 128;
     if topology.members().len() <= topology.copies() || topology.virtual_nodes() >= BETTER {
@@ -323,8 +327,8 @@ fn balance(topology: &Topology) -> Option<String> {
     })
 }
 
-/// Whether this `host:port` names the node itself. Names other than localhost count only if they are among this node's
-/// `-host-names`: resolving them here would make a start depend on DNS.
+/// True if `peer`, a `host:port`, is this node. A host name other than `localhost` matches only if it is in
+/// `-host-names`, because resolving it would make startup depend on DNS.
 fn is_self(settings: &Settings, peer: &str) -> bool {
     let Some((host, port)) = peer.rsplit_once(':') else {
         return false;

@@ -1,6 +1,7 @@
-//! `kvstore completion SHELL`: a script that completes commands, subcommands and flags.
+//! `kvstore completion SHELL`: prints a script that completes commands, subcommands and flags.
 //!
-//! The scripts hold no names. They take them from `kvstore help` at each completion, so they fit every version.
+//! The scripts contain no command or flag names. They extract them from `kvstore help` at each completion, so they work
+//! with every version of the program.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -13,11 +14,13 @@ const USAGE: &str = "kvstore completion bash|zsh|fish\n\n\
     \x20 ~/.zshrc, after compinit     source <(kvstore completion zsh)\n\
     \x20 ~/.config/fish/config.fish   kvstore completion fish | source";
 
-/// Filters of a help text, the same in every shell. Commands and subcommands stand in lines of usage; flags begin
-/// an entry or stand in the first line of usage.
+/// A shell pipeline that extracts the commands from the usage lines of a help text. The filters are the same in every
+/// shell.
 const COMMANDS: &str = r"sed -nE 's/^ +kvstore ([a-z]+).*/\1/p' | uniq";
+/// Extracts the subcommands from the usage lines of a help text.
 const SUBCOMMANDS: &str =
     r"sed -nE 's/^(Usage:)? +kvstore [a-z]+ (\[flags\] )?([a-z|]+)( .*)?$/\3/p' | tr '|' '\n'";
+/// Extracts the flags that begin an entry of a help text or appear in its first usage line.
 const FLAGS: &str =
     "grep -oE '^Usage.*|^  -[^ ]+' | grep -oE '[[ ]-[A-Za-z][A-Za-z0-9-]*' | cut -c2- | sort -u";
 
@@ -84,7 +87,7 @@ complete -c kvstore -a '(__kvstore_names)'
 complete -c kvstore -n __fish_is_first_arg -f
 "#;
 
-/// Runs `kvstore completion` with the arguments after that word.
+/// Runs `kvstore completion` with the arguments that follow the subcommand.
 pub(super) fn completion(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);

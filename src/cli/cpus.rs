@@ -1,33 +1,34 @@
-//! Pure. How many cores serve, on which CPUs, and whether their number suits the shards of the data directory.
+//! Pure. Chooses the number of serving cores and their CPUs, and checks that the number of shards suits them.
 
 use super::StartError;
 use super::settings::Settings;
 use crate::rt::linux::CpuQuota;
 
-/// With more shards than this for each core, the start warns: each shard syncs a log of its own, so that the writes of
-/// one core are spread over many small groups.
+/// Startup warns if a core has more shards than this. Each shard syncs its own write-ahead log, so the writes of a core
+/// would be split into many small group commits.
 const SHARDS_PER_CORE_MAX: usize = 4;
 
-/// What the machine offers this process.
+/// The CPU resources that the host offers this process.
 pub(super) struct Machine {
     /// The CPUs that the process may run on.
     pub(super) cpus: Vec<usize>,
     pub(super) quota: Option<CpuQuota>,
-    /// A random number. It spreads nodes that have a quota over the CPUs, because nodes in different containers do not
-    /// see each other's claims.
+    /// A random number that picks the first CPU of a node with a quota. Nodes in different containers cannot see each
+    /// other's CPU claims, so this spreads them over the CPUs.
     pub(super) random: usize,
 }
 
+/// The number of serving cores, and the CPUs to which they may be pinned.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The CPUs, in the order in which they are to be tried.
+    /// The CPUs, in order of preference.
     pub(super) order: Vec<usize>,
     pub(super) cores: usize,
     pub(super) warning: Option<String>,
 }
 
-/// Decides how many cores serve. `shards` are those of an existing data directory. Members of a cluster that share a
-/// machine begin at different CPUs; `member` is the index of this one.
+/// Decides the number of serving cores and the order of the CPUs. `shards` is the shard count of the data directory, if
+/// that exists. `member` is the index of this node in the cluster, so that members on one host start at different CPUs.
 pub(super) fn plan(
     settings: &Settings,
     machine: Machine,
@@ -67,8 +68,8 @@ pub(super) fn plan(
     })
 }
 
-/// The default number of cores under a quota. A directory with more shards than the quota keeps a core for each shard,
-/// as it had before (docs/decisions/0018-backends.md).
+/// Returns the default number of cores under a CPU quota, and a warning if it exceeds the quota. A directory with more
+/// shards than the quota allows keeps one core per shard, as in earlier versions (docs/decisions/0018-backends.md).
 fn within_quota(quota: &CpuQuota, cpus: usize, shards: Option<u16>) -> (usize, Option<String>) {
     let (allowed, shards) = (quota.cpus, shards.map_or(0, usize::from));
     let cores = shards.clamp(allowed, cpus);
@@ -83,7 +84,7 @@ fn within_quota(quota: &CpuQuota, cpus: usize, shards: Option<u16>) -> (usize, O
     (cores, warning)
 }
 
-/// Warns if some cores have no shard, or if each has many.
+/// Returns a warning if some cores have no shard, or if each core has too many.
 pub(super) fn shard_mismatch(shards: u16, cores: usize) -> Option<String> {
     let shards = usize::from(shards);
     let why = if shards < cores {
@@ -103,8 +104,9 @@ pub(super) fn shard_mismatch(shards: u16, cores: usize) -> Option<String> {
     ))
 }
 
-/// The CPUs that serve: the first ones that no other node on this machine has claimed, as long as there are any. Threads
-/// that are tied to the same CPU hold each other up while others idle.
+/// Chooses the CPUs of the serving cores, and prefers those that no other node on this host has claimed. Threads that
+/// are pinned to the same CPU delay each other while other CPUs are idle. `claim` tries to claim a CPU, and returns
+/// whether it succeeded.
 pub(super) fn choose(
     order: Vec<usize>,
     cores: usize,
@@ -141,7 +143,7 @@ mod tests {
         }
     }
 
-    /// The CPUs of a node when others have claimed those of `taken`.
+    /// Returns the CPUs that a node chooses if other nodes have claimed those in `taken`.
     fn cpus(
         settings: &Settings,
         available: &[usize],
@@ -173,7 +175,7 @@ mod tests {
         assert_eq!(of(0, &[]).unwrap(), [0, 1]);
         assert_eq!(of(1, &[0, 1]).unwrap(), [4, 5]);
         assert_eq!(of(2, &[0, 1, 4, 5]).unwrap(), [6, 0]);
-        // A node of another cluster knows of them only by what they have claimed.
+        // A node of another cluster has the same member index, and avoids the CPUs only through the claims.
         assert_eq!(of(0, &[0, 1]).unwrap(), [4, 5]);
         assert_eq!(of(0, &[0, 4, 5, 6]).unwrap(), [1, 0]);
     }

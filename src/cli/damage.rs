@@ -1,6 +1,7 @@
-//! What is damaged, in words: one line says where, and one what is lost.
+//! Formats corruption for `kvstore check` and `kvstore salvage`: one line for its location, and one for the data that
+//! is lost.
 //!
-//! Keys are any bytes, so they are quoted, and what could steer a terminal or break a line is spelled out.
+//! Keys are arbitrary bytes, so they are quoted, and control characters and invalid UTF-8 are escaped.
 
 use std::ops::Bound;
 
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use super::log::{escape, time};
 use crate::store::rescue::{Damage, Keys, Lost, Writes};
 
-/// A key as text in quotes.
+/// Formats a key as quoted, escaped text.
 pub(super) fn quoted(key: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in key.utf8_chunks() {
@@ -25,7 +26,7 @@ pub(super) fn quoted(key: &[u8]) -> String {
     text + "\""
 }
 
-/// The place and what is wrong there.
+/// Formats the file, the offset and the kind of corruption.
 pub(super) fn place(damage: &Damage) -> String {
     let Damage {
         file, offset, why, ..
@@ -33,10 +34,10 @@ pub(super) fn place(damage: &Damage) -> String {
     escape(&format!("{} at offset {offset}: {why}", file.display()))
 }
 
-/// What is lost or uncertain; `None`: nothing.
+/// Describes the data that is lost or uncertain. Returns `None` if there is none.
 pub(super) fn loss(damage: &Damage) -> Option<String> {
     let is_hints = damage.file.starts_with("hints");
-    let hints = "for members that were away; they get them when copies are compared";
+    let hints = "for members that were away; anti-entropy repair will deliver them";
     match &damage.lost {
         Lost::Nothing => None,
         Lost::Entries { count, .. } if is_hints => {
@@ -60,6 +61,7 @@ pub(super) fn loss(damage: &Damage) -> Option<String> {
     }
 }
 
+/// Formats an upper bound on a count. `one` is the singular of the noun.
 fn most(count: Option<u64>, one: &str) -> String {
     match (count, one) {
         (Some(1), one) => format!("one {one}"),
@@ -82,6 +84,7 @@ fn range(keys: &Keys) -> String {
     }
 }
 
+/// Describes a range of lost group commits of the write-ahead log, with its time span if that is known.
 fn groups(writes: &Writes) -> String {
     let Writes {
         first,
@@ -102,7 +105,7 @@ fn groups(writes: &Writes) -> String {
         .collect()
 }
 
-/// The same for programs.
+/// Converts a finding to JSON, for `-json`.
 pub(super) fn as_json(damage: &Damage) -> Value {
     let keys = |keys: &Keys| {
         let (to, is_included) = match &keys.to {

@@ -1,45 +1,46 @@
-//! Pure. The `.env` file: `KEY=VALUE` lines, as shells and docker write them.
+//! Pure. Parses a `.env` file: `KEY=VALUE` lines in the syntax of shells and Docker.
 //!
 //! ```text
 //! # a comment                         ignored, as are blank lines
 //! MEMTABLE_SIZE=67108864   # 64MB     an inline comment starts at a '#' after white space
 //! export NET_PORT=8081                the word export is allowed
-//! KVSTORE_DIR="./data #1"             quotes keep '#' and spaces; "..." knows \n \t \" \$ \\, '...' knows nothing
-//! JWT_KEY="-----BEGIN                 a value in quotes may go on in the next lines
+//! KVSTORE_DIR="./data #1"             quotes keep '#' and spaces; only "..." has escapes: \n \t \" \$ \\
+//! JWT_KEY="-----BEGIN                 a quoted value may span several lines
 //! ```
 //!
-//! A line that is none of these is not guessed at. Whether it is an error depends on whose file it is: [`super::gather`]. Nothing is expanded and the process environment is
-//! never written to.
+//! Any other line is reported as malformed, and [`super::gather`] decides whether that is an error. Variables are not
+//! expanded, and the environment of the process is never modified.
 
-/// One assignment and where it stands.
+/// One `KEY=VALUE` assignment.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     pub key: String,
     pub value: String,
-    /// A `#` follows the `=` at once. The value is empty then, but may not have been meant to be.
+    /// True if a `#` directly follows the `=`. The value is then parsed as empty, which may not be what the user
+    /// intended.
     pub begins_with_hash: bool,
 }
 
-/// What is wrong with a line.
+/// A line that cannot be parsed, and the reason.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
     pub why: &'static str,
 }
 
-/// What a file says.
+/// The parsed content of an env file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Reading {
-    /// In file order.
+    /// The assignments, in file order.
     pub(super) assignments: Vec<Assignment>,
-    /// Lines that are none, with what stands before their `=`, or all of it.
+    /// The malformed lines, each with its text before the `=`, or with all its text if it has no `=`.
     pub(super) doubtful: Vec<(Malformed, String)>,
 }
 
-/// All assignments in file order, or the first line that is none.
+/// Returns all assignments in file order, or the first malformed line.
 pub fn parse(text: &str) -> Result<Vec<Assignment>, Malformed> {
     let reading = read(text, |_| false);
     match reading.doubtful.into_iter().next() {
@@ -48,15 +49,15 @@ pub fn parse(text: &str) -> Result<Vec<Assignment>, Malformed> {
     }
 }
 
-/// Reads a whole file. `is_ours`: whether a setting has this name. A quote that would swallow one was forgotten to be
-/// closed.
+/// Parses a file, and continues after malformed lines. `is_ours` returns whether a name is a kvstore setting. A quoted
+/// value that would span the assignment of such a setting is reported as an unclosed quote.
 pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> Reading {
     let mut reading = Reading::default();
     let mut rest = text;
     let mut line = 1;
     while !rest.is_empty() {
         let first = rest.split('\n').next().unwrap_or(rest);
-        // Files that were joined have marks in the middle.
+        // Concatenated files can have byte order marks in the middle.
         let bare = first.trim_start_matches('\u{feff}').trim_start();
         let mut taken = first.len();
         if !bare.trim_end().is_empty() && !bare.starts_with('#') {
@@ -78,7 +79,7 @@ pub(super) fn read(text: &str, is_ours: impl Fn(&str) -> bool) -> Reading {
     reading
 }
 
-/// Reads the assignment that `text` begins with, in this line of the file. Returns how many bytes it takes, too.
+/// Parses the assignment at the start of `text`, which is in line `line`. Also returns its length in bytes.
 fn assignment(
     line: usize,
     text: &str,
@@ -127,8 +128,8 @@ fn name_before_equals(line: &str) -> &str {
     head.rsplit([' ', '\t']).next().unwrap_or(head)
 }
 
-/// The value that `raw` begins with, and how many bytes it takes up to the end of its last line. Only a value in quotes
-/// has several lines.
+/// Parses the value at the start of `raw`, and returns it with the number of bytes up to the end of its last line. Only
+/// a quoted value can span several lines.
 fn parse_value(raw: &str) -> Result<(String, usize), &'static str> {
     let line = raw.split('\n').next().unwrap_or(raw);
     let Some(quote) = raw.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
@@ -159,16 +160,16 @@ fn parse_value(raw: &str) -> Result<(String, usize), &'static str> {
     }
 }
 
-/// The value between quotes, if they surround all of it. `docker --env-file` passes quotes on, and so do lists of
-/// arguments that no shell reads.
+/// Returns the text between the quotes if all of `raw` is quoted. Quotes reach the program when no shell removes them,
+/// as with `docker --env-file` or an argument list.
 pub(super) fn unquoted(raw: &str) -> Option<String> {
     let raw = raw.trim();
     let (value, bytes) = parse_value(raw).ok()?;
     (raw.starts_with(['"', '\'']) && bytes == raw.len()).then_some(value)
 }
 
-/// An unquoted value without its inline comment and outer white space. Used for the process environment too:
-/// `docker --env-file` and systemd pass inline comments on.
+/// Strips the inline comment and the surrounding white space from an unquoted value. This is also applied to
+/// environment variables, because `docker --env-file` and systemd do not remove inline comments.
 #[must_use]
 pub fn plain_value(raw: &str) -> &str {
     let comment = raw
@@ -255,7 +256,7 @@ mod tests {
         );
     }
 
-    /// The quote closes, but at the beginning of the next value.
+    /// The unclosed quote would otherwise be matched with the opening quote of a later value.
     #[test]
     fn a_forgotten_quote_swallows_no_setting() {
         let text = "PASS=\"x\nexport NET_PORT=1\nNAME=\"\nC=2\n";

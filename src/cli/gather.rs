@@ -1,8 +1,8 @@
-//! Reads the settings from all sources, in rising precedence.
+//! Loads the settings from `.env`, the environment and the flags, in order of increasing precedence.
 //!
-//! A `.env` that was merely found in the working directory may be another program's. So nothing in it is an error but a
-//! line about one of our settings, and names that resemble none are counted, not shown: they may be a part of somebody's
-//! key. A file that `-env-file` names is ours, and all of it is judged.
+//! A `.env` that is found in the working directory may belong to another program. Therefore only a line about a kvstore
+//! setting can cause an error. Lines whose names resemble no setting are counted but not printed, because they may be
+//! part of a secret. A file named by `-env-file` is meant for kvstore, so every line of it is validated.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use super::{StartError, refused};
 use crate::base::text;
 use crate::rt::early;
 
-/// Returns the settings, with warnings about what is odd in their sources.
+/// Loads the settings, and returns them with any warnings about their sources.
 pub(super) fn gather(args: &Args) -> Result<(AllSettings, Vec<String>), StartError> {
     let mut settings = AllSettings::defaults();
     let mut warnings = read_file(args.env_file.as_deref(), &mut settings)?;
@@ -29,7 +29,8 @@ pub(super) fn gather(args: &Args) -> Result<(AllSettings, Vec<String>), StartErr
             .find(|row| row.flag == Some(flag))
             .expect("args are read from the same table");
         match settings.apply(row, value, Source::Flag(flag)) {
-            // Scripts write `-shards=$SHARDS`. A directory is not left to chance.
+            // An empty value counts as unset, because scripts pass flags such as `-shards=$SHARDS`. The exception is
+            // `-dir`, where falling back to another directory would be dangerous.
             Err(_) if value.trim().is_empty() && *flag != "dir" => {}
             applied => applied.map_err(refused)?,
         }
@@ -45,12 +46,12 @@ pub(super) fn gather(args: &Args) -> Result<(AllSettings, Vec<String>), StartErr
     Ok((settings, warnings))
 }
 
-/// A variable of the environment, if it is text.
+/// Returns an environment variable, if it is set and is valid UTF-8.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Applies the file that is `named`, or else `.env` if there is one.
+/// Applies the file `named`, or else `.env` if that exists. Returns the warnings.
 fn read_file(named: Option<&str>, settings: &mut AllSettings) -> Result<Vec<String>, StartError> {
     let path = named.unwrap_or(".env");
     let bytes = early::read_small(Path::new(path)).map_err(|error| {
@@ -75,6 +76,7 @@ fn read_file(named: Option<&str>, settings: &mut AllSettings) -> Result<Vec<Stri
     apply_bytes(path, &bytes, named.is_some(), settings)
 }
 
+/// Applies the content of an env file, and returns the warnings. `is_named` is true if `-env-file` named the file.
 fn apply_bytes(
     path: &str,
     bytes: &[u8],
@@ -117,7 +119,8 @@ fn apply_bytes(
     Ok(warnings)
 }
 
-/// Drops the lines that are about no setting. Returns how many there were, and the number of the first.
+/// Removes the lines that do not concern a kvstore setting. If there were any, returns their count and the first line
+/// number.
 fn leave_out_others(reading: &mut Reading) -> Option<(usize, usize)> {
     let mut others = Vec::new();
     let mut keep = |is_ours: bool, line: usize| {

@@ -1,20 +1,21 @@
-//! The file `NODE`: the identity of a data directory, written once when the directory is created.
+//! The file `NODE`, which holds the identity of a data directory and is written when the directory is created.
 //!
 //! ```text
 //! {"format":1,"node_uuid":"9f86d081884c7d659a2feaa0c55ad015","shards":2,"created_ms":1764000000000}\n
 //! crc32:1a2b3c4d\n                                 see base/sealed.rs
 //! ```
 //!
-//! The number of shards decides which shard a key lies in, so it is fixed here for the life of the directory:
-//! a different `-shards` later is refused, a different number of cores is not (cores only own shards).
-//! `kvstore reshard` copies the identity to a new directory, and leaves `RESHARDED` in the old one, which is then refused.
-//! A directory that holds shards but no NODE is refused: it is a wrong mount or a damaged one, and serving an empty
-//! store over it would look like loss. `NODE.bak` has the same bytes; either copy suffices, and a bad one is rewritten
-//! from the other.
+//! The shard count determines the shard of each key, so it is fixed for the life of the directory. A later start with a
+//! different `-shards` is rejected, while the number of cores may change. `kvstore reshard` copies the identity to a
+//! new directory and writes `RESHARDED` to the old one, on which no node starts afterwards.
 //!
-//! Order of the first start: a `CURRENT` in every shard's folder, all of them durable, then NODE. So if there is a
-//! NODE, a shard without CURRENT has lost its files, and does not open. If a crash came before NODE there are only
-//! newborn shards, and the next start makes them anew.
+//! A directory that has shards but no `NODE` is rejected. It is either the wrong mount or corrupt, and serving an empty
+//! store from it would look like data loss. `NODE.bak` has the same content as `NODE`. Either file suffices, and a bad
+//! one is rewritten from the other.
+//!
+//! The first start writes a durable `CURRENT` for every shard, and only then `NODE`. So if `NODE` exists, a shard
+//! without `CURRENT` has lost its files and does not open. A crash before `NODE` is written leaves only empty shards,
+//! which the next start creates again.
 
 use std::fmt;
 use std::io;
@@ -31,18 +32,18 @@ use crate::rt::early;
 use crate::rt::linux::{random_u64, remedy};
 use crate::store::format::{CURRENT, TMP_SUFFIX, newborn};
 
-/// The layout of a new data directory. It gets `NODE_FORMAT` with its first vote on members.
+/// The format number of a new data directory. It is raised to `NODE_FORMAT` at the first membership vote.
 const FORMAT: u32 = 1;
 
-/// The file that says that another directory has taken over this identity. Only its existence counts.
+/// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
 pub(super) const RESHARDED: &str = "RESHARDED";
-/// The folder for the temporary files of `kvstore reshard`, in the directory that it writes. It lies in `shards/`
-/// because every version refuses a directory that has something there and no NODE.
+/// The directory for the temporary files of `kvstore reshard`, within its output. It is in `shards/` because every
+/// released version rejects a data directory that has entries there and no `NODE`.
 pub(super) const INCOMPLETE: &str = "shards/incomplete";
-/// The folder in [`INCOMPLETE`] that exists while `kvstore restore` writes the directory.
+/// The subdirectory of [`INCOMPLETE`] that exists while `kvstore restore` writes the data directory.
 pub(super) const RESTORING: &str = "restore";
 
-/// Identity of a data directory.
+/// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub node_uuid: u128,
@@ -50,7 +51,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// That of a new directory.
+    /// Generates the identity of a new directory.
     pub(super) fn random(shards: u16) -> Identity {
         Identity {
             node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()),
@@ -59,6 +60,7 @@ impl Identity {
     }
 }
 
+/// The JSON content of `NODE`.
 #[derive(Serialize, Deserialize)]
 struct Line {
     format: u32,
@@ -67,17 +69,17 @@ struct Line {
     created_ms: u64,
 }
 
-/// What [`open`] found.
+/// The result of [`open`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Found {
     pub identity: Identity,
-    /// The directory had none: it is new.
+    /// True if the directory is new, and the identity was just created.
     pub created: bool,
-    /// A copy was damaged or missing, and what was done about it.
+    /// If `NODE` or `NODE.bak` was corrupt or missing, a description of that and of the repair.
     pub warning: Option<String>,
 }
 
-/// Why one copy cannot be used.
+/// The reason why `NODE` or `NODE.bak` cannot be used.
 #[derive(Debug, PartialEq, Eq)]
 enum Bad {
     Absent,
@@ -85,8 +87,8 @@ enum Bad {
     Unreadable(io::ErrorKind, String),
 }
 
-/// Reads the identity of `dir`, or creates one. `wanted`: `-shards` and where it was read; `cores`: the number of
-/// shards if that is absent. Call with the directory's lock held.
+/// Reads the identity of `dir`, or creates one. `wanted` is the value of `-shards` with its source. Without it, a new
+/// directory gets `cores` shards. The caller must hold the directory lock.
 pub fn open(
     dir: &Path,
     wanted: Option<(u16, Source)>,
@@ -122,7 +124,8 @@ pub fn open(
     })
 }
 
-/// Refuses a directory whose identity `kvstore reshard` has copied: it lacks whatever the copy has acknowledged since.
+/// Rejects a directory that `kvstore reshard` has copied, because it lacks the writes that the new directory has
+/// acknowledged since.
 pub(super) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
     let path = dir.join(RESHARDED);
     let Some(bytes) = early::read_small(&path).map_err(|error| unreadable(&path, &error))? else {
@@ -142,7 +145,8 @@ pub(super) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
     ))
 }
 
-/// For a directory without NODE: refuses what an interrupted `kvstore reshard` or `kvstore restore` has left.
+/// Rejects the partial output of an interrupted `kvstore reshard` or `kvstore restore`. Call this only for a directory
+/// without `NODE`.
 fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
     let names = early::list(&dir.join(INCOMPLETE)).unwrap_or_default();
     if names.iter().any(|name| name == RESTORING) {
@@ -166,15 +170,15 @@ fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
     Ok(())
 }
 
-/// What the copies in a directory say.
+/// The content and condition of `NODE` and `NODE.bak`.
 pub(super) struct Copies {
-    /// `None`: neither can be used.
+    /// The identity, or `None` if neither file is usable.
     pub(super) identity: Option<Identity>,
-    /// What is wrong with a copy.
+    /// Each unusable file, with the reason.
     pub(super) wrong: Vec<(PathBuf, String)>,
 }
 
-/// Reads the identity of a directory in which nothing may change.
+/// Reads the identity without creating or repairing anything.
 pub(super) fn look(dir: &Path) -> Result<Copies, StartError> {
     let paths = [dir.join("NODE"), dir.join("NODE.bak")];
     let [one, two] = paths.each_ref().map(|path| read(path));
@@ -201,7 +205,7 @@ pub(super) fn look(dir: &Path) -> Result<Copies, StartError> {
     })
 }
 
-/// Whether the directory has taken part in a change of members.
+/// True if the directory has taken part in a membership change.
 pub(super) fn has_voted(dir: &Path) -> bool {
     let node = early::read_small(&dir.join("NODE"))
         .ok()
@@ -216,7 +220,7 @@ pub(super) fn has_voted(dir: &Path) -> bool {
             .any(|name| name == epoch_file::FILE)
 }
 
-/// What a directory that began as a backup says about that.
+/// If the directory was restored from a backup, returns a log message that names the backup.
 pub(super) fn origin(dir: &Path) -> Option<String> {
     let label = super::backups::label(dir).ok()??;
     let member = label.member.as_deref().unwrap_or("a single node");
@@ -227,6 +231,7 @@ pub(super) fn origin(dir: &Path) -> Option<String> {
     ))
 }
 
+/// Returns the error for a `NODE` and a `NODE.bak` with different identities.
 fn strangers(paths: &[PathBuf; 2]) -> StartError {
     StartError::new(
         format!(
@@ -264,12 +269,12 @@ fn create(
     })
 }
 
-/// Makes a directory whose shards are complete that of a node.
+/// Writes the identity of a directory whose shards are complete, after which a node can start on it.
 pub(super) fn conclude(dir: &Path, identity: Identity, now_ms: u64) -> Result<(), StartError> {
     write(&[dir.join("NODE"), dir.join("NODE.bak")], identity, now_ms)
 }
 
-/// NODE last: after a crash between the two, `NODE.bak` alone describes the directory.
+/// Writes both files, `NODE` last. After a crash between the two writes, `NODE.bak` alone describes the directory.
 fn write(paths: &[PathBuf], identity: Identity, now_ms: u64) -> Result<(), StartError> {
     let bytes = encode(identity, now_ms);
     for path in paths.iter().rev() {
@@ -278,7 +283,7 @@ fn write(paths: &[PathBuf], identity: Identity, now_ms: u64) -> Result<(), Start
     Ok(())
 }
 
-/// Reads one copy: what it says, and its bytes.
+/// Reads one of the two files, and returns its identity and its bytes.
 fn read(path: &Path) -> Result<(Identity, Vec<u8>), Bad> {
     match early::read_small(path) {
         Ok(Some(bytes)) => decode(&bytes).map(|identity| (identity, bytes)),
@@ -287,7 +292,8 @@ fn read(path: &Path) -> Result<(Identity, Vec<u8>), Bad> {
     }
 }
 
-/// Writes the good copy over the bad one. A node starts even if that fails: one copy suffices.
+/// Overwrites the bad file with the content of the good one, and returns a warning. A failure does not prevent the
+/// start, because one file suffices.
 fn repair(bad: &Bad, path: &Path, good: &Path, bytes: &[u8]) -> String {
     let done = match early::replace_small(path, bytes) {
         Ok(()) => "written anew".to_string(),
@@ -313,7 +319,7 @@ fn none_is_good(paths: &[PathBuf; 2], one: &Bad, two: &Bad) -> StartError {
     StartError::new(error, hint)
 }
 
-/// Whether nothing but newborn shards is there, whole or half made: what a crash before NODE leaves.
+/// True if `shards_dir` holds only empty shards, fully or partly created, as after a crash before `NODE` was written.
 fn is_unborn(shards_dir: &Path) -> io::Result<bool> {
     for shard in early::list(shards_dir)? {
         let folder = shards_dir.join(shard);
@@ -328,7 +334,8 @@ fn is_unborn(shards_dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Creates every shard durably, except for the name of `shards/` itself: the sync that comes with NODE covers that.
+/// Creates all shards durably. The directory entry of `shards/` itself becomes durable with the sync that follows the
+/// write of `NODE`.
 fn begin_shards(dir: &Path, shards: u16) -> io::Result<()> {
     for shard in 0..shards {
         let (path, bytes) = newborn(shard);
@@ -436,7 +443,7 @@ mod tests {
                 damage(copy);
                 let found = open(dir.path(), None, 2, 7).unwrap();
                 assert_eq!(found.identity, made.identity);
-                let warning = found.warning.expect("somebody must hear of it");
+                let warning = found.warning.expect("the repair is reported");
                 assert!(
                     warning.starts_with(&format!("{}: ", copy.display())),
                     "{warning}"
@@ -509,7 +516,7 @@ mod tests {
         for shard in 0..3 {
             assert_eq!(std::fs::read(current(shard)).unwrap(), newborn(shard).1);
         }
-        // As a crash before NODE leaves it: some shards whole, one half made, one not there.
+        // Simulate a crash before `NODE` is written: one shard is complete, one partly created, and one missing.
         for name in ["NODE", "NODE.bak"] {
             std::fs::remove_file(dir.path().join(name)).unwrap();
         }
@@ -517,13 +524,13 @@ mod tests {
         std::fs::remove_dir_all(dir.path().join("shards/0002")).unwrap();
         open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
         assert!((0..3).all(|shard| current(shard).exists()));
-        // With NODE there, nothing is made any more.
+        // Once `NODE` exists, no shard is created any more.
         std::fs::remove_file(current(1)).unwrap();
         open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
         assert!(!current(1).exists());
     }
 
-    /// Released versions know nothing of `INCOMPLETE`; they refuse it by `is_unborn`.
+    /// Released versions do not know `INCOMPLETE`, but reject it through `is_unborn`.
     #[test]
     fn an_unfinished_reshard_is_not_taken_for_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,11 +1,11 @@
-//! The log of the node: one line per event, to `node.log` in the data directory and to the terminal.
+//! The operator's log: one line per event, written to `node.log` in the data directory and to the terminal.
 //!
 //! ```text
 //! 2026-11-23T23:02:19.123Z WARN .env:1: unknown setting ...
 //! ```
 //!
-//! Text from outside may be in a line, so control characters are escaped: a client cannot forge a line or
-//! steer a terminal.
+//! A line may contain untrusted text, so control characters are escaped. A client therefore cannot forge a log line or
+//! send escape sequences to a terminal.
 
 use std::fmt::Write as _;
 
@@ -13,7 +13,7 @@ use super::StartError;
 use crate::rt::log::{Echo, LogSink};
 use crate::rt::plain::wall_ms;
 
-/// How bad an event is.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     Info,
@@ -21,7 +21,7 @@ pub enum Level {
     Error,
 }
 
-/// Handle on the log; usable from any thread, never blocks.
+/// A handle to the log. It can be used from any thread, and never blocks.
 #[derive(Clone)]
 pub struct Log {
     sink: LogSink,
@@ -33,11 +33,13 @@ impl Log {
         Log { sink }
     }
 
+    /// Logs an informational event to the file only.
     pub fn info(&self, text: &str) {
         self.event(Level::Info, text);
     }
 
-    /// Reports what is no trouble, in the same places as a warning: its end, or the beginning of a stop.
+    /// Logs an informational event to the terminal as well as the file, such as the end of a problem or the start of a
+    /// shutdown.
     pub fn tell(&self, text: &str) {
         let line = line(wall_ms(), Level::Info, text);
         self.sink.send(Echo::Stderr, line);
@@ -47,7 +49,7 @@ impl Log {
         self.event(Level::Warn, text);
     }
 
-    /// Logs why the process ends, to the file only: `main` tells the terminal.
+    /// Logs the error that ends the process. It goes only to the file, because `main` prints it to the terminal.
     pub fn failure(&self, failure: &StartError) {
         for text in [&failure.error, &failure.hint] {
             self.sink
@@ -55,12 +57,13 @@ impl Log {
         }
     }
 
-    /// Writes lines as they are to stdout and the file: the banner.
+    /// Writes text without a timestamp or escaping to standard output and the file. This is used for the banner.
     pub fn plain(&self, lines: String) {
         self.sink.send(Echo::Stdout, lines);
     }
 
-    /// Standard output belongs to the banner, so only what an operator must see goes to the terminal.
+    /// Logs an event to the file. Warnings and errors also go to standard error; standard output is reserved for the
+    /// banner.
     fn event(&self, level: Level, text: &str) {
         let echo = match level {
             Level::Info => Echo::FileOnly,
@@ -79,19 +82,18 @@ fn line(wall_ms: u64, level: Level, text: &str) -> String {
     format!("{} {level} {}\n", time(wall_ms), escape(text))
 }
 
-/// Milliseconds since 1970 as people read them.
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp.
 pub(super) fn time(wall_ms: u64) -> String {
     format!("{:.3}", crate::base::time::timestamp(wall_ms))
 }
 
-/// `text` with every control character and Unicode line separator spelled out.
+/// Returns `text` with all control characters and Unicode line separators escaped.
 #[must_use]
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
-            // Writing to a String cannot fail.
-            write!(out, "{}", c.escape_default()).expect("a String takes everything");
+            write!(out, "{}", c.escape_default()).expect("writing to a String cannot fail");
         } else {
             out.push(c);
         }

@@ -1,4 +1,4 @@
-//! How much memory the node may take, and where that comes from.
+//! Determines the memory limit of the node from `MEMORY_LIMIT`, or else from the host or its control group.
 
 use super::StartError;
 use super::settings::Settings;
@@ -8,19 +8,20 @@ use crate::rt::linux::Memory;
 
 const SETTING: &str = "MEMORY_LIMIT";
 
-/// The budget of the node, and what people are told of it.
+/// The memory budget of the node, with its description for the operator.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Judged {
     pub budget: Budget,
-    /// Sizes the caches and memtables. It is smaller than `budget` where `memory.high` asks for that.
+    /// The budget that sizes the caches and memtables. It is smaller than `budget` if `memory.high` requires that.
     pub stored: Budget,
-    /// For the banner.
+    /// The source of the limit, for the banner.
     pub origin: String,
     pub warning: Option<String>,
 }
 
-/// Divides what `MEMORY_LIMIT` says, or else three quarters of what the kernel grants. A setting that is too small is
-/// refused; a machine that is too small is not, because the node may never need all of it.
+/// Computes the budget from `MEMORY_LIMIT`, or else from three quarters of the memory that the kernel grants. An
+/// explicit limit that is too small is an error. Too little granted memory causes only a warning, because the node may
+/// never need its full budget.
 pub(super) fn judge(
     settings: &Settings,
     granted: &Memory,
@@ -60,7 +61,7 @@ pub(super) fn judge(
     let limit = granted.bytes / 4 * 3;
     let warning = (limit < least).then(|| {
         format!(
-            "{} of memory ({whose}) is little: with so many cores and shards the node may need {}",
+            "{} of memory ({whose}) is low: with this many cores and shards the node may need {}",
             show_mib(granted.bytes),
             show_mib(least)
         )
@@ -74,8 +75,9 @@ pub(super) fn judge(
 }
 
 impl Judged {
-    /// Shrinks caches and memtables to stay below `memory.high`, unless `MEMORY_LIMIT` is set. Requests keep their
-    /// share: above that limit the kernel only slows the process down, which is better than refusing them.
+    /// Shrinks the caches and memtables to stay below `memory.high`, unless `MEMORY_LIMIT` is set. The budget for
+    /// requests is unchanged: above `memory.high` the kernel only throttles the process, which is better than rejecting
+    /// requests.
     pub(super) fn below_high(mut self, settings: &Settings, high: Option<Memory>) -> Judged {
         let Some(high) = high.filter(|_| settings.memory_limit.is_none()) else {
             return self;
@@ -92,7 +94,7 @@ impl Judged {
     }
 }
 
-/// The limit as the banner shows it.
+/// Formats the limit and its source for the banner.
 pub(super) fn show(judged: &Judged) -> String {
     format!("{} ({})", show_mib(judged.budget.limit), judged.origin)
 }

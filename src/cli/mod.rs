@@ -1,29 +1,28 @@
-//! The command line: what people type (flags, settings) and what they see (banner, log, errors).
+//! The command line: subcommands, flags and settings, and the output for operators (banner, log and errors).
 //!
-//! ```text
-//!  argv ─▶ args ─┐
-//!  environment ──┼─▶ settings ─▶ cluster ─▶ serve ─▶ banner, log, the cores
-//!  .env ─▶ env_file                │
-//!                                  └──▶ one `error:` line, one `hint:` line, an exit code
+//! Without a subcommand, the program loads the settings from flags, the environment and `.env`, validates them, and
+//! runs a node. A failure is printed as one `error:` line and one `hint:` line, and determines the exit code.
 //!
-//!  argv that begins with `sim` ─▶ sim: a simulated cluster instead of a node
-//!                        `bench` ─▶ bench: the load generator
-//!                       `verify` ─▶ verify: what clients see of a live cluster
-//!                       `status` ─▶ status: how nodes are
-//!                        `check` ─▶ check: what is damaged in the files of a stopped node
-//!                      `salvage` ─▶ salvage: a copy of what is left of them
-//!                      `reshard` ─▶ reshard: a copy of them with another number of shards
-//!                      `restore` ─▶ backups: a data directory from a backup
-//!     `get`, `put`, `del`, `scan` ─▶ client: reads and writes through a node that runs
-//!    `export`, `import`, `backup` ─▶ client too: all of the data at once
-//!                      `cluster` ─▶ client too: its members
-//!                   `completion` ─▶ completion: a script for the shell
-//! ```
+//! | Subcommand | Module | Purpose |
+//! |---|---|---|
+//! | none | `server` | runs a node |
+//! | `get`, `put`, `del`, `scan`, `watch` | `client` | read and write through a running node |
+//! | `export`, `import`, `backup` | `client` | transfer all data |
+//! | `cluster` | `client` | shows and changes the members |
+//! | `bench` | `bench` | generates load |
+//! | `status` | `commands` | shows the state of running nodes |
+//! | `verify` | `commands` | checks the consistency guarantees of a live cluster |
+//! | `sim` | `commands` | runs simulated clusters |
+//! | `check` | `offline` | finds corruption in the files of a stopped node |
+//! | `salvage` | `offline` | copies the readable data to a new directory |
+//! | `reshard` | `offline` | copies a data directory to a different number of shards |
+//! | `restore` | `backups` | creates a data directory from a backup |
+//! | `completion` | `args` | prints a shell completion script |
 //!
-//! Exit codes of `sim`: 0 all promises were kept, 1 not, 2 usage. Those of `bench` are in its help, those of `verify`,
-//! `status`, `check`, `salvage`, `reshard`, `restore` and `client` in their modules. Of a node: 0 stopped as asked, 2 usage, 1 cannot
-//! start, 78 no io_uring although `IO_BACKEND` asks for it, 74 the disk or the network failed while serving, 130 a second
-//! signal, 134 (SIGABRT) a bug or a core that does not answer.
+//! A node exits with 0 after a requested shutdown, 1 if it cannot start, 2 on a usage error, 74 if the disk or the
+//! network fails while it serves, 78 if `IO_BACKEND` requires io_uring and that is unavailable, 130 after a second
+//! signal, and 134 (SIGABRT) on a bug or an unresponsive core. The exit codes of `bench` are in its help text, and
+//! those of the other subcommands are in their modules.
 
 pub mod args;
 mod backups;
@@ -70,7 +69,7 @@ use self::gather::gather;
 use self::settings::{BadValue, Source};
 use self::words::spelt_out;
 
-/// A start that failed: what, and what to do about it. One line each.
+/// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StartError {
     pub error: String,
@@ -80,7 +79,7 @@ pub struct StartError {
 }
 
 impl StartError {
-    /// Exit 1: the machine, the directory or the settings do not allow a start.
+    /// Creates an error with exit code 1: the host, the data directory or the settings prevent a start.
     pub fn new(error: impl Into<String>, hint: impl Into<String>) -> StartError {
         StartError {
             error: error.into(),
@@ -89,7 +88,7 @@ impl StartError {
         }
     }
 
-    /// Exit 2: the command line is wrong.
+    /// Creates a usage error, with exit code 2.
     pub fn usage(error: impl Into<String>, hint: impl Into<String>) -> StartError {
         StartError {
             exit: 2,
@@ -98,7 +97,7 @@ impl StartError {
     }
 }
 
-/// The whole program.
+/// The entry point of the program. Runs the command line of the process, and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     tell_bugs_in_plain_words();
@@ -116,8 +115,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Reports a panic as an `error:` and a `hint:` line. The process ends: a core with a bug must not serve. With
-/// RUST_BACKTRACE set, Rust's own report is shown instead.
+/// Makes a panic print an `error:` line and a `hint:` line. The process then ends, because a core that has hit a bug
+/// must not serve. If `RUST_BACKTRACE` is set, Rust's default report is kept.
 fn tell_bugs_in_plain_words() {
     if std::env::var_os("RUST_BACKTRACE").is_some() {
         return;
@@ -132,13 +131,14 @@ fn tell_bugs_in_plain_words() {
         let place = bug.location().map(ToString::to_string).unwrap_or_default();
         let text = format!(
             "error: kvstore has a bug and stops: {} ({place})\n\
-             hint: please report this line; a node can be started again, everything it answered OK is on disk\n",
+             hint: please report this line; the node can be restarted, and every acknowledged write is on disk\n",
             log::escape(what)
         );
         say(&mut std::io::stderr(), &text);
     }));
 }
 
+/// Runs the subcommand that the command line names, or a node if it names none.
 fn start() -> Result<ExitCode, StartError> {
     let argv = spelt_out(std::env::args_os().skip(1).collect());
     if let Some((command, rest)) = client::command(&argv) {
@@ -189,6 +189,7 @@ fn start() -> Result<ExitCode, StartError> {
 /// Version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Converts an invalid setting into an error. It is a usage error if the value came from a flag.
 fn refused(bad: BadValue) -> StartError {
     let hint = format!("allowed: {}", bad.allowed);
     match bad.source {
@@ -197,7 +198,8 @@ fn refused(bad: BadValue) -> StartError {
     }
 }
 
-/// Prints the usage if that is what was asked for; for commands whose few flags need no list.
+/// Prints `usage` and returns the exit code if `argv` contains a help flag. This is for commands with so few flags that
+/// they need no generated list.
 fn help(argv: &[String], usage: &str, out: &mut dyn Write) -> Option<ExitCode> {
     let asks = |arg: &String| ["-h", "-help", "--help"].contains(&&**arg);
     argv.iter().any(asks).then(|| {
@@ -206,12 +208,12 @@ fn help(argv: &[String], usage: &str, out: &mut dyn Write) -> Option<ExitCode> {
     })
 }
 
-/// Writes what a command was started for. A reader that has closed the pipe is no reason to fail; a full disk is.
+/// Writes the result of a command. A pipe that the reader has closed is not an error, but a full disk is.
 fn deliver(to: &mut dyn Write, text: &str) -> Result<(), StartError> {
     deliver_bytes(to, text.as_bytes()).map(drop)
 }
 
-/// [`deliver`] for any bytes. Returns whether the reader is still there.
+/// Like [`deliver`], for arbitrary bytes. Returns false if the reader has closed the pipe.
 fn deliver_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartError> {
     match to.write_all(bytes).and_then(|()| to.flush()) {
         Ok(()) => Ok(true),
@@ -223,13 +225,13 @@ fn deliver_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartError> {
     }
 }
 
-/// Writes to a terminal or pipe. A reader that went away is no reason to fail.
+/// Writes informational text to a terminal or pipe, and ignores write errors such as a closed pipe.
 fn say(to: &mut dyn Write, text: &str) {
     if to
         .write_all(text.as_bytes())
         .and_then(|()| to.flush())
         .is_err()
     {
-        // Nobody is left to tell.
+        // There is nowhere left to report the failure.
     }
 }

@@ -1,8 +1,8 @@
-//! Pure. Names that are no setting's: which setting was meant, and whether any was.
+//! Pure. Spelling suggestions for unknown setting names.
 
 use super::settings::{SETTINGS, Setting, Source};
 
-/// The setting whose name is most like `name`, if any is similar enough. Case does not count.
+/// Returns the setting whose name is closest to `name`, ignoring case, if any is similar enough.
 pub(super) fn nearest(name: &str) -> Option<&'static Setting> {
     let name = name.to_ascii_uppercase();
     SETTINGS
@@ -13,7 +13,7 @@ pub(super) fn nearest(name: &str) -> Option<&'static Setting> {
         .map(|(_, row)| row)
 }
 
-/// The warning about a name that is no setting's.
+/// Returns the warning for an unknown setting name, with a suggestion if there is one.
 pub(super) fn unknown(source: &Source, name: &str) -> String {
     let near = || nearest(name).or_else(|| bare(name).and_then(nearest));
     match with_other_prefix(name).or_else(near) {
@@ -25,11 +25,11 @@ pub(super) fn unknown(source: &Source, name: &str) -> String {
     }
 }
 
-/// Whether this variable of the environment is meant for us, although no setting has its name. The environment is full
-/// of other programs' names, so this holds for all that begin with `KVSTORE_` or `CLUSTER_`, for those that begin with
-/// `NET_` and resemble a setting, and for any name that is one or two slips away from a setting's.
+/// True if an unknown environment variable is probably meant for kvstore. Most variables belong to other programs, so
+/// this holds only for names that begin with `KVSTORE_` or `CLUSTER_`, names that begin with `NET_` and resemble a
+/// setting, and names within one or two edits of a setting.
 pub(super) fn is_misspelt(name: &str) -> bool {
-    // OpenSSL's, and set on many machines.
+    // This variable belongs to OpenSSL, and is set on many hosts.
     if name == "SSL_CERT_FILE" {
         return false;
     }
@@ -41,21 +41,22 @@ pub(super) fn is_misspelt(name: &str) -> bool {
         || nearest(name).is_some_and(|row| is_net || slip(row))
 }
 
-/// A name without the prefix that settings of its kind have.
+/// Returns `name` without its prefix `KVSTORE_`, `CLUSTER_` or `NET_`, or `None` if it has none of them.
 fn bare(name: &str) -> Option<&str> {
     ["KVSTORE_", "CLUSTER_", "NET_"]
         .iter()
         .find_map(|prefix| name.strip_prefix(prefix))
 }
 
-/// The setting that ends as this name does behind its prefix: the prefixes are easily mixed up, or put before a whole
-/// name. Of several the one with the shortest prefix is meant, if there is one.
+/// Returns the setting whose name ends with what follows the prefix of `name`. Users easily confuse the prefixes, or
+/// add one to a complete name. If several settings match, the one with the fewest leading words is chosen, and a tie
+/// gives `None`.
 fn with_other_prefix(name: &str) -> Option<&'static Setting> {
     let bare = bare(name)?;
     let words_before = |row: &Setting| {
         let before = row.env.strip_suffix(bare)?;
         let is_whole = before.is_empty() || before.ends_with('_');
-        // Who writes KVSTORE_TOKEN means the token that every guarded node has.
+        // `KVSTORE_TOKEN` means `CLIENT_TOKEN`, which every node with authentication has, and not `ADMIN_TOKEN`.
         (is_whole && before != "ADMIN_").then(|| before.matches('_').count())
     };
     let fewest = SETTINGS.iter().filter_map(words_before).min()?;

@@ -1,16 +1,18 @@
-//! Pure. Paths as people type them: in quotes that nobody took off, or with `~` and `$HOME`, which only shells expand.
+//! Pure. Handles paths that contain shell syntax which no shell has processed: quotes, `~` and variables such as
+//! `$HOME`.
 //!
-//! Taken literally, such a data directory is a new folder with an odd name, and the node would start without its data.
-//! Somebody may have data in just that folder, though: then it is used.
+//! Taken literally, such a path would name a new directory, and the node would start without its data. So quotes are
+//! removed, and a path that needs expansion is rejected. The exception is a directory of that literal name that already
+//! holds data, which is used with a warning.
 
 use super::env_file::unquoted;
 use super::settings::{BadValue, Settings};
 
-/// What to say after the path that was meant.
+/// The explanation that follows the expanded path in a hint.
 pub(super) const EXPANDED_BY_SHELLS: &str = "only a shell expands ~ and $ in a path";
 
-/// Settles which folder `settings.dir` means. `variable` looks into the environment, and `holds_data` says whether a
-/// folder is a data directory. Returns a warning if its name is odd.
+/// Resolves shell syntax in `settings.dir`. `variable` looks up an environment variable, and `holds_data` returns
+/// whether a path is a data directory. Returns a warning if the literal path is used because it holds data.
 pub(super) fn settle_dir(
     settings: &mut Settings,
     variable: impl Fn(&str) -> Option<String>,
@@ -26,8 +28,8 @@ pub(super) fn settle_dir(
     if holds_data(&settings.dir) {
         let meant = expanded.as_ref().unwrap_or(plain);
         return Ok(Some(format!(
-            "KVSTORE_DIR ({source}): there is data in a folder that is really called {:?}, so it is used; to get rid \
-             of the odd name, stop the node and move the folder to {meant}",
+            "KVSTORE_DIR ({source}): there is data in a directory that is literally named {:?}, so it is used; to fix \
+             the name, stop the node and move the directory to {meant}",
             settings.dir
         )));
     }
@@ -45,7 +47,7 @@ pub(super) fn settle_dir(
     }
 }
 
-/// What a shell would make of a path that begins with `~`, or names variables that are set; `None`: the path itself.
+/// Expands a leading `~` and all variables that are set, as a shell would. Returns `None` if the path does not change.
 pub(super) fn expanded(path: &str, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     let value = |name: &str| match variable(name).filter(|value| !value.is_empty()) {
         None if name == "HOME" => Some("/home/USER".to_string()),

@@ -1,11 +1,11 @@
-//! Pure. Settings that name places, as lists separated by commas: members, zones, addresses, host names and origins.
+//! Pure. Parsers for comma-separated lists of members, zones, listen addresses, host names and origins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::values::whole;
 use super::web_names;
 
-/// The parts of a list separated by commas, without white space and empty parts.
+/// Splits a comma-separated list, trims the entries, and skips empty ones.
 fn list(value: &str) -> impl Iterator<Item = &str> {
     value
         .split(',')
@@ -24,7 +24,7 @@ pub(super) fn peers(value: &str) -> Result<Vec<String>, String> {
         .collect()
 }
 
-/// Which member lies in which zone.
+/// Parses `host:port=zone` entries into (member, zone) pairs.
 pub(super) fn zones(value: &str) -> Result<Vec<(String, String)>, String> {
     let plain = |b: u8| b.is_ascii_graphic() && !b",;=".contains(&b);
     list(value)
@@ -41,7 +41,7 @@ pub(super) fn zones(value: &str) -> Result<Vec<(String, String)>, String> {
         .collect()
 }
 
-/// A host name, an IPv4 address, or an IPv6 address in brackets.
+/// True if `host` is a host name, an IPv4 address, or an IPv6 address in brackets.
 fn is_host(host: &str) -> bool {
     match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
@@ -54,6 +54,7 @@ fn is_host_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(clean)
 }
 
+/// Parses listen addresses and removes duplicates. `localhost` stands for the IPv4 and IPv6 loopback addresses.
 pub(super) fn addresses(value: &str) -> Result<Vec<IpAddr>, String> {
     let mut addresses = Vec::new();
     for part in list(value) {
@@ -91,8 +92,8 @@ pub(super) fn host_names(value: &str) -> Result<Vec<String>, String> {
 
 pub(super) fn origins(value: &str) -> Result<Vec<String>, String> {
     let allowed = || {
-        "origins like https://app.example, without a path, separated by commas; what a browser sends for a site, \
-         location.origin says in its console"
+        "origins like https://app.example, without a path, separated by commas; location.origin in the browser's \
+         console shows the origin of a site"
             .to_string()
     };
     list(value)

@@ -1,8 +1,9 @@
-//! Reads tokens and certificates at the start, and again when their files have changed.
+//! Loads tokens and certificates at startup, and reloads them when their files change.
 //!
-//! Files count once they have stayed the same for two looks: half a token is a token too, and a certificate comes a
-//! moment before its key. Files that cannot be used change nothing, and are tried again at each look, because a
-//! certificate may become valid. Tokens and certificates do not wait for each other.
+//! Files are reloaded only after they have been unchanged for two consecutive polls, because a partly written token can
+//! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
+//! old credentials stay in use and every poll retries, because a certificate may become valid later. Tokens and
+//! certificates are reloaded independently.
 
 use super::log::Log;
 use super::settings::Settings;
@@ -12,25 +13,26 @@ use crate::node::Credentials;
 use crate::rt::plain::wall_ms;
 use crate::rt::reload::{self, Latest, Stamp};
 
+/// Polls the token and TLS files, and publishes the current credentials to the cores.
 pub(super) struct Reloader {
     settings: Settings,
-    /// This node's name in its cluster.
+    /// The name of this node in its cluster, or `None` for a standalone node.
     member: Option<String>,
     tokens: Files,
     certificates: Files,
     latest: Latest<Credentials>,
-    /// What was last said about the end of the certificate.
+    /// The last warning about the certificate's expiry, kept so that it is not repeated.
     ending: Option<String>,
 }
 
-/// Files that are read together.
+/// A group of files that are reloaded together.
 struct Files {
     paths: Vec<String>,
-    /// At the last look.
+    /// The file metadata at the last poll.
     seen: Vec<Stamp>,
-    /// When they were last read.
+    /// The file metadata at the last read.
     read: Vec<Stamp>,
-    /// Why they could not be used then.
+    /// The error of the last read, if it failed.
     trouble: Option<String>,
 }
 
@@ -64,7 +66,7 @@ impl Reloader {
         })
     }
 
-    /// Begins to look at the files, if there are any.
+    /// Starts polling the files, if there are any. Returns the handle through which the cores read the credentials.
     pub(super) fn start(mut self, log: &Log) -> Result<Latest<Credentials>, StartError> {
         if let Some(warning) = tls::unused(&self.settings) {
             log.warn(warning);
@@ -81,6 +83,7 @@ impl Reloader {
         Ok(latest)
     }
 
+    /// Reloads the files that have changed, and warns if the certificate expires soon.
     fn look(&mut self, log: &Log) {
         let mut next = self.latest.get();
         let tokens = self.tokens.look(|| tokens::of_node(&self.settings));
@@ -94,7 +97,7 @@ impl Reloader {
         next.is_stale = self.tokens.trouble.is_some() || self.certificates.trouble.is_some();
         for (what, outcome) in news {
             let Some(outcome) = outcome else { continue };
-            // Before the line: who has read that can rely on it.
+            // Publish before logging, so that the change is in effect by the time the log line appears.
             self.latest.set(next.clone());
             match outcome {
                 Ok(()) => log.tell(&format!("{what} were read again")),
@@ -112,7 +115,7 @@ impl Reloader {
 }
 
 impl Files {
-    /// To be called before they are first read, so that no change is missed.
+    /// Records the current metadata. Call this before the files are first read, so that no change is missed.
     fn new(paths: &[&Option<String>]) -> Files {
         let paths: Vec<String> = paths.iter().copied().flatten().cloned().collect();
         let seen = stamps(&paths);
@@ -124,7 +127,8 @@ impl Files {
         }
     }
 
-    /// Returns what is new: their content, or a reason against it that has not been returned yet.
+    /// Calls `read` if the files have changed and are stable again, or if the last read failed. Returns the new
+    /// content, or an error that differs from the previous one; otherwise `None`.
     fn look<T>(
         &mut self,
         read: impl FnOnce() -> Result<T, StartError>,
@@ -159,7 +163,7 @@ mod tests {
         let mut files = Files::new(&[&file.path().to_str().map(str::to_owned)]);
         let write = || file.as_file().write_all(b"x").unwrap();
         let good = || Ok(());
-        let bad = || Err::<(), _>(StartError::new("bad", "mend it"));
+        let bad = || Err::<(), _>(StartError::new("bad", "fix it"));
         assert_eq!(files.look(good), None);
         write();
         assert_eq!(files.look(good), None, "it may be half written");
@@ -169,7 +173,7 @@ mod tests {
             "it was written meanwhile"
         );
         assert_eq!(files.look(good), None);
-        assert_eq!(files.look(bad), Some(Err("bad; mend it".to_owned())));
+        assert_eq!(files.look(bad), Some(Err("bad; fix it".to_owned())));
         assert_eq!(files.look(bad), None);
         assert_eq!(files.look(good), Some(Ok(())));
         assert_eq!(files.look(good), None);

@@ -1,13 +1,13 @@
-//! `kvstore salvage DIR OUT`: copies what can be read of a stopped node to a new data directory, and writes to
-//! `OUT/LOST.txt` what is lost or uncertain. It changes nothing in DIR.
+//! `kvstore salvage DIR OUT`: copies the readable data of a stopped node to a new data directory, and lists what is
+//! lost or uncertain in `OUT/LOST.txt`. DIR is not changed.
 //!
-//! ```text
-//!  OUT/shards, OUT/hints ─▶ OUT/LOST.txt ─▶ OUT/NODE       no node starts on OUT before it is complete
-//! ```
+//! The shards and hints are written first, then `LOST.txt`, and `NODE` last, so that no node starts on an incomplete
+//! OUT.
 //!
-//! The new directory has an identity of its own: to the other members of a cluster it is a new disk.
+//! The new directory gets a new identity, so the other members of a cluster treat it as a replaced disk.
 //!
-//! Exit codes: 0 nothing is lost, 1 something is, 2 usage, 3 failed: OUT is not complete, and no node starts there.
+//! Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed. After a failure OUT is incomplete, and no
+//! node starts on it.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -29,14 +29,14 @@ use crate::store::unreadable::Unreadable;
 
 const USAGE: &str = "kvstore salvage DIR OUT\n\
     \x20 DIR  the data directory of a stopped node; nothing in it is changed\n\
-    \x20 OUT  a new directory for all that can be read, as large as DIR\n\n\
-    OUT/LOST.txt names what is lost or uncertain.\n\
-    Exit codes: 0 nothing is lost, 1 something is, 2 usage, 3 failed";
+    \x20 OUT  a new directory for the readable data; it needs as much space as DIR\n\n\
+    OUT/LOST.txt lists what is lost or uncertain.\n\
+    Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed";
 
-/// Names what is lost.
+/// The name of the file that lists the lost data.
 const LOST: &str = "LOST.txt";
 
-/// Runs `kvstore salvage` with the arguments after that word.
+/// Runs `kvstore salvage` with the arguments that follow the subcommand.
 pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);
@@ -80,7 +80,7 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     })
 }
 
-/// The new directory, except for NODE.
+/// The result of copying the shards and hints. The new directory has no `NODE` yet.
 struct Copied {
     identity: Identity,
     entries: u64,
@@ -126,8 +126,8 @@ fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartEr
     write(&path, text.as_bytes())
 }
 
-/// Copies the record of which tombstones the directory has received, if it is intact. Without it, other members would
-/// judge the new directory by its newest row, and might refuse it as too old.
+/// Copies the record of the tombstones that the directory has received, if that file is intact. Without it, other
+/// members would estimate the age of the new directory from its newest row, and might reject it as too old.
 fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
     match early::read_small(&dir.join(purge_file::FILE)) {
         Ok(Some(bytes)) if purge_file::decode(&bytes).is_ok() => {
@@ -147,7 +147,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
     })
 }
 
-/// The two directories.
+/// Parses the arguments DIR and OUT, and checks that OUT is new.
 fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     let hint = "kvstore salvage -help";
     let command = command_of([]).arg(Arg::new("dirs").num_args(0..));
@@ -162,7 +162,7 @@ fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     Ok([dir, new])
 }
 
-/// Prints a damage, and notes what it costs.
+/// Prints one finding, and adds the data that it has lost to `losses`.
 fn tell(damage: &Damage, losses: &mut Vec<String>, out: &mut dyn Write) {
     let place = damage::place(damage);
     say(out, &format!("{place}\n"));

@@ -1,11 +1,13 @@
-//! From settings to a running node, and back to an exit code.
+//! Starts a node from its settings, runs it until it stops, and converts the result into an exit code.
 //!
-//! ```text
-//! check settings ─▶ limits ─▶ port ─▶ directory ─▶ log ─▶ identity ─▶ cores ─▶ banner ─▶ node
-//!                               └─ held until the process ends ─┘
-//! ```
+//! Startup has these steps:
 //!
-//! What can fail is tried before anything is written: a node that cannot start leaves the directory as it was.
+//! 1. Validate the settings, and check the resource limits.
+//! 2. Reserve the port and lock the data directory. Both are held until the process ends.
+//! 3. Open the log file, and read or create the directory's identity.
+//! 4. Start the cores, print the banner, and run the node.
+//!
+//! Checks come before anything is written, so that a node that cannot start leaves the directory unchanged.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,31 +35,31 @@ use crate::rt::stop::Stop;
 use crate::rt::{Rt, early, log, mesh, resolve};
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
 
-/// Exit code with `IO_BACKEND=io_uring` on a machine without it (EX_CONFIG).
+/// The exit code if `IO_BACKEND=io_uring` is set and the host does not provide io_uring (EX_CONFIG).
 const EXIT_NO_IO_URING: u8 = 78;
-/// Exit code of a node whose disk or sockets failed while serving (EX_IOERR).
+/// The exit code of a node whose disk or sockets failed while it was serving (EX_IOERR).
 const EXIT_IO: u8 = 74;
 
-/// How long the port of a process that was just killed is waited for.
+/// How long to wait for the port to become free, in case a process that was just killed still holds it.
 const PORT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Printed when a second signal ends the process.
+/// The message that is printed when a second signal ends the process.
 const FAREWELL: &str = "error: a second signal ends the node at once and cuts off requests in flight\n\
     hint: everything answered OK is on disk; the next start reads the log again\n";
 
-/// If fewer files than this may be open, clients and tables soon use them up.
+/// Startup warns if the limit on open files is below this, because connections and tables would soon exhaust it.
 const DESCRIPTORS_FEW: u64 = 1024;
-/// Disk space that the log of a shard takes under load: segments of 4, 16 and 64 MiB, allocated in advance.
+/// The disk space of one shard's write-ahead log under load: preallocated segments of 4, 16 and 64 MiB.
 const BUSY_SHARD_LOG_BYTES: u64 = 84 << 20;
-/// File systems that are memory.
+/// The file systems that keep their data only in memory.
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
-/// Serves until asked to stop.
+/// Runs a node until it is asked to stop. `warnings` are written to its log at startup.
 pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     serve_with(&settings.clone().into(), warnings)
 }
 
-/// [`serve`] with the settings that came after the release.
+/// Like [`serve`], but also takes the settings that [`Settings`] has no field for.
 pub(super) fn serve_with(
     settings: &AllSettings,
     warnings: &[String],
@@ -78,10 +80,10 @@ pub(super) fn serve_with(
         .iter()
         .map(|&address| SocketAddr::new(address, settings.port))
         .collect();
-    // A new directory has a shard for each core unless told otherwise, and a core needs more.
+    // Check the memory early with a lower bound for the shard count. `run` repeats the check with the real count.
     judge_memory(settings, cores, settings.shards.unwrap_or(1))?;
     let descriptors = linux::check_descriptors(cores)?;
-    // Both holds end with the process.
+    // The port and the directory lock are held until the process ends.
     let (port, waited_for) = linux::await_port(&wanted, PORT_PATIENCE)?;
     let _lock = linux::lock_dir(dir)?;
     let mut claims = Vec::new();
@@ -136,8 +138,7 @@ fn judge_memory(
     Ok(judged.below_high(settings, linux::memory_high()))
 }
 
-/// The names that clients on this machine may use for this node: those it was given, and the one it goes by among the
-/// members.
+/// Returns the host names under which clients may address this node: those in `-host-names`, and its advertised name.
 fn host_names(settings: &Settings) -> Vec<String> {
     let advertised = settings
         .advertise
@@ -152,7 +153,7 @@ fn host_names(settings: &Settings) -> Vec<String> {
         .collect()
 }
 
-/// Warnings about the machine that an operator should see before it serves.
+/// Returns warnings about the data directory and the limit on open files.
 fn odd_places(dir: &Path, descriptors: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     let file_system = linux::file_system(dir);
@@ -177,13 +178,13 @@ fn odd_places(dir: &Path, descriptors: u64) -> Vec<String> {
     warnings
 }
 
-/// A warning when a new directory lacks the room that its shards take under load.
+/// Returns a warning if the `free` bytes do not suffice for the write-ahead logs of a new directory under load.
 fn too_little_room(dir: &Path, shards: u16, free: u64) -> Option<String> {
     let needed = u64::from(shards) * BUSY_SHARD_LOG_BYTES;
     (free < needed).then(|| {
         format!(
-            "{} has {} MiB free, and under load the logs of {shards} shards take {} MiB, before any table; fewer \
-             -shards of a new directory take less",
+            "{} has {} MiB free, and under load the logs of {shards} shards take {} MiB, before any table; a new \
+             directory with fewer -shards needs less",
             dir.display(),
             free >> 20,
             needed >> 20
@@ -191,6 +192,7 @@ fn too_little_room(dir: &Path, shards: u16, free: u64) -> Option<String> {
     })
 }
 
+/// Runs the node, once the port, the directory lock and the log are in place.
 fn run(
     settings: &AllSettings,
     judged: Judged,
@@ -205,7 +207,7 @@ fn run(
         .map(|shards| (shards, settings.source("KVSTORE_SHARDS")));
     let found = identity::open(dir, wanted, cpus.len(), wall_ms())?;
     let identity = found.identity;
-    // If the free space is unknown there is nothing to warn of.
+    // If the free space is unknown, there is no warning.
     let free = linux::known_space(dir).map_or(u64::MAX, |space| space.free_bytes);
     let room = too_little_room(dir, identity.shards, free).filter(|_| found.created);
     let memory = judge_memory(settings, cpus.len(), identity.shards)?;
@@ -256,7 +258,7 @@ fn run(
     serve_on(cores, &stop, settings.port, (config, &memory), log)
 }
 
-/// Says what the machine has refused, and what the node does instead.
+/// Warns if io_uring or direct I/O is unavailable, and names the fallback.
 fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
     if let Some(why) = &cores.io_uring_refusal {
         log.warn(&format!(
@@ -274,7 +276,7 @@ fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
     }
 }
 
-/// Runs a node on these cores until it ends.
+/// Runs the node on `cores` until it stops.
 fn serve_on(
     cores: Cores,
     stop: &Stop,
@@ -308,6 +310,7 @@ fn serve_on(
     })
 }
 
+/// Installs the signal handlers. The first signal raises the returned `Stop`, and a second one ends the process.
 fn stopped_by_signals(log: Log) -> Result<Stop, StartError> {
     let stop = Stop::default();
     let announce = move || {
@@ -334,7 +337,8 @@ fn warn_of_slow_writes(rt: &Rt, log: &Log) {
     }
 }
 
-/// Looks up the other members' addresses, now and whenever one cannot be reached. One without an address is down.
+/// Starts resolving the names of the other members, now and whenever one is unreachable. A member without an address
+/// counts as down.
 fn find_peers(cluster: &Cluster, log: &Log) -> Result<(), StartError> {
     let members = cluster.topology.members().iter().enumerate();
     let names = members.map(|(at, member)| (at != cluster.me.index()).then(|| member.name.clone()));
@@ -344,7 +348,7 @@ fn find_peers(cluster: &Cluster, log: &Log) -> Result<(), StartError> {
     });
     started.map_err(|error| {
         StartError::new(
-            format!("cannot start to look names up: {error}"),
+            format!("cannot start the name resolver: {error}"),
             "check the limit of threads (ulimit -u)",
         )
     })
@@ -404,7 +408,7 @@ impl From<linux::StartError> for StartError {
     }
 }
 
-/// Explains why a node went down after its cores had started.
+/// Converts the failure of a running core into an error message, a hint and an exit code.
 fn explain(core: usize, error: &NodeError) -> StartError {
     let (exit, error, hint) = match error {
         NodeError::Open { shard, why, kind } => (
@@ -415,7 +419,7 @@ fn explain(core: usize, error: &NodeError) -> StartError {
         NodeError::File { why, .. } if why.starts_with(members_file::OTHER_MEMBERS) => (
             1,
             why.clone(),
-            "start it with -peers naming those; or with -reform, to do without the keys of who is left out",
+            "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have",
         ),
         NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => (
             1,
@@ -447,6 +451,7 @@ fn explain(core: usize, error: &NodeError) -> StartError {
     }
 }
 
+/// Returns the hint for an unusable metadata file. `kind` is the I/O error, or `None` if the content is invalid.
 fn file_hint(kind: Option<io::ErrorKind>) -> &'static str {
     match kind {
         None => {
@@ -456,11 +461,12 @@ fn file_hint(kind: Option<io::ErrorKind>) -> &'static str {
     }
 }
 
-/// A backup helps only damaged files: restoring one because the disk was full loses everything written since.
+/// Returns the hint for a shard that cannot be opened. It suggests a backup only for corrupt files: restoring one
+/// because of a full disk would needlessly lose all later writes.
 fn open_hint(kind: Option<io::ErrorKind>) -> &'static str {
     use io::ErrorKind as Kind;
     match kind {
-        // A file that is missing or cut short counts as damage, whichever layer noticed.
+        // A missing or truncated file counts as corruption, whichever layer detected it.
         None | Some(Kind::NotFound | Kind::UnexpectedEof | Kind::InvalidData) => {
             "the files are left as they are; kvstore check names all that is damaged, and kvstore salvage copies the rest; or restore a backup"
         }

@@ -1,12 +1,11 @@
-//! Pure. Every setting once: flag, environment name, default, what is allowed, help.
+//! Pure. The table of all settings, with the flag, environment variable, default, parser and help text of each.
 //!
-//! ```text
-//!   flag  >  environment  >  .env  >  default            later writes win, every write is checked
-//! ```
+//! A flag overrides the environment, which overrides `.env`, which overrides the default.
 //!
-//! `-help` and the error messages come from the same rows, and docs/configuration.md is compared with them. A bad value
-//! is refused even where a stronger source overrides it: it is a mistake either way, and it would surface at the worst
-//! time. What takes two settings to judge (a quorum above the number of replicas) is in [`super::cluster`].
+//! `-help` and the error messages are generated from the table, and a test compares docs/configuration.md with it. An
+//! invalid value is rejected even if a source of higher precedence overrides it, because it would otherwise cause a
+//! failure later, when the override is removed. Checks that involve several settings, such as a quorum above the
+//! replication factor, are in [`super::cluster`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,86 +21,87 @@ use crate::store::format::compress::Compression;
 mod all;
 pub(super) use all::AllSettings;
 
-/// The settings after checking, in the units the code uses. One per process.
+/// The validated settings of the process, in the units that the code uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub port: u16,
     pub peers: Vec<String>,
-    /// How the other members reach this node, `host:port`; worked out from `peers` when absent.
+    /// The `host:port` at which the other members reach this node. If `None`, it is derived from `peers`.
     pub advertise: Option<String>,
-    /// Members that are accepted with any data directory.
+    /// Members that are accepted even if their data directory is not the known one.
     pub accept_member: Vec<String>,
     pub join: Join,
-    /// The flags count for this start, whatever the cluster has decided.
+    /// If true, the members in `peers` replace the cluster's stored configuration at this start.
     pub reform: bool,
-    /// Bytes a second.
+    /// The limit on streaming during a membership change, in bytes per second.
     pub move_rate: u64,
     pub cluster_secret: Option<String>,
-    /// What clients must show to read and write.
+    /// The tokens that allow clients to read and write.
     pub token: TokenSource,
-    /// The same for clients that only read.
+    /// The tokens that allow only reads.
     pub read_token: TokenSource,
-    /// The same for those who change the cluster.
+    /// The tokens that also allow membership changes.
     pub admin_token: TokenSource,
     pub tls: TlsSettings,
-    /// As typed: the banner repeats it.
+    /// The data directory as the user wrote it, because the banner prints it.
     pub dir: String,
     pub listen: Vec<IpAddr>,
     pub host_names: Vec<String>,
-    /// As browsers write them in `Origin`.
+    /// The allowed CORS origins, in the form in which browsers send them in `Origin`.
     pub origins: Vec<String>,
     pub insecure_no_auth: bool,
-    /// As typed; a node does not use it.
+    /// The nodes that client commands contact, not yet parsed. A node does not use this setting.
     pub url: Option<String>,
-    /// `None`: as many as serving cores when the directory is created.
+    /// The number of shards. If `None`, a new directory gets one for each serving core.
     pub shards: Option<u16>,
-    /// `None`: every core this process may run on.
+    /// The number of serving cores. If `None`, there is one for each available CPU, within the CPU quota.
     pub cores: Option<usize>,
-    /// Whether there may be more cores than CPUs.
+    /// True if there may be more cores than CPUs.
     pub shares_cpus: bool,
-    /// `None`: worked out from what the kernel grants.
+    /// The memory limit in bytes. If `None`, it is derived from the memory of the host or control group.
     pub memory_limit: Option<u64>,
     pub memtable_bytes: u64,
     pub l0_files_max: usize,
     pub keys_per_block_max: usize,
-    /// Of all cores together; `None`: `CACHE_BYTES_PER_CORE` for each.
+    /// The total size of the block caches of all cores. If `None`, each core gets `CACHE_BYTES_PER_CORE`.
     pub cache_bytes: Option<u64>,
-    /// Of the tables of lower levels.
+    /// The compression of tables in level 2 and deeper.
     pub compression: Compression,
     pub gc_grace: Duration,
     pub wal_records_per_group_max: usize,
     pub virtual_nodes: u32,
-    /// Members and their zones.
+    /// The (member, zone) pairs.
     pub zones: Vec<(String, String)>,
     pub replication_factor: u32,
     pub write_quorum: u32,
     pub read_quorum: u32,
     pub network_timeout: Duration,
-    /// Zero: never.
+    /// The pause between anti-entropy passes. Zero disables anti-entropy.
     pub repair_interval: Duration,
     pub batch_concurrency: usize,
     pub bloom_l0: u64,
     pub bloom_l1: u64,
-    /// Where each setting came from, by environment name. Settings that are absent have their default.
+    /// The source of each setting, by the name of its environment variable. A setting without an entry has its default.
     pub sources: BTreeMap<&'static str, Source>,
 }
 
-/// What a node does that `peers` does not name.
+/// What a node does if `peers` does not list it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Join {
-    /// It counts itself in.
+    /// The node considers itself a member, in addition to those in `peers`.
     #[default]
     No,
+    /// The node waits until an operator adds it with `kvstore cluster add`.
     Waits,
-    /// It waits, and asks those to take it in.
+    /// The node asks the members in `peers` to add it, and waits until they have.
     Asks,
 }
 
-/// Where the tokens of one kind come from: two settings, of which only one may be used.
+/// The source of one kind of token: a single token or a file. At most one of the two may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TokenSource {
     pub value: Option<String>,
-    /// Path of a file with a token per line.
+    /// The path of a file with one token per line.
     pub file: Option<String>,
 }
 
@@ -112,7 +112,7 @@ impl TokenSource {
     }
 }
 
-/// Where a value was read.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     Default,
@@ -121,39 +121,40 @@ pub enum Source {
     Flag(&'static str),
 }
 
-/// One row of the table.
+/// The definition of one setting: a row of [`SETTINGS`].
 pub struct Setting {
-    /// Name in the environment and in `.env`.
+    /// The name in the environment and in `.env`.
     pub env: &'static str,
-    /// Name on the command line, without dash.
+    /// The name on the command line, without the dash.
     pub flag: Option<&'static str>,
-    /// Empty: worked out at the start, as `help` says.
+    /// The default value. If it is empty, the setting is unset or derived at startup, as `help` describes.
     pub default: &'static str,
     pub help: &'static str,
-    /// Checks and stores; the error is what would have been allowed.
+    /// Parses and stores a value. The error describes the allowed values.
     set: fn(&mut AllSettings, &str) -> Result<(), String>,
 }
 
-/// Settings whose values are never shown, not even to say what is wrong with them.
+/// The settings whose values are never printed, not even in an error about them.
 pub(super) const SECRETS: [&str; 4] = [
     "CLUSTER_SECRET",
     "ADMIN_TOKEN",
     "CLIENT_TOKEN",
     "CLIENT_READ_TOKEN",
 ];
-/// A refused value is shown up to this many characters.
+/// An error shows at most this many characters of an invalid value.
 const VALUE_CHARS_SHOWN: usize = 200;
 
-/// A value that cannot be used.
+/// An invalid value of a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BadValue {
     pub setting: &'static str,
     pub source: Source,
     pub value: String,
+    /// A description of the allowed values.
     pub allowed: String,
 }
 
-/// All settings, in the order people are shown them.
+/// All settings, in the order in which the help text lists them.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         env: "NET_PORT",
@@ -166,14 +167,14 @@ pub const SETTINGS: &[Setting] = &[
         env: "KVSTORE_PEERS",
         flag: Some("peers"),
         default: "",
-        help: "the members of the cluster, host:port separated by commas, with this node or without",
+        help: "cluster members as host:port, separated by commas; the list may include this node",
         set: |s, v| put(&mut s.peers, peers(v)),
     },
     Setting {
         env: "KVSTORE_ADVERTISE",
         flag: Some("advertise"),
         default: "",
-        help: "how the other members reach this node, host:port as in their -peers; found in -peers or localhost:port when absent",
+        help: "this node's host:port as the other members list it in -peers; default: its entry in -peers, or localhost:port",
         set: |s, v| {
             put(
                 &mut s.advertise,
@@ -185,28 +186,28 @@ pub const SETTINGS: &[Setting] = &[
         env: "KVSTORE_ACCEPT_MEMBER",
         flag: Some("accept-member"),
         default: "",
-        help: "a member that comes with a new data directory and is to be sent all it lacks, host:port as in -peers; for one start",
+        help: "accept this member (host:port as in -peers) with a new data directory, and send it the missing data; set for one start only",
         set: |s, v| put(&mut s.accept_member, peers(v)),
     },
     Setting {
         env: "KVSTORE_JOIN",
         flag: Some("join"),
         default: "false",
-        help: "true: a node that -peers does not name waits for kvstore cluster add; auto: it asks those members to add it",
+        help: "for a node that is not in -peers: true waits for kvstore cluster add, auto asks the members in -peers to add it",
         set: |s, v| put(&mut s.join, join(v)),
     },
     Setting {
         env: "KVSTORE_REFORM",
         flag: Some("reform"),
         default: "false",
-        help: "most members are gone for good: those in -peers go on by themselves; for one start of each",
+        help: "after the permanent loss of most members, form a cluster of those in -peers; set for one start of each of them",
         set: |s, v| put(&mut s.reform, truth(v)),
     },
     Setting {
         env: "MOVE_RATE",
         flag: None,
         default: "64MB",
-        help: "the most that a node hands over in a second while members change",
+        help: "maximum data per second that a node streams during a membership change",
         set: |s, v| put(&mut s.move_rate, size(v, 1 << 10, 1 << 40)),
     },
     Setting {
@@ -232,63 +233,63 @@ pub const SETTINGS: &[Setting] = &[
         env: "CLIENT_TOKEN_FILE",
         flag: None,
         default: "",
-        help: "file of such tokens instead, one per line, all of them valid; only its owner and group may read it",
+        help: "alternative to CLIENT_TOKEN: a file with one valid token per line, readable only by owner and group",
         set: |s, v| put(&mut s.token.file, path(v).map(Some)),
     },
     Setting {
         env: "CLIENT_READ_TOKEN",
         flag: None,
         default: "",
-        help: "a token that reads and does not write",
+        help: "token that allows only reads",
         set: |s, v| put(&mut s.read_token.value, token(v).map(Some)),
     },
     Setting {
         env: "CLIENT_READ_TOKEN_FILE",
         flag: None,
         default: "",
-        help: "file of such tokens instead",
+        help: "alternative to CLIENT_READ_TOKEN: a file with one token per line",
         set: |s, v| put(&mut s.read_token.file, path(v).map(Some)),
     },
     Setting {
         env: "ADMIN_TOKEN",
         flag: None,
         default: "",
-        help: "a token that reads, writes and changes the cluster; without one CLIENT_TOKEN changes the cluster",
+        help: "token that allows reads, writes and membership changes; if unset, CLIENT_TOKEN allows these changes",
         set: |s, v| put(&mut s.admin_token.value, token(v).map(Some)),
     },
     Setting {
         env: "ADMIN_TOKEN_FILE",
         flag: None,
         default: "",
-        help: "file of such tokens instead",
+        help: "alternative to ADMIN_TOKEN: a file with one token per line",
         set: |s, v| put(&mut s.admin_token.file, path(v).map(Some)),
     },
     Setting {
         env: "TLS_MODE",
         flag: None,
         default: "off",
-        help: "off, offer (TLS and plain HTTP on one port) or require, for clients and members",
+        help: "TLS for clients and members: off, offer (TLS and plain HTTP on one port) or require",
         set: |s, v| put(&mut s.tls.mode, tls::mode(v)),
     },
     Setting {
         env: "TLS_CERT_FILE",
         flag: None,
         default: "",
-        help: "this node's certificate in PEM, followed by intermediate ones",
+        help: "this node's certificate in PEM, followed by any intermediate certificates",
         set: |s, v| put(&mut s.tls.certificate, path(v).map(Some)),
     },
     Setting {
         env: "TLS_KEY_FILE",
         flag: None,
         default: "",
-        help: "its private key in PEM; only its owner and group may read it",
+        help: "this node's private key in PEM; only its owner and group may read it",
         set: |s, v| put(&mut s.tls.key, path(v).map(Some)),
     },
     Setting {
         env: "TLS_CA_FILE",
         flag: None,
         default: "",
-        help: "the authorities, in PEM, by which members and commands check a node's certificate",
+        help: "CA certificates in PEM, with which members and commands verify a node's certificate",
         set: |s, v| put(&mut s.tls.authorities, path(v).map(Some)),
     },
     Setting {
@@ -302,7 +303,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "NET_LISTEN",
         flag: Some("listen"),
         default: "localhost",
-        help: "addresses to listen on, separated by commas; any but loopback needs CLIENT_TOKEN or -insecure-no-auth",
+        help: "addresses to listen on, separated by commas; non-loopback ones need CLIENT_TOKEN or -insecure-no-auth",
         set: |s, v| put(&mut s.listen, addresses(v)),
     },
     Setting {
@@ -316,84 +317,84 @@ pub const SETTINGS: &[Setting] = &[
         env: "CORS_ORIGINS",
         flag: Some("cors-origins"),
         default: "",
-        help: "origins whose web pages may send requests and read the answers, as https://app.example, separated by commas",
+        help: "origins whose web pages may call the API (CORS), such as https://app.example, separated by commas",
         set: |s, v| put(&mut s.origins, origins(v)),
     },
     Setting {
         env: "KVSTORE_SHARDS",
         flag: Some("shards"),
         default: "",
-        help: "shards of a new data directory; as many as serving cores when absent; fixed once created",
+        help: "number of shards of a new data directory, fixed at its creation; default: one per serving core",
         set: |s, v| put(&mut s.shards, whole(v, 1..=u64::from(SHARDS_MAX)).map(Some)),
     },
     Setting {
         env: "KVSTORE_CORES",
         flag: Some("cores"),
         default: "",
-        help: "cores that serve; when absent, all this process may run on, within its CPU quota",
+        help: "number of serving cores; default: all CPUs available to the process, within its CPU quota",
         set: |s, v| put(&mut s.cores, whole(v, 1..=1024).map(Some)),
     },
     Setting {
         env: "KVSTORE_SHARED_CPUS",
         flag: None,
         default: "false",
-        help: "true lets KVSTORE_CORES exceed the CPUs: for measurements of what many cores cost, and never faster",
+        help: "allow more KVSTORE_CORES than CPUs, to measure the overhead of many cores; this is never faster",
         set: |s, v| put(&mut s.shares_cpus, truth(v)),
     },
     Setting {
         env: "IO_BACKEND",
         flag: None,
         default: "auto",
-        help: "io_uring, epoll, or auto, which takes io_uring where the machine allows it",
+        help: "io_uring, epoll, or auto, which uses io_uring if the host allows it",
         set: |s, v| put(&mut s.io_backend, io_backend(v)),
     },
     Setting {
         env: "MEMORY_LIMIT",
         flag: Some("memory-limit"),
         default: "",
-        help: "memory the node may take; three quarters of the machine's, or of its control group's limit, when absent",
+        help: "memory limit of the node; default: three quarters of the host's memory or of the cgroup limit",
         set: |s, v| put(&mut s.memory_limit, size(v, 1 << 20, 1 << 50).map(Some)),
     },
     Setting {
         env: "MEMTABLE_SIZE",
         flag: None,
         default: "64MB",
-        help: "memory of one shard's memtable before it is written out as a table",
+        help: "size at which a shard's memtable is flushed to a table",
         set: |s, v| put(&mut s.memtable_bytes, size(v, 64 << 10, 1 << 30)),
     },
     Setting {
         env: "MAX_L0_FILES",
         flag: None,
         default: "4",
-        help: "tables in level 0 that start a compaction",
+        help: "number of level 0 tables that triggers a compaction",
         set: |s, v| put(&mut s.l0_files_max, whole(v, 1..=1000)),
     },
     Setting {
         env: "SPARSE_INDEX_INTERVAL",
         flag: None,
         default: "128",
-        help: "keys per entry of a table's index",
+        help: "maximum number of keys per entry of a table's index",
         set: |s, v| put(&mut s.keys_per_block_max, whole(v, 1..=4096)),
     },
     Setting {
         env: "CACHE_SIZE",
         flag: None,
         default: "",
-        help: "block cache of the whole node; 256MB for each serving core when absent",
+        help: "total size of the node's block cache; default: 256MB per serving core",
         set: |s, v| put(&mut s.cache_bytes, size(v, 1 << 20, 1 << 40).map(Some)),
     },
     Setting {
         env: "COMPRESSION",
         flag: None,
         default: "off",
-        help: "compression of tables from level 2 on, off or lz4; it applies to tables written from then on",
+        help: "compression of tables in level 2 and deeper: off or lz4; applies only to newly written tables",
         set: |s, v| put(&mut s.compression, compression(v)),
     },
     Setting {
         env: "GC_GRACE",
         flag: None,
         default: "240h",
-        help: "least age at which the tombstone of a deletion is purged",
+        help: "minimum age at which a tombstone (the record of a deletion) is purged",
         set: |s, v| {
             put(
                 &mut s.gc_grace,
@@ -405,63 +406,63 @@ pub const SETTINGS: &[Setting] = &[
         env: "WAL_COMMIT_INTERVAL",
         flag: None,
         default: "5ms",
-        help: "accepted for the original's sake; a sync starts as soon as the disk is idle, so no write waits for others to share it",
+        help: "ignored, and accepted for compatibility; the log is synced as soon as the disk is idle",
         set: |_, v| duration(v, 0, 1000, "5ms").map(|_| ()),
     },
     Setting {
         env: "WAL_MAX_BATCH_SIZE",
         flag: None,
         default: "512",
-        help: "most writes made durable by one sync of the log",
+        help: "maximum number of writes in one group commit of the write-ahead log",
         set: |s, v| put(&mut s.wal_records_per_group_max, whole(v, 1..=65536)),
     },
     Setting {
         env: "CLUSTER_VIRTUAL_NODES",
         flag: None,
         default: "10",
-        help: "points of each node on the hash ring",
+        help: "number of virtual nodes (positions on the hash ring) per member",
         set: |s, v| put(&mut s.virtual_nodes, whole(v, 1..=1024)),
     },
     Setting {
         env: "CLUSTER_ZONES",
         flag: None,
         default: "",
-        help: "failure zone of each member, as localhost:8081=a,localhost:8082=b with members as in -peers; copies of a key go to different zones; the same on all members",
+        help: "failure zone of each member in -peers, such as localhost:8081=a,localhost:8082=b; a key's replicas are spread over the zones; must be the same on all members",
         set: |s, v| put(&mut s.zones, zones(v)),
     },
     Setting {
         env: "CLUSTER_REPLICATION_FACTOR",
         flag: None,
         default: "3",
-        help: "copies of each key (N); never more than there are nodes",
+        help: "number of replicas of each key (N); capped at the number of members",
         set: |s, v| put(&mut s.replication_factor, whole(v, 1..=255)),
     },
     Setting {
         env: "CLUSTER_WRITE_QUORUM",
         flag: None,
         default: "1",
-        help: "copies on disk before a write is answered (W)",
+        help: "number of replicas that must store a write before it is acknowledged (W)",
         set: |s, v| put(&mut s.write_quorum, whole(v, 1..=255)),
     },
     Setting {
         env: "CLUSTER_READ_QUORUM",
         flag: None,
         default: "1",
-        help: "copies asked before a read is answered (R)",
+        help: "number of replicas that must answer a read (R)",
         set: |s, v| put(&mut s.read_quorum, whole(v, 1..=255)),
     },
     Setting {
         env: "NETWORK_TIMEOUT",
         flag: None,
         default: "2s",
-        help: "longest wait for another node",
+        help: "timeout for requests to other nodes",
         set: |s, v| put(&mut s.network_timeout, duration(v, 1, 600_000, "2s")),
     },
     Setting {
         env: "REPAIR_INTERVAL",
         flag: None,
         default: "1h",
-        help: "pause between two comparisons with the other replicas; 0s: never, and deleted keys can come back",
+        help: "pause between anti-entropy repair passes; 0s disables them, and deleted keys can then reappear",
         set: |s, v| {
             put(
                 &mut s.repair_interval,
@@ -473,66 +474,66 @@ pub const SETTINGS: &[Setting] = &[
         env: "BATCH_CONCURRENCY",
         flag: None,
         default: "50",
-        help: "accepted for the original's sake; a batch is one log record per shard, there are no workers to count",
+        help: "ignored, and accepted for compatibility; a batch is written as one log record per shard",
         set: |s, v| put(&mut s.batch_concurrency, whole(v, 1..=65536)),
     },
     Setting {
         env: "BLOOM_SIZE_L0",
         flag: None,
         default: "650000",
-        help: "filter of a level 0 table: bits per key up to 64, above that the minimum bits per table",
+        help: "Bloom filter size in level 0: bits per key if at most 64, otherwise minimum bits per table",
         set: |s, v| put(&mut s.bloom_l0, whole(v, 1..=1 << 32)),
     },
     Setting {
         env: "BLOOM_SIZE_L1",
         flag: None,
         default: "3000000",
-        help: "the same for every deeper level",
+        help: "Bloom filter size in level 1 and deeper, in the same units as BLOOM_SIZE_L0",
         set: |s, v| put(&mut s.bloom_l1, whole(v, 1..=1 << 32)),
     },
     Setting {
         env: "KVSTORE_INSECURE_NO_AUTH",
         flag: Some("insecure-no-auth"),
         default: "false",
-        help: "serve addresses beyond loopback although anybody who reaches them may read and write everything",
+        help: "allow non-loopback addresses without authentication: anyone who reaches them has full access",
         set: |s, v| put(&mut s.insecure_no_auth, truth(v)),
     },
     Setting {
         env: "KVSTORE_URL",
         flag: None,
         default: "",
-        help: "nodes that kvstore get, put, del and scan ask, separated by commas; the one these settings describe when absent",
+        help: "nodes that kvstore get, put, del and scan contact, separated by commas; default: the node that these settings describe",
         set: |s, v| put(&mut s.url, Ok(Some(v.to_string()))),
     },
 ];
 
 impl Setting {
-    /// The setting with this name in the environment.
+    /// Returns the setting with this environment variable name.
     pub(super) fn named(env: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|row| row.env == env)
     }
 }
 
 impl Settings {
-    /// Every setting at its default.
+    /// Returns the default settings.
     #[must_use]
     pub fn defaults() -> Settings {
         AllSettings::defaults().released
     }
 
-    /// Sets one row from one source. Call in the order of rising precedence.
+    /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
     pub fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
         self.update(|all| all.apply(row, value, source))
     }
 
-    /// Where the value of `env` came from.
+    /// Returns the source of the setting named `env`.
     #[must_use]
     pub fn source(&self, env: &str) -> Source {
         self.sources.get(env).cloned().unwrap_or(Source::Default)
     }
 }
 
-/// Stores a good value; a bad one leaves the old value in place.
+/// Stores `value` in `place` if it is valid. Otherwise returns the error and leaves the old value.
 fn put<T>(place: &mut T, value: Result<T, String>) -> Result<(), String> {
     *place = value?;
     Ok(())

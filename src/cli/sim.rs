@@ -1,14 +1,14 @@
 //! `kvstore sim`: runs the simulated clusters of `tests/sim` from the command line.
 //!
-//! ```text
-//!  -seed N      ─▶ plan ─▶ the cluster lives ─┬─ kept its promises ─▶ plan, sums           exit 0
-//!                                             └─ broke one ─────────▶ what, plan, last steps  exit 1
-//!  -seeds A..B  ─▶ each of them, on all cores ─┬─ all kept theirs ──▶ how many, sums of all   exit 0
-//!                                              └─ the first to break one ▶ as above, and how to replay it  exit 1
-//! ```
+//! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage.
 //!
-//! Whoever has a seed from a failed nightly run needs neither the sources nor a compiler to see what it does. The same
-//! program and seed give the same run on any machine. A release build runs several times as many seeds as a test does.
+//! - `-seed N` runs one seed, and prints its plan and totals. If a guarantee is violated, it prints the violation, the
+//!   plan and the last steps, and exits with 1.
+//! - `-seeds A..B` runs a range of seeds in parallel, and prints their count and combined totals. At the first
+//!   violation it prints the same details and the command that replays the seed, and exits with 1.
+//!
+//! A seed from a failed nightly run can thus be replayed without the sources or a compiler. The same binary and seed
+//! give the same run on any host. A release build runs seeds several times as fast as a test build.
 
 use std::cell::Cell;
 use std::io::Write;
@@ -20,15 +20,15 @@ use super::say;
 use crate::rt::jobs::{jobs_at_once, share_out};
 use crate::sim::{self, Report, plan};
 
-/// A line of progress is printed each time this many seeds are done.
+/// A progress line is printed after every this many seeds.
 const SEEDS_PER_LINE: u64 = 500;
 
 thread_local! {
-    /// The seed this thread is running.
+    /// The seed that this thread is running.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Runs the seeds that were asked for.
+/// Runs the requested seeds.
 pub fn run(asked: Sim, out: &mut dyn Write) -> ExitCode {
     tell_seeds_of_bugs();
     match asked {
@@ -37,7 +37,7 @@ pub fn run(asked: Sim, out: &mut dyn Write) -> ExitCode {
     }
 }
 
-/// Runs one seed and prints what happened.
+/// Runs one seed and prints the result.
 fn replay(seed: u64, out: &mut dyn Write) -> ExitCode {
     match live(seed) {
         Ok(report) => {
@@ -52,7 +52,7 @@ fn replay(seed: u64, out: &mut dyn Write) -> ExitCode {
     }
 }
 
-/// Runs many seeds, and prints their number, or what happened in the first that was found to break a promise.
+/// Runs a range of seeds. Prints their count and totals, or the details of the first violation that is found.
 fn replay_all(seeds: Range<u64>, jobs: usize, out: &mut dyn Write) -> ExitCode {
     let (mut sum, mut done, mut code) = (Report::default(), 0, ExitCode::SUCCESS);
     let count = seeds.end.saturating_sub(seeds.start);
@@ -81,7 +81,7 @@ fn replay_all(seeds: Range<u64>, jobs: usize, out: &mut dyn Write) -> ExitCode {
     code
 }
 
-/// Runs one seed. Err: the text of what it broke.
+/// Runs one seed. The error describes the violated guarantee.
 fn live(seed: u64) -> Result<Report, String> {
     SEED.set(Some(seed));
     let lived = sim::run(&plan::Plan::draw(seed, plan::NODES_MAX));
@@ -93,8 +93,8 @@ fn again(seed: u64) -> String {
     format!("kvstore sim -seed {seed}")
 }
 
-/// Makes a panic print its seed and exit with 1. In a node a bug aborts the process; here bugs are what is looked for,
-/// and a seed that finds one has failed like any other.
+/// Makes a panic print its seed and exit with 1. In a real node a panic aborts the process, but the simulator exists to
+/// find bugs, so a seed that panics is reported like any other failed seed.
 fn tell_seeds_of_bugs() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |bug| {
@@ -126,18 +126,18 @@ mod tests {
         assert!(text.starts_with("Plan { seed: 0,"), "{text}");
         assert!(text.contains("\nReport { acked: "), "{text}");
         plant(Some(Bug::HintStamped));
-        // Which seed meets the bug first changes with every message that nodes exchange.
+        // The first seed that triggers the bug changes whenever the messages between nodes change.
         let mut tellings = (0..100).map(|seed| told(|out| replay(seed, out)));
         let broken = tellings.find(|(code, _)| *code == ExitCode::FAILURE);
         plant(None);
-        let (_, text) = broken.expect("a hundred clusters do not meet the bug");
+        let (_, text) = broken.expect("one of 100 seeds triggers the bug");
         assert!(text.starts_with("SEED="), "{text}");
         for part in ["\nPlan { ", "\nReport { ", "\nlast steps:\n"] {
             assert!(text.contains(part), "{text}");
         }
     }
 
-    /// The hook ends the process: the test runs itself in another one.
+    /// The panic hook ends the process, so this test runs itself in a child process.
     #[test]
     fn a_panic_is_a_failure_that_tells_its_seed() {
         const CHILD: &str = "KVSTORE_TEST_OF_A_PANIC";
@@ -147,7 +147,7 @@ mod tests {
             panic!("as planned");
         }
         let program = std::env::current_exe().expect("it runs");
-        let name = "cli::sim::tests::a_panic_is_a_failure_that_tells_its_seed";
+        let name = "cli::commands::sim::tests::a_panic_is_a_failure_that_prints_its_seed";
         let output = std::process::Command::new(program)
             .args([name, "--exact"])
             .env(CHILD, "1")

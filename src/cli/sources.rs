@@ -1,4 +1,5 @@
-//! Pure. Settings from the `.env` file and from the environment: what applies, what counts as absent, and what is odd.
+//! Pure. Applies settings from the `.env` file and the environment, with the rules for empty values, quotes and unknown
+//! names.
 
 use std::ffi::OsString;
 
@@ -7,7 +8,7 @@ use super::names::{is_misspelt, unknown};
 use super::settings::{AllSettings, BadValue, SECRETS, Setting, Settings, Source};
 
 impl Settings {
-    /// Sets what a `.env` file assigns. Returns a warning for each name that is not a setting.
+    /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting.
     pub fn apply_file(
         &mut self,
         path: &str,
@@ -16,7 +17,7 @@ impl Settings {
         self.update(|all| all.apply_file(path, assignments))
     }
 
-    /// Sets what the process environment holds. Returns a warning for each name that looks like a setting and is none.
+    /// Applies environment variables. Returns a warning for each unknown name that resembles a setting.
     pub fn apply_environment(
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
@@ -26,8 +27,8 @@ impl Settings {
 }
 
 impl AllSettings {
-    /// Sets what a `.env` file assigns. Returns a warning for each name that is not a setting. An empty value counts as
-    /// absent, except for a token: nobody wants clients let in without one by mistake.
+    /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting. An empty value
+    /// counts as unset, except that an empty token is an error, so that authentication is not disabled by mistake.
     pub(super) fn apply_file(
         &mut self,
         path: &str,
@@ -50,7 +51,7 @@ impl AllSettings {
                     });
                 }
                 Some(row) if is_absent(row, assignment) => {}
-                // A later line may take the value back. It must be a good one all the same.
+                // A later empty assignment unsets this value. The value is still validated.
                 Some(row)
                     if assignments[at..]
                         .iter()
@@ -65,15 +66,15 @@ impl AllSettings {
         Ok(warnings)
     }
 
-    /// Sets what the process environment holds; `variables` is all of it. Returns a warning for each name that looks
-    /// like a setting and is none. An empty value counts as absent: scripts and containers cannot always leave it out.
+    /// Applies `variables`, the environment of the process. Returns a warning for each unknown name that resembles a
+    /// setting. An empty value counts as unset, because scripts and containers cannot always omit a variable.
     pub(super) fn apply_environment(
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Vec<String>, BadValue> {
         let mut warnings = Vec::new();
         for (name, value) in variables {
-            // Our names are ASCII; a name that is not UTF-8 belongs to another program.
+            // Setting names are ASCII, so a name that is not UTF-8 belongs to another program.
             let Some(name) = name.to_str() else { continue };
             let Some(row) = Setting::named(name) else {
                 if is_misspelt(name) {
@@ -89,14 +90,15 @@ impl AllSettings {
             })?;
             let bare = env_file::unquoted(&value);
             if row.env == "CLUSTER_SECRET" && bare.is_some() {
-                // Members that run already have it so.
+                // The quotes stay part of the secret, because running members of older versions use it in that form.
                 warnings.push(
-                    "environment: the quotes around CLUSTER_SECRET are part of it here, and not in .env: leave them \
-                     out on all members"
+                    "environment: the quotes around CLUSTER_SECRET are part of the secret here, but not in .env: \
+                     remove them on all members"
                         .to_string(),
                 );
             }
-            // A token is good with its quotes and without, and a folder with quotes in its name may have data in it.
+            // Quotes are kept where they may matter: a token is accepted both with and without them, and a directory
+            // with quotes in its name may hold data.
             let keeps_quotes = SECRETS.contains(&row.env) || row.env == "KVSTORE_DIR";
             let plain = env_file::plain_value(&value);
             let is_blank = bare.as_deref() == Some("") && !SECRETS.contains(&row.env);
@@ -105,7 +107,7 @@ impl AllSettings {
                 .filter(|_| !keeps_quotes || is_blank)
                 .unwrap_or(plain)
             {
-                // A secret that begins with # looks like a comment, and ignoring it would leave the node open.
+                // A secret that begins with # looks like a comment. Ignoring it would leave the node unprotected.
                 "" if SECRETS.contains(&row.env) && !value.trim().is_empty() => {
                     return Err(BadValue {
                         setting: row.env,
@@ -122,7 +124,7 @@ impl AllSettings {
     }
 }
 
-/// Whether a line of a file sets nothing.
+/// True if the assignment is empty and therefore leaves the setting unset. This never holds for a token.
 fn is_absent(row: &Setting, assignment: &Assignment) -> bool {
     let is_token = SECRETS.contains(&row.env) && row.env != "CLUSTER_SECRET";
     assignment.value.trim().is_empty() && !is_token
@@ -261,7 +263,7 @@ mod tests {
         }
     }
 
-    /// The node would start without the secret otherwise.
+    /// The node would otherwise start without the secret.
     #[test]
     fn a_secret_in_the_file_that_looks_like_a_comment_is_refused() {
         let applied = |text: &str| {
@@ -300,7 +302,7 @@ mod tests {
         assert_eq!((settings.shards, &*settings.dir), (None, "./data/node1"));
     }
 
-    /// A member of an older version takes the quotes for a part of it.
+    /// Members of older versions treat the quotes as part of the secret.
     #[test]
     fn a_quoted_secret_is_what_it_was_and_a_warning() {
         let mut settings = Settings::defaults();

@@ -1,9 +1,9 @@
-//! `kvstore status [URL..]`: the state of nodes, on one screen or as an exit code alone.
+//! `kvstore status [URL..]`: reports the state of nodes as a table, as JSON, or only through the exit code.
 //!
-//! It asks over HTTP like any client, so it is also the health check of a container that has no curl. Without a URL it
-//! asks the node that the settings around it (environment, `.env`) would start.
+//! The command uses HTTP like any client, so it also serves as the health check of a container without curl. Without a
+//! URL, it queries the node that the environment and `.env` describe.
 //!
-//! Exit codes: 0 all are well, 1 some are not, 2 none could be asked, or usage.
+//! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
 
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,12 +25,13 @@ use crate::rt::plain::wall_ms;
 use crate::rt::tls::Mode;
 
 const USAGE: &str = "kvstore status [-q] [-json] [-ready] [URL..]\n\
-    \x20 -q      print nothing: the exit code tells\n\
-    \x20 -json   print all the nodes say\n\
-    \x20 -ready  judge only whether these nodes serve, not the state of their peers";
+    \x20 -q      print nothing; report only through the exit code\n\
+    \x20 -json   print the nodes' full responses as JSON\n\
+    \x20 -ready  check only that these nodes serve requests, and ignore the state of their peers";
 
+/// The exit code if no node can be queried.
 const NOBODY: u8 = 2;
-/// Longest wait for one answer.
+/// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,18 +42,18 @@ struct Wanted {
     authorities: Vec<String>,
 }
 
-/// What one node says: bodies of its answers, null where there was none.
+/// The response bodies of one node. A body is null if the request failed.
 #[derive(Debug)]
 struct Seen {
     node: String,
     health: Value,
     ready: Value,
     metrics: Value,
-    /// Why the node did not answer, or not everything it was asked.
+    /// The reason why some or all of the requests failed.
     error: Option<String>,
 }
 
-/// The state of one node.
+/// The overall health of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Mark {
     Well,
@@ -60,7 +61,7 @@ enum Mark {
     Silent,
 }
 
-/// Runs `kvstore status` with the arguments after that word.
+/// Runs `kvstore status` with the arguments that follow the subcommand.
 pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);
@@ -111,7 +112,7 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
     })
 }
 
-/// The settings that a node would be started with here.
+/// Loads the settings with which a node would start in this environment and working directory.
 pub(super) fn settings_around() -> Result<Settings, StartError> {
     let gathered = gather(&Args::default());
     gathered
@@ -122,11 +123,11 @@ pub(super) fn settings_around() -> Result<Settings, StartError> {
         })
 }
 
-/// Where a node with these settings is asked.
+/// Returns the address at which a node with these settings is reached from its own host.
 pub(super) fn node_of(settings: &Settings) -> String {
     let address = match settings.listen.first() {
         Some(address) if !address.is_unspecified() => *address,
-        // A node that listens on all addresses of a kind listens on the loopback address of that kind too.
+        // A node that listens on all addresses of a family also listens on its loopback address.
         Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
         _ => Ipv4Addr::LOCALHOST.into(),
     };
@@ -138,6 +139,7 @@ pub(super) fn node_of(settings: &Settings) -> String {
     format!("{scheme}{}", SocketAddr::new(address, settings.port))
 }
 
+/// Requests `/health`, `/ready` and `/metrics` from one node.
 fn ask(node: &str, authorization: Option<&str>) -> Seen {
     let mut seen = Seen {
         node: node.to_owned(),
@@ -170,7 +172,7 @@ fn ask(node: &str, authorization: Option<&str>) -> Seen {
     }
     if seen.error.is_none() {
         let why = match (seen.health.is_null(), seen.metrics.is_null()) {
-            (true, _) => Some("this is no node of kvstore"),
+            (true, _) => Some("this is not a kvstore node"),
             (false, true) => Some("it is too busy to say whether others lack data"),
             (false, false) => None,
         };
@@ -184,10 +186,10 @@ impl Seen {
         self.health["status"].as_str().unwrap_or("unreachable")
     }
 
-    /// `ready`: whether the state of its peers is ignored.
+    /// Classifies the node. If `ready` is true, only its readiness counts, and the state of its peers is ignored.
     fn mark(&self, ready: bool) -> Mark {
         let serves = self.ready["status"] == "ready";
-        // Without an answer from /metrics nobody knows what it owes.
+        // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
         let is_well = self.status() == "ok" && self.count("dirty_slices") == Some(0);
         match self.health.is_null() {
             true => Mark::Silent,
@@ -200,17 +202,17 @@ impl Seen {
         self.metrics[name].as_u64()
     }
 
-    /// In seconds since 1970; `None`: it has no TLS, or does not say.
+    /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS or does not report it.
     fn certificate_end(&self) -> Option<u64> {
         self.count("certificate_end").filter(|end| *end > 0)
     }
 
-    /// The number of slices that this node has yet to send to other members. Until then these lack data.
+    /// The number of slices that this node must still send to other members, which lack data until then.
     fn owed_slices(&self) -> u64 {
         self.count("dirty_slices").unwrap_or(0)
     }
 
-    /// NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION, IO.
+    /// Returns the cells of the columns NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION and IO.
     fn row(&self) -> [String; 10] {
         let count = |name: &str| self.count(name).map(|count| count.to_string());
         let peers = self.health["peers"].as_array().map(|peers| {
@@ -241,7 +243,7 @@ impl Seen {
         ]
     }
 
-    /// What is wrong, a sentence each.
+    /// Returns one sentence for each problem of the node.
     fn troubles(&self) -> Vec<String> {
         let reasons = self.ready["reasons"].as_array().into_iter().flatten();
         let reasons = reasons.filter_map(Value::as_str);
@@ -285,7 +287,7 @@ impl Seen {
     }
 }
 
-/// A table, and below it what is wrong.
+/// Formats the table of nodes, followed by their problems.
 fn screen(seen: &[Seen]) -> String {
     let heads = [
         "NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO",
@@ -330,7 +332,7 @@ fn as_json(seen: &[Seen]) -> Value {
 mod tests {
     use super::*;
 
-    /// Who goes on with an upgrade, or empties the next disk, while members lack data may lose it.
+    /// An operator who continues an upgrade or wipes the next disk while members lack data could lose that data.
     #[test]
     fn a_node_that_owes_others_data_is_not_well() {
         let mut seen = Seen {

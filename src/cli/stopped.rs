@@ -1,4 +1,4 @@
-//! The data directory of a node that is not running, for commands that read it or copy it to a new one.
+//! Opens the data directory of a stopped node, for the commands that check it or copy it to a new directory.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -17,33 +17,33 @@ use crate::store::format::Owner;
 use crate::store::rescue::{self, Damage, Layout, Lost, Tree};
 use crate::store::unreadable::Unreadable;
 
-/// Exit code when files could not be read, whatever is in them.
+/// The exit code for files that could not be read, regardless of their content.
 pub(super) const UNREADABLE: u8 = 3;
 
-/// The only entry of a new ext4 volume.
+/// The only entry of a newly created ext4 volume.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Newest format of the small files that this program reads.
+/// The newest format of the metadata files that this program can read.
 const FORMAT: u32 = 2;
 
-/// A directory that no node uses while this lives.
+/// A data directory that is held so that no node can use it while this value exists.
 pub(super) struct Stopped {
     pub(super) dir: PathBuf,
-    /// `None`: both copies are damaged or missing.
+    /// The identity, or `None` if both `NODE` and `NODE.bak` are corrupt or missing.
     pub(super) identity: Option<Identity>,
-    /// What is wrong with the small files.
+    /// The corruption that was found in the metadata files.
     pub(super) damages: Vec<Damage>,
     _lock: Option<DirLock>,
 }
 
-/// What is to be read.
+/// The shard count of a data directory, and the LSM trees of its shards and hint logs.
 pub(super) struct Contents {
     pub(super) shards: u16,
     pub(super) trees: Vec<Tree>,
 }
 
 impl Stopped {
-    /// Makes sure that no node runs on `dir`, and reads its small files.
+    /// Checks that no node is running on `dir`, and reads its metadata files.
     pub(super) fn open(dir: &Path) -> Result<Stopped, StartError> {
         let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
         let Copies { identity, wrong } = identity::look(dir).map_err(|error| StartError {
@@ -95,7 +95,8 @@ impl Stopped {
     }
 }
 
-/// Refuses a target for a copy of `dir` that is not new: an old file in it would be taken for data.
+/// Rejects `new` as the target for a copy of `dir` unless it is empty or absent, because an old file in it would be
+/// mistaken for data.
 pub(super) fn check_new(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
     let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
     check_apart(dir, new, hint)?;
@@ -106,13 +107,13 @@ pub(super) fn check_new(dir: &Path, new: &Path, hint: &str) -> Result<(), StartE
     }
 }
 
-/// Refuses a target for a copy of `dir` that overlaps with it.
+/// Rejects `new` as the target for a copy of `dir` if either directory contains the other.
 pub(super) fn check_apart(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
     let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
     if dir.as_os_str().is_empty() || new.as_os_str().is_empty() {
         return Err(StartError::usage("the name of a directory is empty", hint));
     }
-    // `missing/../data` looks new, but names `data` as soon as `missing` has been created.
+    // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
     let is_missing = |path: &Path| early::list(path).is_ok_and(|names| names.is_empty());
     if new
         .ancestors()
@@ -126,7 +127,7 @@ pub(super) fn check_apart(dir: &Path, new: &Path, hint: &str) -> Result<(), Star
     Ok(())
 }
 
-/// The layout of the tables of a copy: that of the default settings.
+/// Returns the table layout for a copied directory, which is that of the default settings.
 pub(super) fn layout() -> Layout {
     let defaults = Settings::defaults();
     Layout {
@@ -135,7 +136,7 @@ pub(super) fn layout() -> Layout {
     }
 }
 
-/// The same error with the exit code [`UNREADABLE`].
+/// Changes the exit code of `error` to [`UNREADABLE`].
 pub(super) fn failed(error: StartError) -> StartError {
     StartError {
         exit: UNREADABLE,
@@ -143,7 +144,7 @@ pub(super) fn failed(error: StartError) -> StartError {
     }
 }
 
-/// Finds the shards of a directory, and the hints beside them.
+/// Finds the shards of a directory and their hint logs.
 pub(super) async fn contents(
     rt: &Rt,
     dir: &Path,
@@ -171,7 +172,7 @@ pub(super) async fn contents(
     Ok(Contents { shards, trees })
 }
 
-/// The identity that the files of the shards speak of.
+/// Infers the identity from the files of the shards, for a directory without a usable `NODE`.
 async fn guess(rt: &Rt, dir: &Path) -> Result<Identity, Unreadable> {
     let below = dir.join("shards");
     let names = rt.list(&below).await.map_err(Unreadable::io(&below))?;
@@ -192,7 +193,8 @@ async fn guess(rt: &Rt, dir: &Path) -> Result<Identity, Unreadable> {
     })
 }
 
-/// Runs `body` on a core that reads the directory.
+/// Runs `body` on an offline runtime that reads `dir` and, if given, writes to `out`. Converts its errors for the
+/// command line.
 pub(super) fn run<T, B, F>(dir: &Path, out: Option<&Path>, body: B) -> Result<T, StartError>
 where
     T: Send + 'static,
@@ -215,7 +217,7 @@ where
     })
 }
 
-/// The same refusals as at the start of a node, but the directory is one to read.
+/// Converts a startup error of the runtime, with hints for a directory that is read instead of served.
 fn cannot_read(error: linux::StartError) -> StartError {
     let hint = match &error {
         linux::StartError::DirLocked { .. } => {

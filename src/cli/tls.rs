@@ -1,4 +1,5 @@
-//! From the `TLS_` settings to what a node shows, and to whom nodes and commands believe.
+//! Loads the TLS files: the certificate and key of a node, and the certificate authorities that nodes and commands
+//! trust.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +15,7 @@ use crate::rt::early;
 use crate::rt::plain::wall_ms;
 use crate::rt::tls::{Certificates, Key, Mode, Tls, Trust};
 
-/// Where Debian, Red Hat, SUSE and Alpine keep the authorities that the machine believes.
+/// The paths of the system's CA bundle on Debian, Red Hat, SUSE and Alpine.
 const OF_MACHINE: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -23,7 +24,7 @@ const OF_MACHINE: [&str; 4] = [
 ];
 const HOW: &str = "docs/tls.md shows how to make these files";
 
-/// The `TLS_` settings; all but the mode are paths.
+/// The `TLS_` settings. All fields except `mode` are file paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
     pub mode: Mode,
@@ -32,7 +33,7 @@ pub struct TlsSettings {
     pub authorities: Option<String>,
 }
 
-/// Reads TLS_MODE; the error is what would have been allowed.
+/// Parses `TLS_MODE`. The error describes the allowed values.
 pub(super) fn mode(value: &str) -> Result<Mode, String> {
     match value.to_ascii_lowercase().as_str() {
         "off" => Ok(Mode::Off),
@@ -42,7 +43,8 @@ pub(super) fn mode(value: &str) -> Result<Mode, String> {
     }
 }
 
-/// Reads a node's files, and refuses what its clients or members would. `member`: its name in a cluster.
+/// Loads the TLS files of a node, and rejects a certificate that its clients or peers would reject. `member` is the
+/// node's name if it is in a cluster. Returns `None` if TLS is off.
 pub(super) fn of_node(
     settings: &TlsSettings,
     member: Option<&str>,
@@ -88,7 +90,7 @@ pub(super) fn of_node(
     );
     if let Some(name) = member {
         if settings.authorities.is_none() {
-            return Err(missing("TLS_CA_FILE, by which members know each other,"));
+            return Err(missing("TLS_CA_FILE, with which members verify each other,"));
         }
         let refused = |why| bad(format!("other members would refuse it: {why}"), HOW);
         trust.check(&chain, name).map_err(refused)?;
@@ -98,8 +100,8 @@ pub(super) fn of_node(
         .map_err(|why| StartError::new(format!("TLS_KEY_FILE: {key_path} {why}"), HOW))
 }
 
-/// Prepares a command for those of `nodes` that begin with `https://`. Each call reads the files again, and decides
-/// what later connections trust.
+/// Installs the trust roots with which a command connects to those of `nodes` that begin with `https://`. Each call
+/// reads the files again, and replaces the roots for later connections.
 pub(super) fn trust<'a>(nodes: impl IntoIterator<Item = &'a String>) -> Result<(), StartError> {
     let secure: Vec<_> = nodes
         .into_iter()
@@ -115,12 +117,12 @@ pub(super) fn trust<'a>(nodes: impl IntoIterator<Item = &'a String>) -> Result<(
         .as_deref()
         .map(authorities)
         .transpose();
-    // These commands use 1 for a verdict.
+    // Commands reserve exit code 1 for a negative result.
     let named = named.map_err(|error| StartError { exit: 2, ..error })?;
     let own = status::node_of(&settings);
     let trust = match &settings.tls.certificate {
-        // It is asked by its address, which its certificate hardly names. Public authorities do not count then: they
-        // sign for anybody.
+        // The local node is contacted by its IP address, which its certificate rarely lists. Public authorities are not
+        // trusted in this case, because they issue certificates to anyone.
         Some(path) if secure == [&own] => {
             Trust::new(named).with_own_node(split_scheme(&own).1, chain(path).ok())
         }
@@ -131,8 +133,8 @@ pub(super) fn trust<'a>(nodes: impl IntoIterator<Item = &'a String>) -> Result<(
     Ok(())
 }
 
-/// The authorities in the machine's bundle and in `SSL_CERT_FILE`. That variable is set for many programs at once, so a
-/// file that cannot be used causes only a warning.
+/// Returns the authorities in the system's CA bundle and in `SSL_CERT_FILE`. That variable is shared with many other
+/// programs, so an unusable file causes only a warning.
 fn machine_authorities() -> impl Iterator<Item = Certificates> {
     static WARNED: Once = Once::new();
     let path = variable("SSL_CERT_FILE").filter(|path| !path.is_empty());
@@ -149,26 +151,27 @@ fn machine_authorities() -> impl Iterator<Item = Certificates> {
     bundle.into_iter().chain(extra)
 }
 
-/// What to do about a server that cannot be talked to, if TLS is the reason.
+/// Returns a hint for a connection error if TLS caused it.
 pub(super) fn hint(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::Unsupported => {
             Some("use http://, or start the node with TLS_MODE=offer or require")
         }
         _ if error.to_string().starts_with("TLS: ") => Some(
-            "TLS_CA_FILE must hold who signed the server's certificate, and the URL a name that is in it",
+            "TLS_CA_FILE must hold the issuer of the server's certificate, and that must name the URL's host",
         ),
         _ => None,
     }
 }
 
-/// A warning if a certificate is set and not used.
+/// Returns a warning if a certificate is configured but TLS is off.
 pub(super) fn unused(settings: &Settings) -> Option<&'static str> {
     let is_unused = settings.tls.mode == Mode::Off && settings.tls.certificate.is_some();
     is_unused.then_some("TLS_CERT_FILE is set and TLS_MODE is off: nothing is encrypted")
 }
 
-/// A warning if a certificate in the chain expires soon or has expired; its text changes once a day. Times are seconds since 1970.
+/// Returns a warning if the certificate chain expires soon or has expired. Its text changes once a day. `end` and `now`
+/// are Unix times in seconds.
 pub(super) fn ending(end: u64, now: u64) -> Option<String> {
     const DAY: u64 = 24 * 3600;
     let when = match end.checked_sub(now) {
@@ -194,6 +197,7 @@ fn authorities(path: &str) -> Result<Certificates, StartError> {
     })
 }
 
+/// Reads the PEM file at `path` with `open`, and parses it. Errors name `setting`.
 fn read<T>(
     setting: &str,
     path: &str,

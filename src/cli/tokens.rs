@@ -1,12 +1,16 @@
-//! Tokens of clients: those a node accepts, and the one that commands such as `get` and `status` send.
+//! Loads bearer tokens: those that a node accepts, and the one that commands such as `get` and `status` send.
 //!
-//! ```text
-//! CLIENT_TOKEN       CLIENT_TOKEN_FILE        may read and write    a file has one token per line, all of them valid:
-//! CLIENT_READ_TOKEN  CLIENT_READ_TOKEN_FILE   may read              so a new one comes before the old one goes
-//! ADMIN_TOKEN        ADMIN_TOKEN_FILE         may change the cluster, too
-//! ```
+//! | Setting | Allows |
+//! |---|---|
+//! | `CLIENT_TOKEN` | reads and writes |
+//! | `CLIENT_READ_TOKEN` | reads |
+//! | `ADMIN_TOKEN` | reads, writes and membership changes |
 //!
-//! Tokens are never arguments, which `ps` shows to everybody, and never in messages: errors name setting and line.
+//! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
+//! new token can be added before the old one is removed.
+//!
+//! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
+//! names the setting and the line instead.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -22,7 +26,7 @@ use crate::base::text;
 use crate::node::client::tokens::{Right, Tokens};
 use crate::rt::early;
 
-/// The tokens that a node accepts from its clients.
+/// Loads the tokens that a node accepts from its clients.
 pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
     if settings.read_token.is_set() && !settings.token.is_set() {
         return Err(StartError::new(
@@ -49,13 +53,13 @@ pub(super) fn of_node(settings: &Settings) -> Result<Tokens, StartError> {
     Ok(tokens)
 }
 
-/// The `Authorization` a command sends. Its token is read like a node's, but from the environment only, and it is the
-/// first one if there are several in a file.
+/// Returns the `Authorization` header that a command sends. The token is read like that of a node, but only from the
+/// environment. If a file has several tokens, the first is used.
 pub(super) fn of_client() -> Result<Option<String>, StartError> {
     shown("CLIENT_TOKEN", |settings| &settings.token)
 }
 
-/// The same for a command that changes the cluster.
+/// Returns the `Authorization` header with `ADMIN_TOKEN`, for a command that changes the membership.
 pub(super) fn of_admin() -> Result<Option<String>, StartError> {
     shown("ADMIN_TOKEN", |settings| &settings.admin_token)
 }
@@ -73,12 +77,13 @@ fn shown(
         .and_then(|_| listed(&settings, source(&settings), setting));
     match found {
         Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {token}"))),
-        // These commands use 1 for a verdict.
+        // Commands reserve exit code 1 for a negative result.
         Err(error) => Err(StartError { exit: 2, ..error }),
     }
 }
 
-/// All tokens of one kind. `name`: the setting that holds one token; the one that names a file has `_FILE` appended.
+/// Loads all tokens of one kind. `name` is the setting that holds a single token; the setting for a file is `name`
+/// followed by `_FILE`.
 fn listed(
     settings: &Settings,
     source: &TokenSource,
@@ -118,7 +123,7 @@ fn listed(
         };
         bad(" does not exist".to_string(), hint)
     })?;
-    // Bytes that are not text are not a token either, and the error names their line.
+    // Invalid text is decoded lossily, so that it fails validation below with its line number.
     let text = text::decode(&bytes).text;
     let mut tokens = Vec::new();
     for (at, line) in text.lines().map(str::trim).enumerate() {
@@ -142,7 +147,7 @@ fn listed(
     }
 }
 
-/// What to do about a file of tokens or a TLS key whose permissions are refused.
+/// Returns the hint for a token file or TLS key with unacceptable permissions.
 pub(super) fn permissions_hint(path: &str) -> String {
     format!(
         "chmod 600 {path} and let the user that runs this own it, or 640 and that user's group; in Kubernetes, give the \
@@ -150,7 +155,8 @@ pub(super) fn permissions_hint(path: &str) -> String {
     )
 }
 
-/// A token without the quotes around it, which are rarely meant, and as it is written: who copies it may send that.
+/// Returns the accepted forms of a token: without surrounding quotes, which are rarely intended, and as written,
+/// because a user who copies the token may include them.
 fn forms(written: &str) -> Vec<String> {
     let bare = unquoted(written).and_then(|bare| token(&bare).ok());
     bare.into_iter().chain([written.to_string()]).collect()

@@ -1,6 +1,6 @@
-//! Pure. Single values as people type them: numbers, sizes, durations, paths, words and tokens.
+//! Pure. Parsers for the values of settings: numbers, sizes, durations, paths, keywords and tokens.
 //!
-//! Each function returns the value, or what would have been allowed.
+//! Each function returns the parsed value or, as its error, a description of the allowed values.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::base::limits::{CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN};
 use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
 
-/// How to get a token.
+/// The hint on how to generate a token.
 pub(super) const MAKE_ONE: &str = "openssl rand -hex 32 makes one";
-/// Longest path the kernel takes.
+/// The length of the longest path that the kernel accepts.
 const PATH_BYTES_MAX: usize = 4095;
 
 pub(super) fn path(value: &str) -> Result<String, String> {
@@ -22,8 +22,9 @@ pub(super) fn path(value: &str) -> Result<String, String> {
     Ok(value.to_string())
 }
 
+/// Parses an unsigned decimal integer within `range`.
 pub(super) fn whole<T: TryFrom<u64>>(value: &str, range: RangeInclusive<u64>) -> Result<T, String> {
-    // Digits alone: Rust's own parser takes "+1".
+    // Only digits are allowed. Rust's parser would also accept "+1".
     Some(value)
         .filter(|value| value.bytes().all(|b| b.is_ascii_digit()))
         .and_then(|value| value.parse::<u64>().ok())
@@ -62,7 +63,7 @@ pub(super) fn duration(
         })
 }
 
-/// The words Go takes for a bool.
+/// Parses a boolean, with the spellings that Go accepts.
 pub(super) fn truth(value: &str) -> Result<bool, String> {
     match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -71,7 +72,7 @@ pub(super) fn truth(value: &str) -> Result<bool, String> {
     }
 }
 
-/// How tables are compressed.
+/// Parses the compression of tables.
 pub(super) fn compression(value: &str) -> Result<Compression, String> {
     match value.to_ascii_lowercase().as_str() {
         "off" => Ok(Compression::Off),
@@ -80,7 +81,7 @@ pub(super) fn compression(value: &str) -> Result<Compression, String> {
     }
 }
 
-/// `None` stands for `auto`.
+/// Parses the I/O backend. `auto` gives `None`.
 pub(super) fn io_backend(value: &str) -> Result<Option<Backend>, String> {
     match value.to_ascii_lowercase().as_str() {
         "auto" => Ok(None),
@@ -90,7 +91,7 @@ pub(super) fn io_backend(value: &str) -> Result<Option<Backend>, String> {
     }
 }
 
-/// Checks a token, which must fit in a header field; the error is what would have been allowed.
+/// Validates a token, which must be long enough and usable in an HTTP header.
 pub(super) fn token(text: &str) -> Result<String, String> {
     let lengths = CLIENT_TOKEN_BYTES_MIN..=CLIENT_TOKEN_BYTES_MAX;
     if lengths.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {

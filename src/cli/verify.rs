@@ -1,13 +1,16 @@
-//! `kvstore verify URL..`: whether a live cluster keeps its promises, as its clients see it.
+//! `kvstore verify URL..`: checks the consistency guarantees of a live cluster from the clients' point of view.
 //!
-//! ```text
-//! clients ask for -duration ─▶ every copy is read until all are equal ─▶ the history is judged ─▶ the keys are deleted
-//! ```
+//! 1. Concurrent clients send requests for `-duration`, and record the responses.
+//! 2. Every replica is read until all have converged.
+//! 3. The recorded history is checked.
+//! 4. The keys are deleted.
 //!
-//! It writes only keys with a prefix of its own. Kill, stop and cut off nodes meanwhile: that is what it is for.
+//! The command writes only keys with a unique prefix. It is meant to run while nodes are killed, stopped or
+//! partitioned.
 //!
-//! Exit codes: 0 all promises were kept, 1 one was not, 2 usage, 3 no verdict: no node could be asked, or not all of
-//! them in the end, or too little was answered, or it was interrupted, or the nodes are of different clusters.
+//! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive. A run is inconclusive if no node is
+//! reachable, if some are unreachable at the end, if too few requests were answered, if it was interrupted, or if the
+//! nodes belong to different clusters.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -31,11 +34,13 @@ use crate::rt::stop::Stop;
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const FAREWELL: &str = "error: a second signal ends it at once\nhint: its keys were not deleted\n";
 
-/// The most clients, each a thread with a connection, and the most keys of a generation.
+/// The maximum number of clients. Each is a thread with its own connection.
 const CLIENTS_MAX: u64 = 256;
+/// The maximum number of keys in use at a time.
 const KEYS_MAX: u64 = 10_000;
 const NODES_MAX: u64 = 64;
 
+/// The exit code of an inconclusive run.
 const UNASKED: u8 = 3;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -47,19 +52,20 @@ struct Wanted {
     write_quorum: Option<u16>,
     read_quorum: Option<u16>,
     seed: Option<u64>,
-    /// Only when asked for: it ends the way back to versions before 0.5.0.
+    /// Whether to test compare-and-set. It is off by default, because conditional writes prevent a downgrade to
+    /// versions before 0.5.0.
     conditions: bool,
     authorities: Vec<String>,
 }
 
-/// The cluster at the end of a run.
+/// The membership of the cluster at the end of a run.
 #[derive(Clone, Copy)]
 struct Members {
     count: usize,
     have_changed: bool,
 }
 
-/// Runs `kvstore verify` with the arguments after that word.
+/// Runs `kvstore verify` with the arguments that follow the subcommand.
 pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);
@@ -103,7 +109,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         true => live::work_with_conditions(&plan, &nodes, clock, &stop),
         false => live::work(&plan, &nodes, clock, &stop),
     };
-    // Members may have come and gone meanwhile.
+    // The membership may have changed during the run.
     let (last_epoch, nodes) = live::present(&nodes, plan.authorization.as_deref());
     let members = nodes
         .iter()
@@ -127,6 +133,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     Ok(code)
 }
 
+/// Converts a failure on this host, as opposed to one of the cluster, into an inconclusive result.
 fn machine(error: std::io::Error) -> StartError {
     StartError {
         exit: UNASKED,
@@ -141,7 +148,7 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
     let refused = |error: String| StartError::usage(error, USAGE);
     let names = ["duration", "settle", "c", "keys", "w", "r", "seed"];
     let urls = Arg::new("urls").num_args(0..);
-    // -z as `kvstore bench` calls it.
+    // `-z` is the name of this flag in `kvstore bench`.
     let flag = |name| match name {
         "duration" => valued(name).alias("z"),
         _ => valued(name),
@@ -189,24 +196,24 @@ fn parse(argv: &[String]) -> Result<Wanted, StartError> {
     };
     if wanted.authorities.is_empty() {
         return Err(refused(
-            "verify needs the URL of a node, better of all nodes".to_owned(),
+            "verify needs the URL of a node, preferably of all nodes".to_owned(),
         ));
     }
     Ok(wanted)
 }
 
-/// The nodes, at least one of which must answer: the others may be down on purpose.
+/// Resolves the nodes. At least one must accept connections; the others may have been stopped on purpose.
 fn reachable(wanted: &Wanted) -> Result<Vec<Node>, StartError> {
     let mut nodes = Vec::new();
     let mut why = String::new();
     let mut answering = 0;
     for host in &wanted.authorities {
-        // Without an address it could not be asked later either, and its copies would go unread without a word.
+        // A node without an address could never be queried, so its replicas would silently go unchecked.
         let found = resolve(host).map_err(|error| StartError {
             exit: UNASKED,
             ..StartError::new(
                 format!("{host}: {error}"),
-                "is the name right? A node that is gone for good is to be left out",
+                "is the name right? Omit a node that is permanently gone",
             )
         })?;
         let answers = match once::reachable_as(host, &found) {
@@ -237,7 +244,7 @@ fn reachable(wanted: &Wanted) -> Result<Vec<Node>, StartError> {
     Ok(nodes)
 }
 
-/// The number of members, and of replicas of each key, according to the first node that says.
+/// Returns the number of members and the replication factor, as reported by the first node that answers.
 fn size(
     nodes: &[Node],
     authorization: Option<&str>,
@@ -280,6 +287,7 @@ fn plan(wanted: &Wanted, authorization: Option<String>, copies: u16) -> Result<P
     })
 }
 
+/// Checks the recorded history, prints the results, and returns the exit code.
 fn tell(
     plan: &Plan,
     nodes: &[Node],
@@ -336,7 +344,8 @@ fn tell(
         );
     }
     let complete = settled.is_complete();
-    // What a copy lacks may be kept by the node that is silent.
+    // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
+    // writes.
     match (
         kept && (settled.unequal == 0 || !complete),
         told && complete,
@@ -350,10 +359,11 @@ fn tell(
     }
 }
 
-/// Checks the keys with conditional writes, and says how much there was to check.
+/// Checks the history of the keys with conditional writes for linearizability, and prints the number of requests
+/// checked.
 fn judge_calls(plan: &Plan, watched: &Watched, out: &mut dyn Write) -> Result<(), Unexplained> {
     if watched.refused.is_some() {
-        // Members of an earlier version promise no order.
+        // Members of an earlier version do not guarantee linearizability.
         return Ok(());
     }
     if !watched.calls.is_empty() {
@@ -368,9 +378,10 @@ fn judge_calls(plan: &Plan, watched: &Watched, out: &mut dyn Write) -> Result<()
     plan.judge_calls(&watched.calls)
 }
 
+/// Prints whether the replicas have converged, and which nodes could not be compared.
 fn tell_copies(members: usize, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
     let took = show_duration(settled.took);
-    // A node may be named twice.
+    // The same node may have been given twice.
     let compared: BTreeSet<SocketAddr> = nodes.iter().map(|node| node.address).collect();
     let compared = compared.len();
     match settled.unequal {
@@ -454,7 +465,7 @@ mod tests {
 
     #[test]
     fn nobody_there_is_exit_3() {
-        // Nothing listens on the port of a listener that is gone.
+        // The listener is dropped at once, so nothing listens on its port.
         let port = std::net::TcpListener::bind("127.0.0.1:0")
             .and_then(|listener| listener.local_addr())
             .unwrap()

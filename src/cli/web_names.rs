@@ -1,15 +1,15 @@
-//! Pure. Names of hosts and of web sites, as browsers send them in `Host` and `Origin`.
+//! Pure. Normalizes host names and origins to the form in which browsers send them in `Host` and `Origin`.
 
 use std::net::Ipv6Addr;
 
 use super::values::whole;
 
-/// From here on, most letters are forms of others (ligatures, full width), which browsers undo by a table that is not
-/// here.
+/// The first code point that is rejected in host names. Most letters from here on are compatibility forms, such as
+/// ligatures and full-width letters, which browsers map with a table that kvstore does not include.
 const FORMS: char = '\u{f900}';
 
-/// A site as `Origin` names it: lower case, ASCII, no port where it is the scheme's own. `None` if it cannot be one, or
-/// if only a browser can say what it sends.
+/// Normalizes an origin: lower case, ASCII, and without the default port of its scheme. Returns `None` if `text` is not
+/// an origin, or if its normal form cannot be determined without a browser's mapping tables.
 pub(super) fn origin(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
@@ -33,7 +33,7 @@ pub(super) fn origin(text: &str) -> Option<String> {
     })
 }
 
-/// A host name as `Host` has it: lower case, with other letters in their ASCII form.
+/// Normalizes a host name: lower case, with non-ASCII labels in Punycode. Returns `None` if the name is invalid.
 pub(super) fn host_name(name: &str) -> Option<String> {
     let name: String = name.chars().flat_map(char::to_lowercase).collect();
     let is_plain = |letter: char| match letter {
@@ -49,7 +49,7 @@ pub(super) fn host_name(name: &str) -> Option<String> {
     (!name.is_empty() && name.chars().all(is_plain)).then(|| labels.join("."))
 }
 
-/// RFC 3492 6.3, with its names and its constants for host names.
+/// Encodes a label in Punycode, as in section 6.3 of RFC 3492, with the parameters for host names.
 fn punycode(label: &str) -> String {
     const DIGITS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     const BASE: u32 = 36;
@@ -95,7 +95,7 @@ fn punycode(label: &str) -> String {
     out
 }
 
-/// RFC 3492 6.1.
+/// The bias adaptation function of section 6.1 of RFC 3492.
 fn adapted(delta: u32, points: u32, is_first: bool) -> u32 {
     let mut delta = delta / if is_first { 700 } else { 2 };
     delta += delta / points;
@@ -111,7 +111,7 @@ fn adapted(delta: u32, points: u32, is_first: bool) -> u32 {
 mod tests {
     use super::*;
 
-    /// The right-hand side is what `new URL(…).origin` says in a browser.
+    /// The expected values are those of `new URL(…).origin` in a browser.
     #[test]
     fn origins_are_what_browsers_send() {
         for (typed, sent) in [
@@ -165,7 +165,7 @@ mod tests {
             "https://app example",
             "https://app%2eexample",
             "https://[::1",
-            // The letter and its dots apart, as file names of macOS have them.
+            // A decomposed umlaut, as in file names on macOS.
             "https://mu\u{308}nchen.example",
             "https://ａｐｐ.example",
         ] {

@@ -1,8 +1,8 @@
-//! Pure. The first word of a command line: what `help` and `version` stand for, and which command was meant.
+//! Pure. Subcommand lookup: expands `help` and `version` into flags, and suggests a subcommand for an unknown word.
 
 use std::ffi::OsString;
 
-/// The commands, each with other words that people try for it.
+/// The subcommands, each with synonyms that users may try instead.
 const COMMANDS: [(&str, &[&str]); 20] = [
     ("get", &["read", "fetch", "show", "cat"]),
     ("put", &["set", "write", "store", "add", "insert"]),
@@ -26,7 +26,8 @@ const COMMANDS: [(&str, &[&str]); 20] = [
     ("version", &[]),
 ];
 
-/// Puts flags in the place of `help` and `version`: `help get` is `get -help`.
+/// Replaces the subcommands `help` and `version` with the equivalent flags. For example, `help get` becomes
+/// `get -help`.
 pub(super) fn spelt_out(mut argv: Vec<OsString>) -> Vec<OsString> {
     let begins_with_dash = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
     match argv.first().and_then(|word| word.to_str()) {
@@ -42,7 +43,7 @@ pub(super) fn spelt_out(mut argv: Vec<OsString>) -> Vec<OsString> {
     argv
 }
 
-/// The command that was meant by a word that is none; `None`: no command is like it.
+/// Returns the subcommand of which `word` is a synonym or a likely misspelling, if there is one.
 pub(super) fn nearest_command(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
     let named = COMMANDS

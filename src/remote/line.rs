@@ -1,4 +1,4 @@
-//! A client's connection to one server at a time, kept open as long as possible: one request out, its answer back.
+//! A keep-alive HTTP connection to one server at a time, with one request in flight.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -12,41 +12,44 @@ use crate::rt::plain::net::Sockets;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// There is one socket in the set.
+/// The index of the connection's socket, which is the only one in its `Sockets`.
 const SOCKET: usize = 0;
 
-/// Owned by one thread.
+/// A blocking HTTP client connection, owned by one thread. It connects on demand, and is reused as long as possible.
 pub struct Line {
     clock: Clock,
     sockets: Sockets,
-    /// Where the connection leads; `None`: there is none.
+    /// The server to which the connection is open, if any.
     to: Option<Server>,
     answers: Answers,
     input: Vec<u8>,
     buffer: Vec<u8>,
-    /// Takes the part of an unfinished answer that is returned at once; `None`: only complete answers are returned.
+    /// In streaming mode, extracts the part of an incomplete response that can be returned already. If `None`, only
+    /// complete responses are returned.
     take_piece: Option<fn(&mut Answers) -> Vec<u8>>,
-    /// The last thing returned was such a piece, so more of its answer follows.
+    /// True if the last result was a chunk of a streamed response, so that more of that response follows.
     is_mid_answer: bool,
 }
 
+/// A response, with the headers that clients of kvstore use.
 #[derive(Debug)]
 pub struct Answered {
     pub status: u16,
+    /// The value of `X-KV-Version`.
     pub version: Option<Version>,
-    /// Whether it says that it comes from a node of kvstore.
+    /// True if the `Server` header identifies a kvstore node.
     pub ours: bool,
-    /// Where a scan goes on, encoded for a query; `None`: it is at its end.
+    /// The key at which a scan continues, encoded for a query. `None` if the scan is complete.
     pub next: Option<String>,
     pub body: Vec<u8>,
 }
 
-/// Why there is no answer.
+/// The failure of a request that got no response.
 #[derive(Debug)]
 pub struct Trouble {
-    /// Part of the request was handed to the socket, so it may have been carried out.
+    /// True if any part of the request was written to the socket, so that the server may have executed it.
     pub sent: bool,
-    /// `InvalidData`: what came is not HTTP.
+    /// The cause. `InvalidData` means that the response is not valid HTTP.
     pub error: io::Error,
 }
 
@@ -64,6 +67,7 @@ impl Line {
         })
     }
 
+    /// Closes the connection, and discards any partial response.
     pub fn hang_up(&mut self) {
         self.sockets.close(SOCKET);
         self.to = None;
@@ -71,22 +75,24 @@ impl Line {
         self.answers = Answers::new(ANSWER_BYTES_MAX);
     }
 
-    /// From now on [`Line::ask`] returns with the first lines of an answer of JSON lines. Hang up before asking again.
+    /// Switches to streaming mode, in which [`Line::ask`] returns as soon as the first lines of an NDJSON response have
+    /// arrived. Call [`Line::hang_up`] before the next request.
     pub fn stream(&mut self) {
         self.take_piece = Some(Answers::take_lines);
     }
 
-    /// As [`Line::stream`], for an answer of any bytes.
+    /// Like [`Line::stream`], for a response of arbitrary bytes.
     pub(crate) fn stream_download(&mut self) {
         self.take_piece = Some(Answers::take_download);
     }
 
-    /// Whether the streamed answer has more pieces.
+    /// True if more chunks of the streamed response follow.
     pub(crate) fn is_mid_answer(&self) -> bool {
         self.is_mid_answer
     }
 
-    /// Whether the next request to this server uses the open connection. One that the server has closed is dropped.
+    /// True if the next request to `server` would reuse the open connection. Otherwise closes the connection, for
+    /// example because the server has closed its end.
     pub(crate) fn is_open_to(&mut self, server: &Server) -> bool {
         let is_open = self.to.as_ref() == Some(server)
             && (self.sockets.read(SOCKET, &mut self.buffer))
@@ -97,7 +103,7 @@ impl Line {
         is_open
     }
 
-    /// Waits for the next piece of a streamed answer.
+    /// Waits for the next chunk of a streamed response.
     pub fn more_lines(&mut self, patience: Duration) -> io::Result<Vec<u8>> {
         if self.to.is_none() {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -105,12 +111,12 @@ impl Line {
         Ok(self.exchange(Method::Get, &[], &mut 0, patience)?.0.body)
     }
 
-    /// Waits this long, or less if the server closes the connection meanwhile.
+    /// Waits for `pause`, or less if the server closes the connection meanwhile.
     pub fn rest(&mut self, pause: Duration) -> io::Result<()> {
         self.sockets.wait(pause, &mut Vec::new())
     }
 
-    /// Sends one request and waits for its answer, not longer than `patience`.
+    /// Sends one request, and waits at most `patience` for the response.
     pub fn ask(
         &mut self,
         to: &Server,
@@ -137,7 +143,8 @@ impl Line {
         }
     }
 
-    /// Keeps the open connection, or replaces it if the server has closed it: no request was under way on it.
+    /// Reuses the open connection, or opens a new one. Replacing a connection that the server has closed is safe,
+    /// because no request was in flight on it.
     fn connect(&mut self, to: &Server) -> io::Result<()> {
         if self.is_open_to(to) {
             return Ok(());
@@ -147,6 +154,8 @@ impl Line {
         Ok(())
     }
 
+    /// Writes `request` from offset `written` on, and waits for a response. Also returns whether the connection can be
+    /// kept open.
     fn exchange(
         &mut self,
         method: Method,
@@ -176,7 +185,7 @@ impl Line {
         }
     }
 
-    /// Reads until nothing is left, or the answer is whole.
+    /// Reads until the socket would block, or until a response or a streamed chunk is available.
     fn receive(&mut self, method: Method) -> io::Result<Option<(Answered, bool)>> {
         self.is_mid_answer = false;
         loop {
@@ -226,11 +235,11 @@ impl Line {
 }
 
 impl Answered {
-    /// Err: it cannot be the answer of a node.
+    /// Converts a parsed HTTP response. Fails if it has an invalid `X-KV-Version`, which no node sends.
     pub fn of(answer: &Answer<'_>) -> Result<Answered, &'static str> {
         let version = match answer.field("x-kv-version") {
             None => None,
-            Some(text) => Some(Version::parse(text).ok_or("X-KV-Version is none")?),
+            Some(text) => Some(Version::parse(text).ok_or("X-KV-Version is not a valid version")?),
         };
         Ok(Answered {
             status: answer.status,
@@ -258,7 +267,8 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(10);
 
-    /// Answers each request with the number of its connection. Closes a connection after two answers, and says so.
+    /// Answers each request with the number of its connection. Closes each connection after two responses, and then
+    /// signals `closed`.
     fn serve(listener: &TcpListener, closed: &Sender<()>) {
         for number in 0..2 {
             let (mut stream, _) = listener.accept().unwrap();
@@ -299,6 +309,6 @@ mod tests {
         });
         drop(listener);
         let trouble = line.ask(&server, &get, PATIENCE).unwrap_err();
-        assert!(!trouble.sent, "nobody can have carried it out: {trouble:?}");
+        assert!(!trouble.sent, "the request cannot have been executed: {trouble:?}");
     }
 }

@@ -1,6 +1,6 @@
-//! A server seen from outside, as a client sees it: requests out, answers back.
+//! A blocking HTTP client, for the commands and tools that talk to a node from outside.
 //!
-//! [`line`] keeps a connection open for many requests; [`once`] is for a single look.
+//! [`line`] keeps a connection open for many requests, and [`once`] opens one for a single request.
 
 pub mod line;
 pub mod once;
@@ -13,25 +13,26 @@ use crate::http::request::Method;
 use crate::rt::early;
 use crate::rt::plain::net::Sockets;
 
-/// Longest body of an answer that is taken, in bytes: more than any page of a scan, less than what would fill memory.
+/// The maximum size of a response body, in bytes. It exceeds any page of a scan, but keeps a response from exhausting
+/// the memory.
 pub const ANSWER_BYTES_MAX: usize = 1 << 30;
 
-/// In front of the name of a server that is reached through TLS.
+/// The prefix of the name of a server that is reached over TLS.
 pub const HTTPS: &str = "https://";
 
-/// Whether a server of this name is reached through TLS, and its `host:port`.
+/// Returns whether the server `name` is reached over TLS, and its `host:port`.
 #[must_use]
 pub fn split_scheme(name: &str) -> (bool, &str) {
     name.strip_prefix(HTTPS)
         .map_or((false, name), |authority| (true, authority))
 }
 
-/// The addresses of the server with this name.
+/// Resolves the server `name` to its addresses.
 pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     early::resolve(split_scheme(name).1)
 }
 
-/// Begins to connect socket `number` to the server with this name.
+/// Starts a non-blocking connection from socket `number` to `address`, with TLS if `name` begins with [`HTTPS`].
 pub fn open(
     sockets: &mut Sockets,
     number: usize,
@@ -44,16 +45,16 @@ pub fn open(
     }
 }
 
-/// A server, and how to reach it.
+/// The name and resolved address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// As in the header field `Host`; behind [`HTTPS`] if it is reached through TLS.
+    /// The `host:port` for the `Host` header, prefixed with [`HTTPS`] if the server is reached over TLS.
     pub host: String,
     pub address: SocketAddr,
 }
 
 impl Server {
-    /// Looks up `host:port`, and takes the first of its addresses that accepts connections.
+    /// Resolves `host:port`, and chooses the first of its addresses that accepts connections.
     pub fn find(authority: &str) -> io::Result<Server> {
         Ok(Server {
             host: authority.to_owned(),
@@ -68,13 +69,13 @@ impl From<&Server> for Server {
     }
 }
 
-/// One request, whichever server gets it.
+/// An HTTP request that can be sent to any server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub method: Method,
-    /// Path and query, encoded.
+    /// The percent-encoded path and query.
     pub target: String,
-    /// Header fields beyond those that every request has.
+    /// The headers in addition to those that every request has.
     pub fields: Vec<(&'static str, String)>,
     pub body: Option<Vec<u8>>,
 }
@@ -90,7 +91,7 @@ impl Request {
         }
     }
 
-    /// Adds a header field, if there is a value for it.
+    /// Adds a header, unless `value` is `None`.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: Option<&str>) -> Request {
         self.fields
@@ -98,7 +99,7 @@ impl Request {
         self
     }
 
-    /// The request as `host` gets it.
+    /// Encodes the request for the server `host`.
     #[must_use]
     pub fn bytes(&self, host: &str) -> Vec<u8> {
         let fields: Vec<(&str, &str)> = self.fields.iter().map(|of| (of.0, &*of.1)).collect();

@@ -1,4 +1,4 @@
-//! One request, one answer, then the connection is closed: for a look at servers before and after a run.
+//! Single requests on a connection of their own, for probing servers, for example before and after a benchmark.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,10 +11,10 @@ use crate::rt::plain::Clock;
 use crate::rt::plain::net::Sockets;
 use crate::rt::tls::is_tls_failure;
 
-/// How long each address of a server may take to accept a connection.
+/// The connection timeout for each address of a server.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Checks that somebody accepts connections there.
+/// Checks that `address` accepts connections.
 pub fn connect(address: SocketAddr, patience: Duration) -> io::Result<()> {
     connect_as("", address, patience)
 }
@@ -34,12 +34,12 @@ fn connect_as(name: &str, address: SocketAddr, patience: Duration) -> io::Result
     }
 }
 
-/// The first of a server's addresses that accepts connections.
+/// Returns the first of a server's addresses that accepts connections.
 pub fn reachable(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     reachable_as("", addresses)
 }
 
-/// As [`reachable`], with a TLS handshake if the server's name asks for one.
+/// Like [`reachable`], with a TLS handshake if `name` begins with `https://`.
 pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     let mut why = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
@@ -52,8 +52,8 @@ pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAd
     Err(why)
 }
 
-/// Status and body of the answer to a GET. `authorization`: the value of that field. Err: no answer within `patience`,
-/// or none in HTTP.
+/// Sends a GET, and returns the status and body of the response. `authorization` is the value of the `Authorization`
+/// header. Fails if no valid HTTP response arrives within `patience`.
 pub fn get(
     server: impl Into<Server>,
     path: &str,
@@ -64,7 +64,7 @@ pub fn get(
     Ok((answered.status, answered.body))
 }
 
-/// Whether a node of kvstore answers there.
+/// True if a kvstore node answers at `server`.
 #[must_use]
 pub fn is_node(server: impl Into<Server>, patience: Duration) -> bool {
     ask(&server.into(), "/health", None, patience).is_ok_and(|answered| answered.ours)

@@ -1,4 +1,4 @@
-//! Which keys of their cluster some data directories or backups hold together.
+//! Determines which keys of a cluster are covered by a set of data directories or backups.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,19 +8,19 @@ use crate::base::slices::{Slice, Slices};
 use crate::cluster::ring::Ring;
 use crate::node::peer::epoch_file::{self, Kept};
 
-/// What the given directories of one cluster hold.
+/// The coverage that the given directories of one cluster have together.
 pub(in crate::cli) struct Coverage {
-    /// All members in the lists of these directories.
+    /// All members in the member lists of these directories.
     members: BTreeSet<String>,
     /// The members whose directories were given.
     present: BTreeSet<String>,
-    /// The slices of which some directory is a complete replica.
+    /// The slices of which at least one directory holds a complete replica.
     slices: Slices,
 }
 
 impl Coverage {
-    /// One entry for each cluster. Directories are of one cluster if their lists share a member; a single node needs
-    /// no entry. The error names a file that cannot be read.
+    /// Returns the coverage of each cluster among `dirs`. Directories belong to the same cluster if their member lists
+    /// overlap. A standalone node gets no entry. The error names a file that cannot be read.
     pub(in crate::cli) fn of_clusters<'a>(
         dirs: impl IntoIterator<Item = &'a Path>,
     ) -> Result<Vec<Coverage>, String> {
@@ -50,7 +50,7 @@ impl Coverage {
         let kept: Option<Kept> = read_sealed(&dir.join(epoch_file::FILE))?;
         let mut is_lost = false;
         if let Some(epoch) = kept.and_then(|kept| kept.epoch) {
-            // While rows move, the members of the old list keep all of theirs.
+            // During a membership change, the members of the old configuration still hold all their rows.
             list.topology = epoch.list.topology()?;
             is_lost = epoch.lost.contains(&list.me);
         }
@@ -66,18 +66,18 @@ impl Coverage {
         }))
     }
 
-    /// Whether every key in these slices is in some directory.
+    /// True if every key in the `wanted` slices is in at least one directory.
     pub(in crate::cli) fn includes(&self, wanted: &Slices) -> bool {
         self.absent().is_empty() || wanted.iter().all(|slice| self.slices.contains(slice))
     }
 
-    /// The members of which no directory was given.
+    /// Returns the members whose directories were not given.
     pub(in crate::cli) fn absent(&self) -> Vec<&str> {
         let absent = self.members.difference(&self.present);
         absent.map(String::as_str).collect()
     }
 
-    /// As in "2 of 3 members".
+    /// Formats the share of members that are present, such as "2 of 3 members".
     pub(in crate::cli) fn share(&self) -> String {
         format!("{} of {} members", self.present.len(), self.members.len())
     }

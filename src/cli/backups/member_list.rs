@@ -1,4 +1,4 @@
-//! The member list that a data directory or a backup records in `MEMBERS`.
+//! Reads the member list that a data directory or a backup records in `MEMBERS`.
 
 use std::path::Path;
 
@@ -11,17 +11,19 @@ use crate::cluster::ring::Topology;
 use crate::node::peer::members_file;
 use crate::rt::early;
 
+/// The cluster configuration in `MEMBERS`, and the place of the directory's own member in it.
 pub(super) struct MemberList {
-    /// The list of the last start; in a backup, the list that was in force.
+    /// The configuration of the last start or, in a backup, the one in force when the backup was made.
     pub topology: Topology,
-    /// The name of the directory's own member.
+    /// The name of the member that owns the directory.
     pub me: String,
-    /// The directory is an unused backup of a cluster that has voted on its list.
+    /// True if the directory is an unused backup of a cluster whose configuration was chosen by a membership vote.
     pub is_decided: bool,
-    /// The slices that the member has not been sent completely yet.
+    /// The slices for which the member is still bootstrapping.
     pub missing: Slices,
 }
 
+/// The JSON fields of `MEMBERS` that are needed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -31,7 +33,7 @@ struct Fields {
     lacks: Slices,
 }
 
-/// Reads a small file with a checksum; `None` if it does not exist. The error names the file.
+/// Reads a checksummed JSON file. Returns `None` if it does not exist. The error names the file.
 pub(super) fn read_sealed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
     let named = |why: String| format!("{}: {why}", path.display());
     let bytes = early::read_small(path).map_err(|error| named(error.to_string()))?;
@@ -40,7 +42,8 @@ pub(super) fn read_sealed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>,
 }
 
 impl MemberList {
-    /// `None`: the directory is that of a single node, or too old to record a list.
+    /// Reads `MEMBERS`. Returns `None` if the directory belongs to a standalone node, or is too old to record a member
+    /// list.
     pub(super) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
         let fields: Fields = read_sealed(&dir.join(members_file::FILE))?.unwrap_or_default();
         Ok(
@@ -53,20 +56,21 @@ impl MemberList {
         )
     }
 
-    /// The names of all members, sorted.
+    /// Returns the sorted names of all members.
     pub(super) fn names(&self) -> Vec<String> {
         let members = self.topology.members().iter();
         members.map(|member| member.name.clone()).collect()
     }
 
-    /// The members that have a zone, each with its zone.
+    /// Returns the (member, zone) pairs of the members that have a zone.
     pub(super) fn zones(&self) -> Vec<(String, String)> {
         let members = self.topology.members().iter();
         let zoned = members.filter(|member| !member.zone.is_empty());
         zoned.map(|it| (it.name.clone(), it.zone.clone())).collect()
     }
 
-    /// The list as settings can express it: a member that has replaced another one gets the tokens of its own name.
+    /// Returns the configuration as far as settings can express it. They cannot express inherited tokens, so a member
+    /// that has replaced another gets the tokens of its own name.
     pub(super) fn as_settings(&self) -> String {
         let fields = self.topology.fields();
         let end = fields.find(";places=").unwrap_or(fields.len());

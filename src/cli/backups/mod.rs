@@ -1,7 +1,7 @@
-//! Backups as files on this machine (docs/backup.md). This file recognises and verifies the copy of one member.
+//! Backups in the local file system (docs/backup.md). This file recognises and verifies the backup of one member.
 //!
-//! A copy is a data directory with a file `BACKUP`, which lists all of its other files but `NODE`. A set is a directory
-//! with one copy for each member of a cluster. `client::backup` downloads sets.
+//! A member's backup is a data directory with a file `BACKUP`, which lists all its other files except `NODE`. A backup
+//! set is a directory with one such backup for each member of a cluster. `client::backup` downloads sets.
 
 pub(super) mod coverage;
 mod member_list;
@@ -26,7 +26,8 @@ use crate::store::rescue::{self, Damage, Lost, Writes};
 /// A message names at most this many nested backups.
 const NESTED_SHOWN: usize = 3;
 
-/// Reads the `BACKUP` of a directory; `None` if it has none. The error says what is wrong with the file.
+/// Reads the file `BACKUP` of a directory. Returns `None` if there is none. The error describes what is wrong with the
+/// file.
 pub(super) fn label(dir: &Path) -> Result<Option<Label>, String> {
     let bytes = early::read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX);
     let Some(bytes) = bytes.map_err(|error| error.to_string())? else {
@@ -39,20 +40,20 @@ pub(super) fn label(dir: &Path) -> Result<Option<Label>, String> {
     }
 }
 
-/// Whether a path is relative, stays below its directory, and consists of the characters that backups use.
+/// True if `path` is relative, cannot escape its directory, and has only the characters that backups use.
 fn is_plain_path(path: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     path.split('/')
         .all(|part| !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain))
 }
 
-/// Whether a directory is a backup on which no node was started, so that its `BACKUP` still describes its files.
+/// True if `dir` is a backup on which no node has started, so that `BACKUP` still describes its files.
 pub(super) fn is_unused(dir: &Path) -> bool {
     let has = |name: &str| tree::exists(&dir.join(name));
     has(LABEL) && !has("LOCK") && !has("node.log") && !has(&format!("{}/wal", shard_dir(0)))
 }
 
-/// The sorted names of the backups and sets one level below `dir`.
+/// Returns the sorted names of the backups and backup sets that are direct subdirectories of `dir`.
 fn nested(dir: &Path) -> Vec<String> {
     let mut names = early::list(dir).unwrap_or_default();
     names.retain(|name| {
@@ -63,7 +64,7 @@ fn nested(dir: &Path) -> Vec<String> {
     names
 }
 
-/// A clause that names the backups one level below `dir`, if there are any.
+/// Returns a clause for a message that names the backups directly within `dir`, if there are any.
 pub(super) fn describe_nested(dir: &Path) -> Option<String> {
     let names = nested(dir);
     let path = |name: &String| dir.join(name).display().to_string();
@@ -80,7 +81,8 @@ pub(super) fn describe_nested(dir: &Path) -> Option<String> {
     }
 }
 
-/// Reports the backups inside a backup. `cp -a` puts a new backup there when its target exists, and the old one stays.
+/// Reports backups that are nested in a backup. If its target exists, `cp -a` copies a new backup into the old one
+/// instead of replacing it.
 pub(super) fn nested_as_damage(dir: &Path) -> Vec<Damage> {
     let damage = |name: String| Damage {
         why: format!(
@@ -94,7 +96,8 @@ pub(super) fn nested_as_damage(dir: &Path) -> Vec<Damage> {
     nested(dir).into_iter().map(damage).collect()
 }
 
-/// The damage of a missing copy, of which nobody knows what it held.
+/// Returns the finding for a member's backup that is missing from a set. Its content is unknown, so all writes count as
+/// lost.
 pub(super) fn lost_file(path: &str, why: String) -> Damage {
     let lost = Lost::Writes(Writes {
         first: 1,
@@ -110,8 +113,8 @@ pub(super) fn lost_file(path: &str, why: String) -> Damage {
     }
 }
 
-/// Compares the files of an unused backup with the list in its `BACKUP`. Which rows are lost with a file of a shard is
-/// reported by `rescue::check`.
+/// Compares the files of an unused backup with the list in its `BACKUP`. The rows that are lost with a shard's file are
+/// reported separately, by `rescue::check`.
 pub(super) fn check_listed_files(dir: &Path) -> Vec<Damage> {
     let damage = |path: &str, why: String| Damage {
         file: path.into(),
@@ -148,13 +151,13 @@ fn check_listed_file(dir: &Path, path: &str, listed_bytes: u64) -> Result<(), St
     if path.contains('/') {
         return Ok(());
     }
-    // Every file beside `shards/` is a line with a checksum.
+    // Every file outside `shards/` is one line of JSON with a checksum.
     let content = early::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
     let decoded = sealed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
     decoded.map(drop).map_err(|bad| bad.to_string())
 }
 
-/// Reads every file of a copy, and returns its first damage in words.
+/// Reads every file of a member's backup, and describes the first corruption found, if any.
 pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
     let stopped = Stopped::open(dir)?;
     let listed = check_listed_files(dir);
@@ -175,7 +178,7 @@ pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
     })
 }
 
-/// Turns the error of an operation on `path` into exit code 3.
+/// Returns a function that converts an I/O error on `path` into an error with exit code 3.
 pub(super) fn io_failure(path: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| {
         let hint = linux::remedy(error.kind());

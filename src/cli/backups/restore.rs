@@ -1,7 +1,7 @@
-//! `kvstore restore DIR DATA_DIR`: verifies the copy of one member in a backup, and makes a data directory of it.
+//! `kvstore restore DIR DATA_DIR`: verifies the backup of one member, and creates a data directory from it.
 //!
-//! DATA_DIR may be a mount point, so it is filled in place. A marker that every version refuses comes first and `NODE`
-//! comes last, so that an interrupted restore never starts as a node.
+//! DATA_DIR may be a mount point, so it is filled in place instead of being renamed. A marker that every version
+//! rejects is written first and `NODE` last, so that no node starts on an interrupted restore.
 //!
 //! Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed.
 
@@ -28,18 +28,19 @@ use crate::rt::{early, linux, tree};
 use crate::store::format::shard_dir;
 
 const USAGE: &str = "kvstore restore [-member NAME] [-q] DIR DATA_DIR\n\n\
-    Verifies one member's copy in a backup, puts it in place, and prints the command that starts the node.\n\n\
-    \x20 DIR           what kvstore backup -to has written, or the backup of one node; nothing in it is changed\n\
+    Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.\n\n\
+    \x20 DIR           the output of kvstore backup -to, or the backup of one node; it is not changed\n\
     \x20 DATA_DIR      a new or empty directory\n\
-    \x20 -member NAME  the member, as host:port; needed if the backup has several\n\
+    \x20 -member NAME  the member to restore, as host:port; required if the backup has several\n\
     \x20 -q            print only the command\n\n\
     Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed";
 
 const HELP_HINT: &str = "kvstore restore -help";
 
-/// Entries of DATA_DIR that hold no data: those of a new volume, and those of a start that was refused.
+/// The entries of DATA_DIR that hold no data: those of a new volume, and those left by a failed start.
 const HARMLESS: [&str; 3] = [LOST_AND_FOUND, "LOCK", "node.log"];
 
+/// The parsed arguments of `kvstore restore`.
 struct Request {
     dir: PathBuf,
     data_dir: PathBuf,
@@ -47,15 +48,15 @@ struct Request {
     quiet: bool,
 }
 
-/// The copy that is restored.
+/// The member's backup that is to be restored.
 struct Source {
     dir: PathBuf,
     label: Label,
-    /// Its entry in the set, if it is part of one.
+    /// Its entry in `BACKUPSET`, if it is part of a set.
     entry: Option<MemberCopy>,
 }
 
-/// Runs `kvstore restore` with the arguments after that word.
+/// Runs `kvstore restore` with the arguments that follow the subcommand.
 pub(in crate::cli) fn restore(
     argv: &[String],
     out: &mut dyn Write,
@@ -138,7 +139,7 @@ impl Request {
         }
     }
 
-    /// Whether `-member` is absent, or names this member as in `-peers` or as a URL.
+    /// True if `-member` is absent or names `member`, either as `host:port` or as a URL.
     fn accepts(&self, member: Option<&str>) -> bool {
         self.member.as_ref().is_none_or(|wanted| {
             let authority = wanted.rsplit("//").next().unwrap_or(wanted);
@@ -154,7 +155,7 @@ fn damaged(dir: &Path, place: &str) -> StartError {
     )
 }
 
-/// Finds the copy that the request names.
+/// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
 fn choose(request: &Request) -> Result<Source, StartError> {
     let entry = match BackupSet::read(&request.dir)? {
         Some(set) => Some(choose_in_set(request, &set)?),
@@ -196,11 +197,12 @@ fn choose(request: &Request) -> Result<Source, StartError> {
     Ok(Source { dir, label, entry })
 }
 
-/// Damage to the copies of other members is only warned of: each machine may have been given just its own copy.
+/// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each
+/// host may have been given only its own.
 fn choose_in_set(request: &Request, set: &BackupSet) -> Result<MemberCopy, StartError> {
     let dir = &request.dir;
     let (chosen, others): (Vec<_>, Vec<_>) = set.members.iter().partition(|copy| {
-        // A single node has no name but the address that it was reached at.
+        // A standalone node has no member name, so it is identified by the address from which it was backed up.
         let address = ring_name(split_scheme(&copy.url).1);
         request.accepts(copy.member.as_deref().or(Some(&address)))
             || request.member.as_ref() == Some(&copy.folder)
@@ -232,7 +234,7 @@ fn choose_in_set(request: &Request, set: &BackupSet) -> Result<MemberCopy, Start
     Ok(chosen.clone())
 }
 
-/// Returns what an interrupted restore has left in DATA_DIR, and refuses a directory with anything else.
+/// Returns the entries that an interrupted restore has left in DATA_DIR. Fails if the directory contains anything else.
 fn leftovers(data_dir: &Path) -> Result<Vec<String>, StartError> {
     let mut names = early::list(data_dir).map_err(io_failure(data_dir))?;
     names.retain(|name| !HARMLESS.contains(&&**name));
@@ -302,7 +304,8 @@ fn install(
     })
 }
 
-/// Removes the files of an interrupted restore, except for its marker. Files with other names may be the operator's.
+/// Removes the files of an interrupted restore, except for its marker. Files with other names are kept, because they
+/// may belong to the operator.
 fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     let shards = dir.join("shards");
     for path in early::list(&shards)?.iter().map(|name| shards.join(name)) {
@@ -310,7 +313,7 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
             tree::remove(&path)?;
         }
     }
-    // `copy_files` writes BACKUP first, so it lists whatever else was written.
+    // `copy_files` writes `BACKUP` first, so that file lists everything else that may have been written.
     let listed = label(dir)
         .ok()
         .flatten()

@@ -1,4 +1,5 @@
-//! The file `BACKUPSET`, which makes a directory the complete backup of a cluster: it names the copy of each member.
+//! The file `BACKUPSET`, which lists the backup of each member, and marks a directory as the complete backup of a
+//! cluster.
 
 use std::path::Path;
 
@@ -11,27 +12,28 @@ use crate::node::backups::Replication;
 use crate::rt::early;
 
 pub(super) const FILE: &str = "BACKUPSET";
-/// The newest format of the file.
+/// The newest format version of the file.
 const FORMAT: u32 = 1;
 
+/// The content of `BACKUPSET`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::cli) struct BackupSet {
     format: u32,
     pub members: Vec<MemberCopy>,
 }
 
-/// The copy of one member.
+/// The backup of one member within a set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::cli) struct MemberCopy {
-    /// The member's name; `None` for a single node.
+    /// The member's name, or `None` for a standalone node.
     pub member: Option<String>,
-    /// The directory of the copy, below the set.
+    /// The subdirectory of the set that holds the backup.
     pub folder: String,
-    /// The name of the backup on the node, which tells it from the copies of other sets.
+    /// The name of the backup on the node, which distinguishes it from the member's backups in other sets.
     pub backup: String,
-    /// Where it was downloaded from.
+    /// The URL from which the backup was downloaded.
     pub url: String,
-    /// What the node reported. Before 0.9.0 a node does not record it in `BACKUP`.
+    /// N, W and R as the node reported them. Nodes before 0.9.0 do not record them in `BACKUP`.
     pub replication: Option<Replication>,
 }
 
@@ -43,7 +45,7 @@ impl BackupSet {
         }
     }
 
-    /// `None`: the directory is no set.
+    /// Reads the `BACKUPSET` in `dir`. Returns `None` if there is none.
     pub(in crate::cli) fn read(dir: &Path) -> Result<Option<BackupSet>, StartError> {
         let path = dir.join(FILE);
         if !crate::rt::tree::exists(&path) {
@@ -72,7 +74,7 @@ impl BackupSet {
 }
 
 impl MemberCopy {
-    /// A name for the folder of a member that none of `others` has, and that every file system accepts.
+    /// Returns a directory name for a member that is valid on every file system and is not used by any of `others`.
     pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberCopy]) -> String {
         let plain = |c: char| match c.is_ascii_alphanumeric() || ".-".contains(c) {
             true => c,
@@ -90,7 +92,7 @@ impl MemberCopy {
         self.member.as_deref().unwrap_or("the node")
     }
 
-    /// Why the folder in the set `dir` is not this copy.
+    /// Checks that the subdirectory of the set `dir` holds this backup. Returns the reason if it does not.
     pub(in crate::cli) fn mismatch(&self, dir: &Path) -> Option<String> {
         let name = self.name();
         match label(&dir.join(&self.folder)) {

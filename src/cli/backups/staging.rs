@@ -1,7 +1,7 @@
-//! The directory in which a set is assembled, and the rotation of finished sets.
+//! The staging directory in which a backup set is assembled, and the rotation of completed sets.
 //!
-//! A set gets its name by a rename once it is verified and durable, and loses its name before it is removed. Until
-//! then and from then on it is a hidden sibling, which the next run removes if no process has its lock.
+//! A set is renamed to its final name once it is verified and durable, and is renamed back to a hidden name before it
+//! is deleted. A later run removes any hidden directory whose lock no process holds.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,18 @@ const HIDDEN_PREFIX: &str = ".kvstore-incomplete-";
 /// The symbolic link to the newest set of a rotation.
 const LATEST: &str = "latest";
 
-/// A hidden directory that is removed when this is dropped, unless it was published.
+/// A hidden staging directory, which is removed on drop unless it has been published.
 pub(in crate::cli) struct Staging {
     parent: PathBuf,
     hidden: PathBuf,
     target: PathBuf,
-    /// `None` on a file system without locks, where nothing is taken for abandoned either.
+    /// The lock on the directory. It is `None` on a file system without locks, where no directory is treated as
+    /// abandoned either.
     _claim: Option<tree::Claim>,
 }
 
 impl Staging {
-    /// Prepares the directory `dir`, which must not exist.
+    /// Creates a staging directory for the target `dir`, which must not exist.
     pub(in crate::cli) fn begin(dir: &Path) -> Result<Staging, StartError> {
         let (Some(parent), Some(target), false) =
             (dir.parent(), dir.file_name(), tree::exists(dir))
@@ -53,7 +54,7 @@ impl Staging {
         self.parent.join(&self.hidden)
     }
 
-    /// Gives the directory its name. Its content must be durable.
+    /// Renames the directory to its final name. Its content must already be durable.
     pub(in crate::cli) fn publish(self) -> io::Result<()> {
         tree::rename_in(&self.parent, &self.hidden, &self.target)
     }
@@ -61,7 +62,7 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // What cannot be removed now is removed by the next run.
+        // If the removal fails, the next run repeats it.
         tree::remove(&self.path()).unwrap_or_default();
     }
 }
@@ -70,7 +71,7 @@ fn hidden_name() -> PathBuf {
     format!("{HIDDEN_PREFIX}{:016x}", random_u64()).into()
 }
 
-/// Removes what killed runs have left in `parent`. A failure only wastes space.
+/// Removes the staging directories that killed runs have left in `parent`. A failure only wastes space.
 fn remove_abandoned(parent: &Path) {
     let names = early::list(parent).unwrap_or_default();
     for name in names.iter().filter(|name| name.starts_with(HIDDEN_PREFIX)) {
@@ -80,7 +81,7 @@ fn remove_abandoned(parent: &Path) {
     }
 }
 
-/// A name that sorts by time: `2026-12-26T031500.123Z`.
+/// Returns a directory name that sorts by time, such as `2026-12-26T031500.123Z`.
 pub(in crate::cli) fn dated_name(wall_ms: u64) -> String {
     time(wall_ms).replace(':', "")
 }
@@ -90,7 +91,7 @@ fn is_dated(name: &str) -> bool {
     shape(name) == shape(&dated_name(0))
 }
 
-/// The names of the complete dated sets in `parent`, oldest first.
+/// Returns the names of the complete dated sets in `parent`, oldest first.
 fn dated_sets(parent: &Path) -> Result<Vec<String>, StartError> {
     let mut names = early::list(parent).map_err(io_failure(parent))?;
     names.retain(|name| is_dated(name) && tree::exists(&parent.join(name).join(set::FILE)));
@@ -98,7 +99,8 @@ fn dated_sets(parent: &Path) -> Result<Vec<String>, StartError> {
     Ok(names)
 }
 
-/// Points the link `latest` at the newest set in `parent`. That may be the set of a later run which ended earlier.
+/// Points the link `latest` at the newest set in `parent`. That may be the set of a run that started later and finished
+/// earlier.
 pub(in crate::cli) fn mark_latest(parent: &Path) -> Result<(), StartError> {
     match dated_sets(parent)?.last() {
         Some(name) => tree::point(parent, LATEST, name).map_err(io_failure(&parent.join(LATEST))),
@@ -106,16 +108,16 @@ pub(in crate::cli) fn mark_latest(parent: &Path) -> Result<(), StartError> {
     }
 }
 
-/// Whether a node has been started on a member's folder of this set, which has thereby become a data directory.
+/// True if a node has been started on a member's backup in this set, which has thereby become a data directory.
 fn is_in_use(set: &Path) -> bool {
     let folders = early::list(set).unwrap_or_default();
     let mut folders = folders.iter().map(|name| set.join(name));
     folders.any(|folder| tree::exists(&folder.join(LABEL)) && !is_unused(&folder))
 }
 
-/// Removes the oldest dated sets in `parent` until `keep` are left up to `own`, the set of this run. Later sets, which
-/// overlapping runs have made, stay. So do sets that a node has run on, of which `warn` is told. Returns the removed
-/// paths.
+/// Removes the oldest dated sets in `parent`, so that `keep` remain up to and including `own`, the set of this run.
+/// Newer sets from overlapping runs are kept. Sets on which a node has run are kept too, and reported to `warn`.
+/// Returns the removed paths.
 pub(in crate::cli) fn rotate(
     parent: &Path,
     own: &str,
@@ -150,7 +152,7 @@ pub(in crate::cli) fn rotate(
 mod tests {
     use super::*;
 
-    /// Makes sets of one member for these days, and returns their names.
+    /// Creates a set with one member for each of these days, and returns their names.
     fn make_sets<const N: usize>(parent: &Path, days: [u64; N]) -> [String; N] {
         days.map(|day| {
             let name = dated_name(day * 86_400_000);

@@ -1,5 +1,5 @@
-//! What a start does about backups: it refuses to create an empty store around one, and gives a restored member the
-//! configuration that its cluster had decided (docs/decisions/0023-backup.md).
+//! Handles backups at node startup. It refuses to create an empty store in a directory that contains a backup, and
+//! gives a restored member the configuration that its cluster had chosen (docs/decisions/0023-backup.md).
 
 use std::path::{Path, PathBuf};
 
@@ -15,11 +15,11 @@ use crate::rt::{early, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
 
-/// Checks the data directory, and adjusts the settings to it. Returns warnings for the log.
+/// Checks the data directory for backups, and adjusts the settings if it was restored. Returns warnings for the log.
 pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, StartError> {
     let dir = PathBuf::from(&settings.dir);
     let nested = check_nested(&dir)?;
-    // The node itself reports a damaged MEMBERS.
+    // A corrupt `MEMBERS` is reported later, when the node opens it.
     let restored = match MemberList::read(&dir) {
         Ok(Some(list)) if !settings.reform => restore_settings(settings, &dir, &list)?,
         _ => None,
@@ -27,7 +27,7 @@ pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, St
     Ok(nested.into_iter().chain(restored).collect())
 }
 
-/// Refuses a new directory that has a backup inside, and warns of one inside a directory with data.
+/// Rejects a new data directory that contains a backup. If the directory already has data, returns a warning instead.
 fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
     let Some(nested) = describe_nested(dir) else {
         return Ok(None);
@@ -49,7 +49,8 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
     ))
 }
 
-/// Replaces the settings by what the cluster of a restored directory had decided. Returns a warning if they differed.
+/// Overrides the settings with the configuration that the cluster of a restored directory had chosen. Returns a warning
+/// if the two differ.
 fn restore_settings(
     settings: &mut Settings,
     dir: &Path,
@@ -59,7 +60,7 @@ fn restore_settings(
         let hint = "remove it, and start with the members, N, W, R, zones and virtual nodes of the other members";
         StartError::new(why, hint)
     })?;
-    // MEMBERS has the list of the last start, so another list there means that -reform has ended the restored one.
+    // `MEMBERS` holds the configuration of the last start. If that differs, `-reform` has superseded the restored one.
     let saved = saved.filter(|saved| saved.topology == list.as_settings());
     if saved.is_none() && !list.is_decided && !is_unused(dir) {
         return Ok(None);
@@ -78,8 +79,8 @@ fn restore_settings(
             _ => {
                 return Err(StartError::new(
                     format!("{OTHER_MEMBERS}: {}", list.names().join(",")),
-                    "start it with -peers naming those; or with -reform, at other addresses or to do without the keys \
-                     of who is left out",
+                    "start it with -peers naming those; or with -reform, to use other addresses or to give up the \
+                     keys that only omitted members have",
                 ));
             }
         }
@@ -95,9 +96,9 @@ fn restore_settings(
     }))
 }
 
-/// The sorted names of the members that the settings describe, and this node's own name.
+/// Returns the sorted names of the members that the settings describe, and the name of this node.
 fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
-    // The settings that are left out here are checked against the final list of members.
+    // The checks that are disabled here run later, against the final member list.
     let relaxed = Settings {
         insecure_no_auth: true,
         sources: Default::default(),
@@ -114,7 +115,7 @@ fn flags_win(list: &MemberList) -> String {
     format!("the flags count, although the backup was made with another configuration: {recorded}")
 }
 
-/// Whether the settings have the N, zones and virtual nodes of the list.
+/// True if the settings have the same N, zones and virtual nodes as `list`.
 fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
     let members = list.topology.members().len();
     let zone =
@@ -126,7 +127,8 @@ fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
         && zones == list.zones()
 }
 
-/// Writes `RESTORED` for a backup that was copied into place, because its first start overwrites `MEMBERS`.
+/// Writes `RESTORED` for a backup that was copied into place without `kvstore restore`. This is needed because the
+/// first start overwrites `MEMBERS`.
 fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     let label = label(dir).ok().flatten();
     let restored = Restored::new(list.as_settings(), label.and_then(|it| it.replication));
@@ -140,14 +142,14 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     Ok(restored)
 }
 
-/// Sets N, zones and virtual nodes. W and R follow N as they do when a running cluster changes it; if neither is set,
-/// they are those of the backup.
+/// Applies the recorded N, zones and virtual nodes. If neither W nor R is set, they are taken from the backup.
+/// Otherwise they are adjusted to N in the same way as when a running cluster changes N.
 fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
     let (flags_n, copies) = (settings.replication_factor as u16, topology.copies() as u16);
     let n = match recorded {
         Some(recorded) => recorded.n,
-        // The list records only the number of copies, which the number of members limits.
+        // The member list records only the effective N, which is capped at the number of members.
         None if topology.copies() == topology.members().len() => flags_n.max(copies),
         None => copies,
     };
@@ -160,7 +162,7 @@ fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replicatio
         _ => quorums(given, flags_n, n),
     };
     (settings.write_quorum, settings.read_quorum) = (w.into(), r.into());
-    // Like the defaults, these quorums are lowered instead of refused while there are too few members.
+    // Treat these quorums like defaults, so that they are lowered instead of rejected while there are too few members.
     settings.sources.retain(|name, _| !QUORUMS.contains(name));
     settings.replication_factor = n.into();
     settings.virtual_nodes = topology.virtual_nodes();

@@ -1,18 +1,18 @@
-//! Pure. The shell command that starts a node on a restored directory.
+//! Pure. Builds the shell command that starts a node on a restored directory.
 
 use super::member_list::MemberList;
 use crate::node::backups::Replication;
 
-/// The command for a single node. `url`: where the backup was downloaded from, if that is known.
+/// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
 pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> String {
     let port = url.and_then(|url| Some(url.rsplit_once(':')?.1));
-    // These two are the ports of a proxy.
+    // Ports 80 and 443 belong to a proxy, not to the node.
     let port = port.filter(|port| !["80", "443"].contains(port));
     let port = port.into_iter().flat_map(|port| ["-port", port]);
     quoted_line([program].into_iter().chain(port).chain(["-dir", dir]))
 }
 
-/// The command for a member of a cluster.
+/// Returns the command for a member of a cluster.
 pub(super) fn for_member(
     program: &str,
     dir: &str,
@@ -26,7 +26,7 @@ pub(super) fn for_member(
             format!("CLUSTER_WRITE_QUORUM={w}"),
             format!("CLUSTER_READ_QUORUM={r}"),
         ]),
-        // The start restores N itself, and derives W and R from the N among the operator's settings.
+        // The node restores N itself at startup, and derives W and R from the N in the operator's settings.
         None if list.is_decided => {}
         None => settings.push(format!(
             "CLUSTER_REPLICATION_FACTOR={}",
@@ -60,7 +60,8 @@ pub(super) fn for_member(
         "-peers",
         &peers,
     ]);
-    // Only a cluster that may grow can have one member, or fewer than a quorum.
+    // A cluster with one member, or with fewer members than a quorum, is valid only if it may grow, which `-join`
+    // declares.
     let needed = replication.map_or(0, |it| it.w.max(it.r)).max(2);
     if names.len() < usize::from(needed) {
         words.push("-join");
@@ -68,7 +69,7 @@ pub(super) fn for_member(
     quoted_line(words)
 }
 
-/// Joins words so that a POSIX shell splits them into the same words again.
+/// Joins `words` into a command line, quoted so that a POSIX shell splits it into the same words.
 fn quoted_line<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=+@".contains(c);
     let quoted = |word: &str| match !word.is_empty() && word.chars().all(is_plain) {

@@ -1,6 +1,6 @@
-//! Unpacks the tar archive that a node sends (`node::tar`), piece by piece.
+//! Incrementally unpacks the tar archive of a backup that a node sends (`node::tar`).
 //!
-//! Only what a node writes is accepted: regular files with plain relative paths, each once, and the end marker.
+//! Only what a node writes is accepted: regular files with unique, plain relative paths, followed by the end marker.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
@@ -13,11 +13,12 @@ const BLOCK_BYTES: usize = 512;
 /// The number of zero blocks that end an archive.
 const END_BLOCKS: usize = 2;
 
+/// Writes the files of a tar stream to a directory as the bytes arrive.
 pub(in crate::cli) struct Unpacker<'a> {
     dir: &'a Path,
-    /// The part of the next header that has arrived.
+    /// The bytes of the next header that have arrived so far.
     header: Vec<u8>,
-    /// The file that is being written, and the number of its bytes that are still to come.
+    /// The file that is being written, and the number of bytes that it still lacks.
     file: Option<(Box<dyn Write>, u64)>,
     padding_left: u64,
     zero_blocks: usize,
@@ -36,7 +37,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// Takes the next bytes of the archive. `InvalidData`: it is not what a node sends.
+    /// Processes the next bytes of the archive. Fails with `InvalidData` if they are not what a node sends.
     pub(in crate::cli) fn feed(&mut self, mut input: &[u8]) -> io::Result<()> {
         while !input.is_empty() {
             let mut take = |most: u64| {
@@ -78,7 +79,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Checks that the archive has ended, and had exactly the files of a backup. Then makes them durable.
+    /// Checks that the archive is complete and held exactly the files of a backup, and then makes these durable.
     pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
         if self.zero_blocks < END_BLOCKS {
             return Err(invalid("the archive is cut off"));
@@ -98,7 +99,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// The path and the length of a regular file.
+/// Parses the tar header of a regular file, and returns its path and length.
 fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
     let text = |field: &[u8]| {
         let end = field.iter().position(|byte| *byte == 0);

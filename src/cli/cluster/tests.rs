@@ -1,4 +1,4 @@
-//! Settings of members, quorums and exposure, and what is said about wrong ones.
+//! Tests of the validation of members, quorums and authentication, and of the error messages.
 
 use super::*;
 
@@ -41,7 +41,7 @@ fn alone_defaults_are_capped_to_one_copy() {
     }
 }
 
-/// The original's three commands, and the same with the node itself in the list.
+/// Covers the three startup commands of the original implementation, also with the node itself in the list.
 #[test]
 fn members_are_the_peers_and_oneself_however_they_are_listed() {
     let want = ["localhost:8081", "localhost:8082", "localhost:8083"];
@@ -124,7 +124,7 @@ fn a_quorum_nobody_can_form_is_refused_when_asked_for() {
     );
 }
 
-/// Each of them on its own, from the variable to the cluster that is run.
+/// Each of N, W and R must reach the cluster configuration independently of the others.
 #[test]
 fn n_w_and_r_are_those_of_the_environment() {
     for (n, w, r) in [
@@ -214,7 +214,7 @@ fn zones_are_of_members_and_part_of_what_members_agree_on() {
         assert!(refused.error.contains("CLUSTER_ZONES"), "{refused:?}");
         assert!(refused.error.contains(told), "{refused:?}");
     }
-    // A node alone has no use for them, but a wrong name is still a mistake.
+    // A standalone node does not use zones, but an unknown member is still an error.
     assert!(with(|s| s.zones = vec![("other:1".into(), "a".into())]).is_err());
 }
 
@@ -247,7 +247,7 @@ fn few_virtual_nodes_are_commented_upon() {
     assert!(three.notes.is_empty());
 }
 
-/// Every combination of an open address, a token, a secret, other members and `-insecure-no-auth`.
+/// Covers every combination of a non-loopback address, a token, a secret, other members and `-insecure-no-auth`.
 #[test]
 fn nobody_is_let_in_by_oversight() {
     let refused = |open: bool, token: bool, secret: bool, members: bool, loud: bool| {

@@ -1,12 +1,13 @@
-//! Writes the new data directory, in an order that makes an interruption safe.
+//! Writes the resharded data directory, in an order that makes an interruption safe.
 //!
-//! ```text
-//!  OUT/shards/incomplete ─▶ hints ─▶ tables ─▶ manifests ─▶ small files ─▶ DIR/RESHARDED ─▶ OUT/NODE.bak, OUT/NODE
-//!  └──────────────────────────── no node starts on OUT ───────────────────────────────────┘
-//!                                                                          └─ no node starts on DIR ─────────────▶
-//! ```
+//! 1. `OUT/shards/incomplete`, which prevents a start on OUT until step 5.
+//! 2. The hints, the tables and the manifests.
+//! 3. The metadata files, except for `NODE`.
+//! 4. `DIR/RESHARDED`, which prevents a start on DIR from then on.
+//! 5. `OUT/NODE.bak` and `OUT/NODE`.
 //!
-//! Each step is durable before the next begins, so there is no moment at which both directories can be started.
+//! Each step is durable before the next begins, so a node can never start on both directories, unless step 4 fails or
+//! is skipped (see [`Copied`] and [`Plan`]).
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -29,35 +30,39 @@ use crate::store::rescue::Tree;
 use crate::store::rescue::reshard::{NewShard, OldShards, Report};
 use crate::store::unreadable::Unreadable;
 
-/// The small files that say nothing about shards. `CLOCK` has the counter by which other members detect a rollback: OUT
-/// continues it, so they refuse DIR once they have heard OUT.
+/// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
+/// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
+/// they have been in contact with OUT.
 pub(super) const UNCHANGED_FILES: [&str; 5] =
     ["MEMBERS", "CLOCK", purge_file::FILE, LABEL, RESTORED];
 
-/// What is to be copied, and where.
+/// The source, target and shard count of a reshard.
 #[derive(Clone)]
 pub(super) struct Plan {
     pub(super) dir: PathBuf,
     pub(super) out: PathBuf,
-    /// That of `dir`.
+    /// The identity of `dir`.
     pub(super) identity: Identity,
     /// The number of shards of `out`.
     pub(super) shards: u16,
-    /// The content of `RESHARDED`; `None`: `dir` gets no such file.
+    /// The content of `RESHARDED`, or `None` if `dir` gets no such file.
     pub(super) marker: Option<String>,
 }
 
+/// The result of a successful reshard.
 #[derive(Debug, Default)]
 pub(super) struct Copied {
-    /// Keys, deleted ones included.
+    /// The number of rows copied, including tombstones.
     pub(super) rows: u64,
     pub(super) hints: u64,
-    /// Why `RESHARDED` could not be written. The old directory may be on a disk that is full or read-only.
+    /// The error, if `RESHARDED` could not be written. That is tolerated, because the old directory may be on a full or
+    /// read-only disk.
     pub(super) marker_error: Option<Unreadable>,
 }
 
 impl Plan {
-    /// A new shard that is always created. `below`: where its `shards/` lies in OUT.
+    /// Describes a new shard, which is created even if it stays empty. `below` is the path within OUT that contains its
+    /// `shards/` directory.
     pub(super) fn new_shard(&self, shard: u16, below: PathBuf) -> NewShard {
         let (dir, node) = (self.out.clone(), self.identity.node_uuid);
         let owner = Owner { node, shard };
@@ -70,12 +75,13 @@ impl Plan {
     }
 }
 
-/// The folder in OUT for temporary tables of the data.
+/// Returns the path, relative to OUT, of the temporary tables for the data.
 pub(super) fn data_scratch() -> PathBuf {
     Path::new(INCOMPLETE).join("data")
 }
 
-/// Makes the copy. `progress` gets the rows and bytes copied since its last call, and how far the work is.
+/// Writes the new directory. `progress` receives the rows and bytes copied since its last call, and a description of
+/// the current stage.
 pub(super) async fn copy(
     rt: &Rt,
     plan: &Plan,
@@ -127,7 +133,7 @@ pub(super) async fn copy(
     for name in ["NODE.bak", "NODE"] {
         replace(rt, &plan.out.join(name), &node_file).await?;
     }
-    // These folders are empty, and mean nothing beside a NODE, so a failure to remove them is harmless.
+    // These directories are empty, and are ignored once `NODE` exists, so a failure to remove them is harmless.
     for folder in scratch.iter().chain([&incomplete]) {
         rt.remove_dir(folder).await.ok();
     }
@@ -138,7 +144,7 @@ async fn replace(rt: &Rt, path: &Path, bytes: &[u8]) -> Result<(), Unreadable> {
     rt.replace(path, bytes).await.map_err(Unreadable::io(path))
 }
 
-/// Reads a small file; `None`: it does not exist.
+/// Reads a metadata file. Returns `None` if it does not exist.
 async fn read(rt: &Rt, path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
     match rt.read_whole(path).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -146,7 +152,7 @@ async fn read(rt: &Rt, path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
     }
 }
 
-/// The names and contents of the small files of OUT, except for NODE.
+/// Returns the names and contents of the metadata files of OUT, except for `NODE`.
 async fn small_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u8>)>, Unreadable> {
     let mut files = Vec::new();
     for name in UNCHANGED_FILES {
@@ -157,7 +163,7 @@ async fn small_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u8>)
         );
     }
     let path = plan.dir.join(epoch_file::FILE);
-    // This also refuses a directory that has voted and has lost the file.
+    // This also rejects a directory that has voted on a membership change and has lost the file.
     let mut epoch = Kept::open(rt, &plan.dir).await.map_err(|bad| Unreadable {
         io: bad.kind,
         ..Unreadable::corrupt(&path, 0, bad.why)
@@ -169,7 +175,7 @@ async fn small_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u8>)
     Ok(files)
 }
 
-/// The NODE of DIR with the new number of shards. Its format, identity and creation time stay.
+/// Returns the `NODE` of DIR with the new shard count. Its format, UUID and creation time are unchanged.
 async fn node_file(rt: &Rt, plan: &Plan) -> Result<Vec<u8>, Unreadable> {
     let path = plan.dir.join("NODE");
     let bytes = rt.read_whole(&path).await.map_err(Unreadable::io(&path))?;

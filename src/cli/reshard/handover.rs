@@ -1,12 +1,12 @@
-//! Pure. Translates the progress of a membership change, which `EPOCH` records by shard, to the new shards.
+//! Pure. Maps the streaming progress of a membership change, which `EPOCH` records for each shard, to the new shards.
 
 use std::collections::BTreeMap;
 
 use crate::node::healing::repair::overlapping;
 use crate::node::stage::Progress;
 
-/// Each of the `to` new shards resumes at the smallest key that one of its sources, among `from` old shards, has
-/// reached. Some rows are then sent twice, which changes nothing.
+/// Maps the progress of `from` old shards to `to` new ones. A new shard resumes at the smallest key reached by any of
+/// the old shards that overlap it. Some rows are then sent twice, which is harmless.
 pub(super) fn remap(
     handed: &BTreeMap<u16, Progress>,
     from: u16,
@@ -20,7 +20,8 @@ pub(super) fn remap(
         let mut unfinished = Vec::new();
         for source in overlapping(shard, to, from) {
             let old = handed.get(&source).cloned().unwrap_or_default();
-            // The bytes are only reported as a sum, so each old shard counts towards its first new one.
+            // Only the sum of the bytes is reported, so each old shard's bytes go to the first new shard that it
+            // overlaps.
             if overlapping(source, from, to).start == shard {
                 bytes += old.bytes;
             }
@@ -67,7 +68,7 @@ mod tests {
         );
         let done = [progress("", 10, true), progress("", 0, true)];
         assert_eq!(remapped(3, 6)[..2], done);
-        // The fourth old shard has not begun.
+        // The fourth old shard has not started streaming.
         assert_eq!(remapped(4, 2)[1], progress("", 1, false));
         assert!(remap(&BTreeMap::new(), 3, 2).is_empty());
     }

@@ -1,10 +1,11 @@
 //! Plans the hint logs of the new shards (`node/healing/hint_row.rs` describes their rows).
 //!
-//! A hint goes to the shard of the client's key. The dirty slices of a member are one row in each log, and a new log gets
-//! the union of those of its sources.
+//! A hint goes to the shard of the client's key. Each hint log also has one row for each member that lists the member's
+//! dirty slices. A new log gets the union of these rows from the old logs that overlap it.
 //!
-//! In a log that has replaced a damaged one (`hints/1` and above), a member without such a row is taken to have lost its
-//! hints. A new log with such a source is therefore written to `hints/1`, and leaves out the same members.
+//! In a log that has replaced a corrupt one (`hints/1` and higher), a missing row means that the member's hints were
+//! lost. If such a log is among the sources of a new log, the new log is therefore written to `hints/1`, and omits the
+//! rows of the same members.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,15 +20,15 @@ use crate::store::rescue::Tree;
 use crate::store::rescue::reshard::{NewShard, OldShards};
 use crate::store::unreadable::Unreadable;
 
-/// Where a first hint log lies in the data directory,
+/// The location of the initial hint logs within the data directory.
 const FIRST_LOGS: &str = "hints";
-/// and one that has replaced it.
+/// The location of a hint log that has replaced a corrupt one.
 const REPLACEMENT_LOGS: &str = "hints/1";
 
-/// What one old log says about dirty slices.
+/// The dirty slices that one old hint log records.
 struct OldLog<'a> {
     tree: &'a Tree,
-    /// By the key of the row, which stands for a member.
+    /// The dirty slices by the key of their row, which identifies a member.
     dirty: BTreeMap<Vec<u8>, (Version, Slices)>,
 }
 
@@ -37,7 +38,8 @@ impl OldLog<'_> {
     }
 }
 
-/// Places hints by the client's key. Hints that were delivered are tombstones, and are dropped.
+/// Returns the hash of the client's key, which determines the new shard of a hint. Returns `None` for rows that are not
+/// copied: dirty-slice rows, and the tombstones of delivered hints.
 pub(super) fn placement(row: Row<'_>) -> Option<KeyHash> {
     let is_hint = row.entry.value().is_some() && !is_dirty_row(row.key);
     is_hint.then(|| KeyHash::of(client_key(row.key)))
@@ -48,7 +50,7 @@ fn is_dirty_row(key: &[u8]) -> bool {
         .is_some_and(|tag| key == section(u64::from_be_bytes(*tag), DIRTY))
 }
 
-/// Reads the old logs, whose folders are `trees`, and returns the new ones by shard number.
+/// Reads the old hint logs in `trees`, and returns the plans of the new ones, in shard order.
 pub(super) async fn new_shards(
     plan: &Plan,
     old: &OldShards,
@@ -99,7 +101,7 @@ fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, U
     }
     for (key, (version, slices)) in union {
         match replacements.iter().find(|log| !log.dirty.contains_key(key)) {
-            // One log cannot say both that hints were lost and that certain slices are dirty.
+            // One row cannot express both that hints were lost and that particular slices are dirty.
             Some(log) if !slices.is_empty() => {
                 let why = "hints were lost here, and the node has not yet recorded which rows to send \
                            instead; start it once and stop it";

@@ -1,5 +1,5 @@
-//! `kvstore reshard -shards N DIR OUT`: copies the data directory of a stopped node to one with N shards and the same
-//! identity (docs/reshard.md). This file is the command line; `copy` does the work.
+//! `kvstore reshard -shards N DIR OUT`: copies the data directory of a stopped node to a new one with N shards and the
+//! same identity (docs/reshard.md). This file handles the command line, and `copy` writes the new directory.
 //!
 //! Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed.
 
@@ -33,17 +33,17 @@ const USAGE: &str = "kvstore reshard -shards N [-q] DIR OUT\n\n\
     Copies a stopped node to a directory with another number of shards. OUT is the same node: start it\n\
     in place of DIR, with the same settings. Reshard a cluster one member at a time.\n\n\
     \x20 DIR         the data directory of a stopped node; its data stays as it is\n\
-    \x20 OUT         a new or empty directory outside DIR, with as much room as DIR takes\n\
-    \x20 -shards N   shards of OUT, 1 to 1024; as a rule the number of cores that will serve it\n\
+    \x20 OUT         a new or empty directory outside DIR, with as much free space as DIR uses\n\
+    \x20 -shards N   shard count of OUT, 1 to 1024; usually the number of cores that will serve it\n\
     \x20 -q          print no progress\n\n\
-    DIR must not serve again once OUT has. It gets a file RESHARDED, with which no node starts there.\n\
+    DIR must not serve again once OUT has. A file RESHARDED in DIR prevents a node from starting there.\n\
     Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed";
 
 const HELP_HINT: &str = "kvstore reshard -help";
 const DAMAGE_HINT: &str =
     "kvstore check names all damage; let the node repair it or run kvstore salvage, then reshard";
 
-/// Entries of a data directory that OUT has in its own form, or that hold nothing to keep.
+/// The entries of a data directory that are rewritten for OUT, or that hold nothing worth copying.
 const REPLACED: [&str; 8] = [
     "NODE",
     "NODE.bak",
@@ -55,7 +55,7 @@ const REPLACED: [&str; 8] = [
     LOST_AND_FOUND,
 ];
 
-/// The command line.
+/// The parsed arguments of `kvstore reshard`.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     dir: PathBuf,
@@ -64,7 +64,7 @@ struct Request {
     quiet: bool,
 }
 
-/// Runs `kvstore reshard` with the arguments after that word.
+/// Runs `kvstore reshard` with the arguments that follow the subcommand.
 pub(super) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, stdout) {
         return Ok(code);
@@ -131,7 +131,7 @@ fn parse(argv: &[String]) -> Result<Request, StartError> {
     })
 }
 
-/// The identity of a directory whose small files are all intact.
+/// Returns the identity of the directory, or an error if any of its metadata files is corrupt.
 fn intact_identity(stopped: &Stopped) -> Result<Identity, StartError> {
     let damage = stopped.damages.first().map(damage::place);
     match (stopped.identity, damage) {
@@ -157,8 +157,8 @@ fn io_failure(path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
     }
 }
 
-/// Creates `out` together with the folders for which every version refuses it. This comes before anything that waits
-/// for the disk, because a node would take an empty `out` for a new store.
+/// Creates `out` together with the subdirectories that make every version reject it as incomplete. This precedes all
+/// slow disk operations, because a node would treat an empty `out` as a new store.
 fn mark_incomplete(out: &Path) -> std::io::Result<()> {
     let scratch = std::path::absolute(out.join(copy::data_scratch()))?;
     let is_missing = |folder: &&Path| early::list(folder).is_ok_and(|names| names.is_empty());
@@ -168,14 +168,14 @@ fn mark_incomplete(out: &Path) -> std::io::Result<()> {
     parents.try_for_each(early::sync_dir)
 }
 
-/// Whether a directory with these entries is a backup that no node was started on. It may be restored any number of
-/// times, so it gets no marker.
+/// True if a directory with these entries is a backup on which no node has started. A backup may be restored any number
+/// of times, so it gets no `RESHARDED` marker.
 fn is_unused_backup(names: &[String]) -> bool {
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     has(LABEL) && !has("LOCK") && !has("node.log")
 }
 
-/// The content of `RESHARDED`. A refused start quotes its first line.
+/// Returns the content of `RESHARDED`. The error of a rejected start quotes its first line.
 fn marker_text(out: &Path, shards: u16) -> String {
     let out = std::path::absolute(out).unwrap_or_else(|_| out.to_owned());
     format!(
@@ -189,7 +189,7 @@ fn marker_text(out: &Path, shards: u16) -> String {
     )
 }
 
-/// Makes the copy on a core, with progress on standard error.
+/// Runs the copy on an offline runtime, and prints the progress to standard error.
 fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
     let shared = plan.clone();
     run(&plan.dir, Some(&plan.out), move |rt| {
@@ -211,7 +211,7 @@ fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
     })?
 }
 
-/// Whether an error means that bytes of `dir` are wrong or missing.
+/// True if `error` means that data in `dir` is corrupt or missing.
 fn is_damage(error: &Unreadable, dir: &Path) -> bool {
     let is_lost = matches!(
         error.io,
@@ -220,7 +220,7 @@ fn is_damage(error: &Unreadable, dir: &Path) -> bool {
     is_lost && error.file.starts_with(dir)
 }
 
-/// The lines that say what was done, and what the operator does next. `names`: the entries of DIR.
+/// Returns the lines that report the result and the operator's next step. `names` are the entries of DIR.
 fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
     let (dir, out) = (plan.dir.display(), plan.out.display());
     let mut lines = vec![format!(

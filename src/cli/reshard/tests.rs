@@ -1,5 +1,5 @@
-//! Resharding on a simulated disk: the stores and hint logs of a node find the same in OUT as in DIR, and no interruption
-//! leaves an OUT that is taken for complete.
+//! Tests of resharding on a simulated disk. The stores and hint logs must have the same content in OUT as in DIR, and
+//! an interruption must never leave an incomplete OUT that appears complete.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -63,14 +63,14 @@ async fn open_hints(rt: &Rt, dir: &str, shard: u16) -> (Rc<HintLog>, Vec<Pending
     opened.expect("the hint log opens")
 }
 
-/// One of a few keys of a shard, so that keys are overwritten.
+/// Returns a random key of `shard`, from a set small enough that keys get overwritten.
 fn key_of(shard: u16, shards: u16, rng: &mut Rng) -> Vec<u8> {
     let mut keys = std::iter::repeat_with(|| format!("k{}", rng.u16(..60 * shards)).into_bytes());
     let key = keys.find(|key| KeyHash::of(key).shard(shards) == shard);
     key.expect("the keys never end")
 }
 
-/// A value or a deletion, with or without fields. Versions come in any order, as they do at a replica.
+/// Returns a random value or tombstone, with or without row metadata. Versions are unordered, as they are at a replica.
 fn any_entry(rng: &mut Rng) -> OwnedEntry {
     let value = vec![rng.u8(..); rng.choice([0, 1, 40, 200, 5000]).expect("a length")];
     let state = match rng.u8(..4) {
@@ -88,7 +88,7 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
     fields.wrap(Version::at_ms(rng.u64(1..1_000_000)), state)
 }
 
-/// Writes rows and promises. The last ones are only in the log.
+/// Writes random rows and Paxos promises. The last ones are only in the write-ahead log.
 async fn fill_store(rt: &Rt, (shard, shards): (u16, u16), writes: u64, rng: &mut Rng) {
     let (store, shared) = open_store(rt, "/dir", shard).await;
     for ticket in 0..writes {
@@ -123,7 +123,7 @@ async fn fill_hints(rt: &Rt, (shard, shards): (u16, u16), rng: &mut Rng) {
     log.close().await;
 }
 
-/// A stopped node in `/dir`, with about so many writes in each shard.
+/// Creates the directory `/dir` of a stopped node, with up to `writes` writes in each shard.
 fn filled(seed: u64, shards: u16, writes: u64) -> World {
     let (world, mut rng) = (World::new(seed), Rng::with_seed(seed));
     let disk = world.disk(1);
@@ -146,20 +146,20 @@ fn filled(seed: u64, shards: u16, writes: u64) -> World {
     world
 }
 
-/// What a node finds in a directory.
+/// The data that a node finds in a directory.
 #[derive(Debug, Default)]
 struct Contents {
     rows: BTreeMap<Vec<u8>, OwnedEntry>,
     promises: BTreeMap<Box<[u8]>, Version>,
-    /// By member, key and version.
+    /// The hints, by member, key and version.
     hints: BTreeMap<(u16, Box<[u8]>, Version), OwnedEntry>,
-    /// By shard.
+    /// The newest version of each shard.
     newest: Vec<Version>,
-    /// By shard and member.
+    /// The state of hinted handoff, by shard and member.
     pending: Vec<Vec<Pending>>,
 }
 
-/// Opens a directory as a node does. Every key must be in the shard of its hash.
+/// Opens a directory as a node does, and asserts that every key is in the shard of its hash.
 fn contents(world: &World, dir: &str, shards: u16) -> Contents {
     let (rt, mut found) = (world.boot(1, 1).remove(0), Contents::default());
     world.run(&rt, async {
@@ -215,7 +215,7 @@ fn assert_same(old: &Contents, new: &Contents, case: &str) {
     let (from, to) = (old.newest.len() as u16, new.newest.len() as u16);
     for shard in 0..to {
         let sources = overlapping(shard, to, from).map(usize::from);
-        // An open promise above all rows of its shard stays with its own key.
+        // Only rows are compared: an open promise that is newer than all rows of its shard moves with its own key.
         let rows = old.rows.iter().filter(|(key, _)| {
             sources
                 .clone()
@@ -249,7 +249,7 @@ fn world_with(files: &Files, seed: u64) -> World {
     world
 }
 
-/// Reshards `/dir` to `/out`, and then cuts the power. `None`: the power was cut earlier.
+/// Reshards `/dir` to `/out`, and then simulates a power loss. Returns `None` if the power was lost before the end.
 fn reshard(world: &World, from: u16, to: u16) -> Option<Result<Copied, Unreadable>> {
     let plan = Plan {
         dir: "/dir".into(),
@@ -274,7 +274,7 @@ fn reshard_intact(world: &World, from: u16, to: u16) -> Copied {
         .expect("nothing is damaged")
 }
 
-/// 40 to 1 has more runs than one merge takes, and 1 to 40 more shards than one pass writes.
+/// Resharding 40 to 1 has more runs than one merge accepts, and 1 to 40 has more shards than one pass writes.
 #[test]
 fn rows_promises_hints_and_dirty_slices_are_kept_with_more_shards_and_with_fewer() {
     let counts = [
@@ -316,7 +316,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
     reshard_intact(&world, 2, 3);
     let (ops, mut rng) = (world.disk(1).ops(), Rng::with_seed(20));
     let mut complete = 0;
-    // Every one of the last operations, which decide, and a sample of the others.
+    // Test each of the last operations, which commit the result, and a sample of the others.
     let sample: Vec<u64> = (0..30).map(|_| rng.u64(..ops)).collect();
     for op in sample.into_iter().chain(ops - 20..ops) {
         let world = world_with(&before, op);
@@ -381,7 +381,7 @@ fn damage_to_any_kind_of_file_is_refused() {
     }
 }
 
-/// Shard 0 has replaced its hint log, and has recorded dirty slices since only for the first member.
+/// Shard 0 has replaced its hint log, and has since recorded dirty slices only for the first member.
 #[test]
 fn hints_that_were_lost_stay_known_as_lost() {
     for is_other_dirty in [false, true] {

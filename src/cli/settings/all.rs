@@ -1,30 +1,31 @@
-//! Pure. The successor of the released [`Settings`], which can get no new field.
+//! Pure. Extends [`Settings`] with newer settings. That struct is part of the released API, so adding a field to it
+//! would break struct literals.
 
 use std::ops::{Deref, DerefMut};
 
 use super::{BadValue, SETTINGS, Setting, Settings, Source};
 use crate::rt::linux::Backend;
 
-/// All settings of a node: the released ones, to which it dereferences, and those that came later.
+/// All settings of a node: the released [`Settings`], to which this type dereferences, and those added since.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cli) struct AllSettings {
     pub(in crate::cli) released: Settings,
-    /// `None`: io_uring where it works, and epoll elsewhere.
+    /// The I/O backend. `None` selects io_uring if it is available, and epoll otherwise.
     pub(in crate::cli) io_backend: Option<Backend>,
 }
 
 impl AllSettings {
-    /// Every setting at its default.
+    /// Returns the default settings.
     pub(in crate::cli) fn defaults() -> AllSettings {
         let mut settings = AllSettings::default();
         for row in SETTINGS.iter().filter(|row| !row.default.is_empty()) {
             (row.set)(&mut settings, row.default)
-                .expect("defaults are allowed values; a test says so");
+                .expect("every default is a valid value, as a test checks");
         }
         settings
     }
 
-    /// Sets one row from one source. Call in the order of rising precedence.
+    /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
     pub(in crate::cli) fn apply(
         &mut self,
         row: &Setting,
@@ -56,7 +57,8 @@ impl From<Settings> for AllSettings {
 }
 
 impl Settings {
-    /// Applies `change` to the released settings. Later settings are checked, but there is no place to keep them.
+    /// Runs `change` on these settings, wrapped in an [`AllSettings`]. Values of the newer settings are validated and
+    /// then discarded, because `Settings` has no field for them.
     pub(in crate::cli) fn update<T>(&mut self, change: impl FnOnce(&mut AllSettings) -> T) -> T {
         let mut all = AllSettings::from(std::mem::take(self));
         let result = change(&mut all);

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: defaults, and what each setting takes and refuses.
+//! Tests of the default settings, and of the values that each setting accepts and rejects.
 
 use super::*;
 
