@@ -1,4 +1,5 @@
-//! One shard on a simulated disk: what every later change must preserve. Crashes and faults are in `tests/sim`.
+//! Tests of one shard on a simulated disk, and their shared fixture. Systematic crash and fault tests are in
+//! `tests/sim`.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -44,7 +45,7 @@ fn options() -> Options {
     }
 }
 
-/// A world with a shard that was made and not opened yet.
+/// Creates a simulated world whose disk holds a new shard that has never been opened.
 fn world(seed: u64) -> World {
     let world = World::new(seed);
     let (path, bytes) = newborn(options().shard);
@@ -52,7 +53,7 @@ fn world(seed: u64) -> World {
     world
 }
 
-/// A store with its mailbox, and a clock of its own.
+/// A store under test, with its completion queue and a counter that serves as its clock.
 struct Shard {
     store: Rc<Store>,
     shared: Rc<Shared>,
@@ -80,7 +81,7 @@ impl Shard {
         }
     }
 
-    /// Writes a value of `bytes` bytes; waits for answers only while more than twenty writes are in flight.
+    /// Writes a value of `bytes` bytes. It waits for completions only while more than 20 writes are in flight.
     async fn pour(&mut self, key: &str, bytes: usize) -> Result<(), Refused> {
         self.hlc += 1;
         let version = Version {
@@ -97,7 +98,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Waits until at most `left` writes are in flight; none may have failed.
+    /// Waits until at most `left` writes are in flight, and asserts that none has failed.
     async fn settle(&mut self, left: usize) {
         let mut done = Vec::new();
         while self.in_flight > left {
@@ -109,7 +110,7 @@ impl Shard {
         }
     }
 
-    /// Writes one record and waits until it is answered.
+    /// Writes one record and waits until it is acknowledged. A value of `None` deletes the key.
     async fn write(&mut self, ops: &[(&str, Option<&str>)]) {
         let ops: Vec<Row<'_>> = ops
             .iter()
@@ -218,7 +219,7 @@ fn writes_survive_flush_compaction_and_reopening() {
                 to: Some(b"k019".as_slice().into()),
                 ..ScanRange::default()
             };
-            assert_eq!(shard.keys(range, 3).await.len(), 10, "both ends are inside");
+            assert_eq!(shard.keys(range, 3).await.len(), 10, "both bounds are inclusive");
             shard.store.close().await;
             let hlc = shard.hlc;
             drop(shard);
@@ -264,8 +265,9 @@ fn an_older_version_arriving_late_never_hides_a_newer_one() {
     });
 }
 
-/// The newest version of a key is in the memtable, in level 0 or below, a block of an older table is in the cache,
-/// and neither its bytes nor its length are the greatest: gets and scans must still return it.
+/// Gets and scans must return the newest version of a key, whether it is in the memtable, in level 0 or in a deeper
+/// level. This holds although a block of an older table is cached, and the newest value is neither the greatest nor the
+/// longest.
 #[test]
 fn what_was_overwritten_is_seen_by_nobody_at_any_age() {
     async fn shows(shard: &Shard, value: Option<&str>) {
@@ -343,12 +345,13 @@ fn tombstones_outlive_their_grace_only_while_something_lies_below() {
                         tombstones + table.meta().tombstones,
                     )
                 });
-        // The versions of this test date from 1970, so the grace period is over: the tombstone goes with its value.
+        // This test's versions date from 1970, so the grace period is over and the tombstone is purged with its value.
         assert_eq!((entries, tombstones), (1, 0));
         shard.store.close().await;
     });
 }
 
+/// A wait that is long enough for background jobs to finish.
 const LONG: Duration = Duration::from_secs(60);
 
 fn tables_on_disk(world: &World) -> u64 {
@@ -379,9 +382,9 @@ fn a_flush_does_not_wait_for_a_compaction() {
             assert_eq!(shard.store.stats().flushes, round);
         }
         shard.write(&[("a", Some("1"))]).await;
-        assert_eq!(shard.store.stats().compactions, 0, "it runs");
+        assert_eq!(shard.store.stats().compactions, 0, "the compaction is running");
         shard.store.flush().await;
-        assert_eq!(shard.store.stats().compactions, 0, "it still runs");
+        assert_eq!(shard.store.stats().compactions, 0, "the compaction is still running");
         assert_eq!(shard.store.stats().flushes, 9);
         rt.sleep(LONG).await;
         assert!(shard.store.stats().compactions > 0);

@@ -4,8 +4,8 @@
 //! payload = base_hlc u64, base_origin u32,
 //!           entry*,
 //!           restart u32 *          offset in the payload of every 16th entry, from entry 0
-//!           restarts u32           how many, at least one
-//! entry   = shared varint          bytes of the key taken from the key before; 0 at a restart point
+//!           restarts u32           the number of restart points, at least one
+//! entry   = shared varint          length of the prefix shared with the previous key; 0 at a restart point
 //!           unshared varint, value_len varint,
 //!           meta u8                1 VALUE (else a tombstone), 2 TEXT, 4 LATE, 8 ORIGIN
 //!           hlc varint             zigzag(hlc - base_hlc), wrapping
@@ -16,9 +16,11 @@
 //!   0201000000000000 07000000   00 01 01 03 00 62 31   0c000000 01000000
 //! ```
 //!
-//! Invariants: keys strictly ascend; between restart points `shared` is as long as it can be (a search relies
-//! on it to skip entries without building their keys). The checksum has already been verified (format/table.rs), yet
-//! every length is checked again: a buggy writer must not cause a read out of bounds.
+//! Invariants: keys strictly ascend, and between restart points `shared` is the longest common prefix. A search relies
+//! on the latter to skip entries without reconstructing their keys.
+//!
+//! The checksum has already been verified (`format/table.rs`), but every length is checked again, so that a buggy
+//! writer cannot cause an out-of-bounds read.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -30,7 +32,7 @@ use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
-/// A block in memory.
+/// A data block in memory, verified and decompressed.
 #[derive(Debug)]
 pub struct Block {
     payload: Box<[u8]>,
@@ -38,22 +40,24 @@ pub struct Block {
     restarts: usize,
 }
 
-/// The entry that a source (block or memtable) holds for a key.
+/// The entry that a block or memtable stores for a key, with its `late` flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held<'a> {
     pub entry: Entry<'a>,
-    /// An older source may hold a newer version: this one was not above all versions frozen before it came.
+    /// True if an older memtable or table may hold a newer version of the key. When this entry arrived, its version was
+    /// not newer than everything in the frozen memtables and the tables.
     pub late: bool,
 }
 
 /// Entries per restart point.
 const RESTART_INTERVAL: usize = 16;
+/// The size of the base version at the start of the payload.
 const PROLOGUE_BYTES: usize = 12;
-/// Most bytes of an entry besides key and value, its share of a restart point included.
+/// The maximum size of an entry apart from its key and value, including its share of a restart point.
 const ENTRY_OVERHEAD_MAX: usize = 40;
 
-/// Prefetched where a search or a cursor begins: the entries from one restart point to the next, with values of 100
-/// bytes.
+/// How much is prefetched where a search or a cursor begins. This covers the entries between two restart points if
+/// values have 100 bytes.
 const PREFETCH_BYTES: usize = 2 << 10;
 
 const VALUE: u8 = 1;
@@ -62,12 +66,12 @@ const LATE: u8 = 4;
 const ORIGIN: u8 = 8;
 
 impl Block {
-    /// Copies `payload` after checking its frame.
+    /// Copies `payload` and validates its restart points.
     pub fn parse(payload: &[u8]) -> Result<Block, Corrupt> {
         Block::new(payload.into())
     }
 
-    /// Keeps `payload` after checking its frame.
+    /// Takes ownership of `payload` and validates its restart points.
     pub(crate) fn new(payload: Box<[u8]>) -> Result<Block, Corrupt> {
         let mut cursor = Cursor::new(&payload);
         let base = cursor.version()?;
@@ -93,7 +97,7 @@ impl Block {
         Ok(block)
     }
 
-    /// Returns what the block holds for `key`, if anything.
+    /// Returns the block's entry for `key`, if any.
     pub fn get(&self, key: &[u8]) -> Result<Option<Held<'_>>, Corrupt> {
         match self.find(key)? {
             Some(found) if found.is_equal => found.raw.found(self.base).map(Some),
@@ -101,27 +105,30 @@ impl Block {
         }
     }
 
-    /// The first entry whose key is at least `key`. What it shares with the key before it, it shares with `key`.
+    /// Finds the first entry whose key is at least `key`. The prefix which that entry shares with its predecessor is
+    /// also a prefix of `key`.
     #[inline]
     fn find(&self, key: &[u8]) -> Result<Option<Found<'_>>, Corrupt> {
         let entries = self.entries_from(self.restart(self.restart_before(key)?.unwrap_or(0)));
-        // Each entry tells where the next begins: the processor would wait for one after the other.
+        // The offset of each entry depends on the previous one, so without a prefetch the CPU would wait for one cache
+        // miss after another.
         prefetch(entries, PREFETCH_BYTES);
         let mut cursor = Cursor::new(entries);
-        // The entry before is smaller than `key` and has this many leading bytes in common with it.
+        // The previous entry is smaller than `key`, and shares `matched` leading bytes with it.
         let mut matched = 0;
         let mut key_before_len = 0;
         while !cursor.is_empty() {
             let left = cursor.rest().len();
             let raw = Raw::read(&mut cursor)?;
             if raw.shared > key_before_len {
-                return Err(Corrupt("an entry shares more than the key before it has"));
+                return Err(Corrupt("an entry's shared prefix is longer than the previous key"));
             }
             key_before_len = raw.shared + raw.suffix.len();
             if raw.shared > matched {
-                continue; // it differs from `key` where the entry before did: still smaller
+                continue; // It differs from `key` at the same byte as the previous entry, so it is still smaller.
             }
-            // If it shares less, it grew at a byte that the entry before had in common with `key`.
+            // An entry that shares fewer than `matched` bytes is greater than `key`: it is greater at a byte that the
+            // previous entry had in common with `key`.
             let mut is_equal = false;
             if raw.shared == matched {
                 let wanted = key.get(matched..).unwrap_or_default();
@@ -139,13 +146,13 @@ impl Block {
         Ok(None)
     }
 
-    /// Bytes this block keeps in memory.
+    /// Returns the memory that this block occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         (self.payload.len() + size_of::<Block>() + 2 * size_of::<usize>()) as u64
     }
 
-    /// Index of the last restart point whose key is not above `key`.
+    /// Returns the index of the last restart point whose key is at most `key`.
     fn restart_before(&self, key: &[u8]) -> Result<Option<usize>, Corrupt> {
         let (mut low, mut high) = (0, self.restarts);
         while low < high {
@@ -163,11 +170,11 @@ impl Block {
         Ok(low.checked_sub(1))
     }
 
-    /// Offset of restart point `i`, which must be below `restarts`.
+    /// Returns the offset of restart point `i`, which must be less than `restarts`.
     fn restart(&self, i: usize) -> usize {
         let at = self.entries_end() + 4 * i;
         let bytes = self.payload.get(at..).and_then(<[u8]>::first_chunk::<4>);
-        u32::from_le_bytes(*bytes.expect("parse saw the table of restart points")) as usize
+        u32::from_le_bytes(*bytes.expect("parsing validated the restart points")) as usize
     }
 
     fn entries_end(&self) -> usize {
@@ -186,22 +193,22 @@ pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Where a search has ended.
+/// The entry at which a search stopped.
 struct Found<'a> {
     /// Offset of the entry.
     at: usize,
     raw: Raw<'a>,
-    /// It has the very key.
+    /// True if the entry's key equals the search key.
     is_equal: bool,
 }
 
-/// An entry as it lies in the block.
+/// An entry in its encoded form, borrowed from the block.
 struct Raw<'a> {
     shared: usize,
     suffix: &'a [u8],
     value: &'a [u8],
     meta: u8,
-    /// Decoded only for the one entry a lookup wants.
+    /// The encoded version. A lookup decodes it only for the entry that it returns.
     version: Cursor<'a>,
 }
 
@@ -229,6 +236,7 @@ impl<'a> Raw<'a> {
         })
     }
 
+    /// Validates the flags, and decodes the version relative to the block's `base`.
     #[inline(always)]
     fn found(&self, base: Version) -> Result<Held<'a>, Corrupt> {
         let state = match self.meta & (VALUE | TEXT) {
@@ -260,12 +268,13 @@ impl<'a> Raw<'a> {
     }
 }
 
+/// Reads a varint that is a length.
 #[inline(always)]
 fn small(cursor: &mut Cursor<'_>) -> Result<usize, Corrupt> {
-    usize::try_from(cursor.varint()?).map_err(|_| Corrupt("a length beyond memory"))
+    usize::try_from(cursor.varint()?).map_err(|_| Corrupt("a length exceeds the address space"))
 }
 
-/// A position in a block: before the first entry until `step` or `seek` has returned true.
+/// A cursor over a block. It is positioned before the first entry until `step` or `seek` returns true.
 #[derive(Debug)]
 pub struct BlockCursor {
     block: Rc<Block>,
@@ -275,11 +284,11 @@ pub struct BlockCursor {
     next: usize,
 }
 
-/// The current entry, decoded once: a merge looks at it many times.
+/// The cursor's current entry. It is decoded once, because a merge inspects it many times.
 #[derive(Debug)]
 struct Here {
     version: Version,
-    /// `None`: a tombstone.
+    /// The value's position in the payload, or `None` for a tombstone.
     value: Option<Range<usize>>,
     text: bool,
     late: bool,
@@ -288,7 +297,7 @@ struct Here {
 impl BlockCursor {
     #[must_use]
     pub fn new(block: Rc<Block>) -> BlockCursor {
-        // A search begins with the restart points, at the end.
+        // A search begins with the restart points, which are at the end of the payload.
         prefetch(&block.payload[block.entries_end()..], 1);
         prefetch(&block.payload, PREFETCH_BYTES);
         BlockCursor {
@@ -299,14 +308,15 @@ impl BlockCursor {
         }
     }
 
-    /// Starts over before the first entry of another block.
+    /// Moves the cursor to just before the first entry of another block.
     pub fn enter(&mut self, block: Rc<Block>) {
         prefetch(&block.payload, PREFETCH_BYTES);
         self.block = block;
         self.rewind(PROLOGUE_BYTES);
     }
 
-    /// Goes to the first entry whose key is at least `key`. False: there is none, the cursor is at the end.
+    /// Moves to the first entry whose key is at least `key`. Returns false if there is none, which leaves the cursor at
+    /// the end.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool, Corrupt> {
         let found = self.block.find(key)?.map(|it| (it.at, it.raw.shared));
         let (at, shared) = found.unwrap_or((self.block.entries_end(), 0));
@@ -317,7 +327,7 @@ impl BlockCursor {
         self.step()
     }
 
-    /// Goes to the next entry. False: there is none and nothing moved.
+    /// Moves to the next entry. Returns false, without moving, if there is none.
     pub fn step(&mut self) -> Result<bool, Corrupt> {
         let rest = self.block.entries_from(self.next);
         if rest.is_empty() {
@@ -373,8 +383,8 @@ impl BlockCursor {
         Some((&self.key, here.version))
     }
 
-    /// Whether the key of `raw` is above the current one. The one byte that decides this also proves, except at restart
-    /// points, that `shared` is as long as it can be.
+    /// Returns true if the key of `raw` is greater than the current key. Except at restart points, the byte that
+    /// decides this also proves that `shared` is the longest common prefix.
     fn ascends(&self, raw: &Raw<'_>) -> bool {
         match (self.key.get(raw.shared), raw.suffix.first()) {
             (_, None) => self.here.is_none() && raw.shared == 0,
@@ -391,7 +401,7 @@ impl BlockCursor {
     }
 }
 
-/// Builds one block after another; keys ascend strictly across all of them.
+/// Builds the data blocks of a table, one after another. Keys ascend strictly across all blocks.
 #[derive(Debug, Default)]
 pub struct BlockBuilder {
     payload: Vec<u8>,
@@ -403,12 +413,12 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// Appends an entry. Panics when `key` is not greater than the one before: a table out of order would
-    /// answer wrongly for ever.
+    /// Appends an entry. Panics if `key` is not greater than the previous key, because an unsorted table would give
+    /// wrong results permanently.
     pub fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) {
         assert!(
             key.len() <= STORED_KEY_BYTES_MAX,
-            "nobody writes such a key"
+            "the key exceeds the maximum length"
         );
         let common = match &self.last_key {
             None => 0,
@@ -426,7 +436,7 @@ impl BlockBuilder {
         let shared = if self.entries.is_multiple_of(RESTART_INTERVAL) {
             let offset = u32::try_from(self.payload.len());
             self.restarts
-                .push(offset.expect("blocks are cut long before"));
+                .push(offset.expect("blocks are finished long before 4 GiB"));
             0
         } else {
             common
@@ -468,7 +478,7 @@ impl BlockBuilder {
         self.tombstones += usize::from(entry.is_deletion());
     }
 
-    /// Ends the block and returns its payload; the next `add` starts another. Must not be empty.
+    /// Finishes the current block, which must not be empty, and returns its payload. The next `add` starts a new block.
     pub fn finish(&mut self) -> BuiltBlock {
         assert!(self.entries > 0, "an empty block has no first key");
         for restart in self.restarts.drain(..) {
@@ -491,20 +501,20 @@ impl BlockBuilder {
         }
     }
 
-    /// Entries of the block so far.
+    /// Returns the number of entries in the current block.
     #[must_use]
     pub fn entries(&self) -> usize {
         self.entries
     }
 
-    /// Upper bound on the length of the payload with this entry added.
+    /// Returns an upper bound on the length of the payload after this entry is added.
     #[must_use]
     pub fn bytes_with(&self, key: &[u8], entry: &Entry<'_>) -> usize {
         let value_len = entry.value().map_or(0, <[u8]>::len);
         self.bytes() + ENTRY_OVERHEAD_MAX + key.len() + value_len
     }
 
-    /// Bytes of the payload, its end included.
+    /// Returns the length of the payload, including the restart points that `finish` appends.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.payload.len() + 4 * self.restarts.len() + 4

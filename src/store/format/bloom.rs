@@ -1,4 +1,4 @@
-//! Pure. The filter of a table: a bloom filter in which all bits of a key lie in one cache line.
+//! Pure. The Bloom filter of a table. It is a blocked filter: all bits of a key are in one cache line.
 //!
 //! ```text
 //! payload = lines u32, line *
@@ -9,35 +9,37 @@
 //! bit i   = (mixed >> (55 - 9*i)) & 511, i = 0..6        mixed = hash * 0xd6e8_feb8_6659_fd93: its top 54 bits
 //! ```
 //!
-//! A false positive costs a block read, a false negative would lose a key: the bits are frozen by golden files.
-//! One cache miss per lookup instead of six; at 10 bits per key about 1 in 100 absent keys passes.
+//! A false positive costs a block read, but a false negative would lose a key, so golden files pin the bit positions. A
+//! lookup has one cache miss instead of six. At 10 bits per key, the false positive rate is about 1%.
 
 use super::Corrupt;
 use crate::base::codec::Cursor;
 use crate::base::hash::KeyHash;
 
-/// How large the filter of a table is.
+/// The rule that sizes the Bloom filter of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BloomSize {
     setting: u64,
-    /// Used with a setting in bits per table, whose filter would otherwise saturate as tables grow.
+    /// The minimum bits per key if `setting` is in bits per table. Without it, the filter would saturate as tables
+    /// grow.
     per_key: u64,
 }
 
-/// Up to this value a setting means bits per key, above it bits per table.
+/// A setting up to this value means bits per key. A larger one means bits per table.
 const BITS_PER_KEY_MAX: u64 = 64;
-/// Least bits per key where the setting is one per table.
+/// The minimum bits per key if the setting is in bits per table.
 const BITS_PER_KEY: u64 = 10;
-/// The same above the last level. That one holds nearly all keys, and each of the others lets lookups of absent keys
-/// through: more bits cost little there.
+/// The minimum bits per key above the last level, if the setting is in bits per table. The last level holds nearly all
+/// keys, while every other level adds its own false positives, so extra bits in those levels are cheap.
 const BITS_PER_KEY_ABOVE: u64 = 16;
 const LINE_BITS: u64 = 512;
 const LINE_BYTES: usize = 64;
 const PROBES: u32 = 6;
 
 impl BloomSize {
-    /// `setting`: up to 64, bits per key; above that, least bits per table (the old meaning of BLOOM_SIZE_*), which
-    /// grows to 10 bits per key where that is more. 0: no filter.
+    /// Creates the rule from a `BLOOM_SIZE_*` setting. Up to 64, `setting` is the number of bits per key, and 0
+    /// disables the filter. A larger value is the minimum number of bits per table (the original meaning of the
+    /// setting), which is raised to 10 bits per key if that is more.
     #[must_use]
     pub const fn new(setting: u64) -> BloomSize {
         BloomSize {
@@ -46,7 +48,7 @@ impl BloomSize {
         }
     }
 
-    /// The same for a table with others below it.
+    /// Returns the rule for a table that is not in the last level.
     #[must_use]
     pub(crate) const fn above(self) -> BloomSize {
         BloomSize {
@@ -55,12 +57,13 @@ impl BloomSize {
         }
     }
 
+    /// Returns the number of cache lines in the filter of a table with this many keys.
     fn lines(self, keys: usize) -> usize {
         let keys = keys as u64;
         let bits = if self.setting <= BITS_PER_KEY_MAX {
             keys.saturating_mul(self.setting)
         } else {
-            // More than 64 bits per key cost memory and gain nothing: a small table does not get them.
+            // More than 64 bits per key cost memory and gain nothing, so the minimum is capped for small tables.
             let floor = self.setting.min(keys.saturating_mul(BITS_PER_KEY_MAX));
             keys.saturating_mul(self.per_key).max(floor)
         };
@@ -68,12 +71,12 @@ impl BloomSize {
     }
 }
 
-/// The filter of one table in memory.
+/// The Bloom filter of one table, in memory.
 pub struct Filter {
     lines: Vec<Line>,
 }
 
-/// One cache line, so that a lookup misses once.
+/// One aligned cache line of the filter, so that a lookup has only one cache miss.
 #[derive(Clone)]
 #[repr(align(64))]
 struct Line([u64; 8]);
@@ -87,7 +90,7 @@ impl Filter {
         }
     }
 
-    /// False: the key is certainly not in the table.
+    /// Returns false if the key is certainly not in the table.
     #[must_use]
     #[inline]
     pub fn may_hold(&self, hash: KeyHash) -> bool {
@@ -115,7 +118,7 @@ impl Filter {
 
     /// Appends the payload.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let lines = u32::try_from(self.lines.len()).expect("256 GiB of filter fit no table");
+        let lines = u32::try_from(self.lines.len()).expect("a filter is smaller than 256 GiB");
         out.reserve(4 + self.lines.len() * LINE_BYTES);
         out.extend_from_slice(&lines.to_le_bytes());
         for word in self.lines.iter().flat_map(|line| line.0) {
@@ -140,7 +143,7 @@ impl Filter {
         })
     }
 
-    /// Bytes the filter keeps in memory.
+    /// Returns the memory that the filter occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         (self.lines.len() * LINE_BYTES) as u64
@@ -151,7 +154,7 @@ fn line_of(hash: u64, lines: usize) -> usize {
     ((u128::from(hash) * lines as u128) >> 64) as usize
 }
 
-/// (word of the line, bit in the word) of each probe.
+/// Returns, for each probe, the index of a word in the cache line and the mask of a bit in that word.
 fn places(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     let mixed = hash.wrapping_mul(0xd6e8_feb8_6659_fd93);
     (0..PROBES).map(move |i| {
@@ -206,7 +209,7 @@ mod tests {
         assert!(present.count() < 10);
     }
 
-    /// Keys of one shard of many, whose hashes share their top bits.
+    /// Returns the hashes of keys that belong to one of 16 shards, and therefore share their top bits.
     fn keys_of_shard(from: u64, count: usize) -> Vec<KeyHash> {
         (from..)
             .map(|i| KeyHash::of(format!("user:{i}").as_bytes()))

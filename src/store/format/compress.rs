@@ -1,11 +1,12 @@
-//! Pure. The payload of a data block, compressed.
+//! Pure. Compression of the payload of a data block.
 //!
 //! ```text
 //! compressed = length of the payload u32, the payload as one block of LZ4
 //! ```
 //!
-//! Each block is compressed alone, so a lookup still reads one. Long payloads stay plain: compressing one would keep the
-//! core from everything else for too long. That also bounds what a reader allocates for a length that is wrong.
+//! Each block is compressed on its own, so a lookup still reads only one block. Long payloads stay uncompressed,
+//! because compressing one would block the core for too long. This limit also bounds what a reader allocates for a
+//! corrupt length.
 
 use std::fmt;
 
@@ -24,10 +25,11 @@ pub enum Compression {
     Lz4,
 }
 
-/// A payload that shrinks by less than this part of it stays plain: reading it would cost more than it saves.
+/// A payload that shrinks by less than `1 / GAIN_MIN` of its size stays uncompressed, because decompressing it would
+/// cost more than it saves.
 const GAIN_MIN: usize = 8;
 
-/// Compresses one payload after another.
+/// Compresses payloads, reusing its hash table and output buffer.
 #[derive(Default)]
 pub(crate) struct Compressor {
     table: CompressTable,
@@ -41,7 +43,8 @@ impl fmt::Debug for Compressor {
 }
 
 impl Compressor {
-    /// Puts the compressed form in the place of `payload`. False: it stays as it is.
+    /// Replaces `payload` with its compressed form. Returns false, and leaves it unchanged, if it is too long or
+    /// shrinks too little.
     pub(crate) fn compress(&mut self, payload: &mut Vec<u8>) -> bool {
         if payload.len() > COMPRESSED_PAYLOAD_BYTES_MAX {
             return false;
@@ -64,14 +67,14 @@ impl Compressor {
     }
 }
 
-/// The payload that was compressed to these bytes.
+/// Decompresses the payload of a data block.
 pub(super) fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Corrupt> {
     let (length, body) = compressed
         .split_first_chunk::<4>()
         .ok_or(Corrupt("a compressed block without a length"))?;
     let length = u32::from_le_bytes(*length) as usize;
     if length > COMPRESSED_PAYLOAD_BYTES_MAX {
-        return Err(Corrupt("a compressed block longer than any"));
+        return Err(Corrupt("a compressed block longer than the maximum"));
     }
     let mut payload = vec![0; length];
     match decompress_into(body, &mut payload) {
@@ -87,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    /// Bytes of which about the first `noise` in 8 are random, and the others repeat.
+    /// Generates `len` bytes, of which about `noise` in 8 are random and the rest follow a repeating pattern.
     fn payload(rng: &mut Rng, len: usize, noise: u8) -> Vec<u8> {
         let byte = |at: usize, rng: &mut Rng| match rng.u8(..8) < noise {
             true => rng.u8(..),
@@ -138,7 +141,7 @@ mod tests {
             assert!(decompress(&lying).is_err(), "{length}");
         }
         let longer = [&u32::MAX.to_le_bytes()[..], &good[4..]].concat();
-        let why = Corrupt("a compressed block longer than any");
+        let why = Corrupt("a compressed block longer than the maximum");
         assert_eq!(decompress(&longer), Err(why));
         for cut in 0..good.len() {
             assert!(decompress(&good[..cut]).is_err(), "{cut}");
@@ -147,7 +150,7 @@ mod tests {
             let mut bad = good.clone();
             let at = rng.usize(4..bad.len());
             bad[at] = rng.u8(..);
-            // Many changes only alter the content: the checksum of the block is there for those.
+            // Many changes only alter the content. The block's checksum detects those.
             if let Ok(payload) = decompress(&bad) {
                 assert_eq!(payload.len(), 4096);
             }

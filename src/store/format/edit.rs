@@ -1,4 +1,4 @@
-//! Pure. One edit of the manifest: which tables came and went, and up to where the WAL is no longer needed.
+//! Pure. One edit of the manifest: the tables that were added and removed, and how much of the WAL has been flushed.
 //!
 //! ```text
 //! edit  = field*
@@ -13,25 +13,26 @@
 //!   8 PROMISES     (version, key_len varint, key)*          only in manifests of format 3
 //! table = id varint, bytes varint, props
 //! props = entries varint, tombstones varint, min hlc u64, min origin u32, max hlc u64, max origin u32,
-//!         smallest_len varint, smallest, largest_len varint, largest, [thins_ms varint: only with fields]
+//!         smallest_len varint, smallest, largest_len varint, largest, [thins_ms varint: only with row metadata]
 //!
-//! nothing but "everything up to WAL group 300 is in tables" (state_sum of an empty set is 0):
+//! an edit that only says "everything up to WAL group 300 is in tables" (state_sum of an empty set is 0):
 //!   03 02 ac 02   04 01 01   05 0c 00.. (12 zero bytes)   07 08 00.. (8 zero bytes)
 //! ```
 //!
-//! The level after the last one, [`GAPS`], lists no files but ranges of keys that cannot be read (`store/gaps.rs`): of
-//! `table` its keys and versions count. Manifests of format 1 do not have it.
+//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption (`store/gaps.rs`)
+//! instead of files. Only the keys and versions of its `table` entries are meaningful. Manifests of format 1 do not
+//! have this level.
 //!
-//! An unknown tag is refused: a future field that may be skipped needs a rule for that here first. `STATE_SUM` is
-//! computed over the set of tables *after* the edit ([`state_term`]); replay must arrive at the same number, so a
-//! lost or doubled edit cannot go unnoticed.
+//! An unknown tag is rejected, so a future optional field first needs a rule for skipping it. `STATE_SUM` is a checksum
+//! of the set of tables *after* the edit ([`state_term`]). Replay must compute the same sum, which detects a lost or
+//! duplicated edit.
 
 use super::Corrupt;
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::hash::KeyHash;
 use crate::base::version::Version;
 
-/// What the manifest remembers of a table.
+/// The metadata that the manifest records for a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableMeta {
     pub id: u64,
@@ -39,39 +40,40 @@ pub struct TableMeta {
     pub bytes: u64,
     pub smallest: Vec<u8>,
     pub largest: Vec<u8>,
-    /// Values and tombstones together.
+    /// The number of values and tombstones together.
     pub entries: u64,
     pub tombstones: u64,
     pub min_version: Version,
     pub max_version: Version,
-    /// When so many of its values have ended that it pays to write it again; `u64::MAX`: never. `None`: no row has
-    /// fields.
+    /// The time at which so many of the table's values have expired that rewriting it is worthwhile, or `u64::MAX` if
+    /// that never happens. `None` means that no row of the table has row metadata.
     pub thins_ms: Option<u64>,
 }
 
-/// Keys, each with the ballot that is promised for it.
+/// Outstanding Paxos promises: each key with the ballot that is promised for it.
 pub type OpenPromises = Vec<(Box<[u8]>, Version)>;
 
-/// One step from a set of tables to the next, installed whole or not at all.
+/// An atomic change to the set of tables of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Edit {
-    /// (level, table)
+    /// The added tables, each with its level.
     pub added: Vec<(u8, TableMeta)>,
-    /// (level, table id)
+    /// The level and id of each removed table.
     pub removed: Vec<(u8, u64)>,
-    /// Every WAL group up to and including this one is in tables. `None`: unchanged.
+    /// Every WAL group up to and including this one is in tables. `None` leaves the number unchanged.
     pub flushed_seq: Option<u64>,
-    /// Every file id below this one is taken. Never goes back.
+    /// Every file id below this one has been used. It never decreases.
     pub next_file_id: u64,
-    /// Largest version in any table or frozen memtable. Never goes back.
+    /// The highest version in any table or frozen memtable. It never decreases.
     pub sealed_max: Version,
-    /// All that are open. Even an empty list says that rows may have fields from now on. `None`: unchanged.
+    /// All outstanding Paxos promises, or `None` to leave them unchanged. Even an empty list declares that rows may
+    /// have row metadata from now on.
     pub promises: Option<OpenPromises>,
 }
 
-/// Levels of the tree, level 0 included.
+/// The number of levels of the LSM tree, including level 0.
 pub const LEVELS: usize = 5;
-/// Where gaps are listed.
+/// The pseudo-level in which the manifest lists gaps, which are key ranges lost to corruption.
 pub const GAPS: u8 = LEVELS as u8;
 
 const ADDED: u8 = 1;
@@ -82,7 +84,7 @@ const SEALED_MAX: u8 = 5;
 const STATE_SUM: u8 = 7;
 const PROMISES: u8 = 8;
 
-/// What one table adds (wrapping) to the state sum.
+/// Returns one table's contribution to the state sum. The contributions are added with wrapping.
 #[must_use]
 pub fn state_term(level: u8, id: u64) -> u64 {
     let mut bytes = [0; 9];
@@ -92,7 +94,7 @@ pub fn state_term(level: u8, id: u64) -> u64 {
 }
 
 impl Edit {
-    /// Appends the edit. `state_sum`: the sum of [`state_term`] over the tables after it.
+    /// Appends the encoded edit. `state_sum` is the sum of [`state_term`] over the tables that exist after the edit.
     pub fn encode(&self, state_sum: u64, out: &mut Vec<u8>) {
         let mut field = Vec::new();
         for (level, table) in &self.added {
@@ -126,12 +128,12 @@ impl Edit {
         }
     }
 
-    /// Whether the shard may hold rows with fields after it.
+    /// Returns true if this edit shows that the shard may hold rows with row metadata.
     pub(crate) fn has_fields(&self) -> bool {
         self.promises.is_some() || self.added.iter().any(|(_, table)| table.thins_ms.is_some())
     }
 
-    /// The edit and the state sum it claims. All of `bytes` must be used.
+    /// Decodes an edit, which must use all of `bytes`, and returns it with the state sum that it records.
     pub fn decode(bytes: &[u8]) -> Result<(Edit, u64), Corrupt> {
         let mut edit = Edit::default();
         let mut state_sum = None;
@@ -174,7 +176,7 @@ impl Edit {
 }
 
 impl TableMeta {
-    /// Appends the props: what a table says of itself, and the manifest too.
+    /// Appends the table's properties, which both the table file and the manifest store.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.entries);
         put_varint(out, self.tombstones);
@@ -187,7 +189,7 @@ impl TableMeta {
         }
     }
 
-    /// Reads the props of the table with this id and length.
+    /// Decodes the properties of the table with this id and file length.
     pub fn decode(id: u64, bytes: u64, props: &mut Cursor<'_>) -> Result<TableMeta, Corrupt> {
         let table = TableMeta {
             id,
@@ -250,7 +252,7 @@ mod tests {
         }
     }
 
-    /// These bytes are on disks.
+    /// Existing data directories use this encoding.
     #[test]
     fn golden_bytes() {
         let golden = golden::bytes(include_str!("../../../tests/golden/format/edit.txt"));
@@ -261,7 +263,7 @@ mod tests {
             Edit::decode(&golden),
             Ok((example(), 0x0102_0304_0506_0708))
         );
-        // From python-xxhash, not from this code.
+        // The expected value comes from python-xxhash, not from this code.
         assert_eq!(state_term(0, 1), 0x0221_bd99_cddf_feb5);
     }
 

@@ -1,4 +1,4 @@
-//! Pure. The frame of a log file: one header page, then groups. The WAL and the manifest share it.
+//! Pure. The framing of a log file: one header page, followed by groups. The WAL and the manifest both use it.
 //!
 //! ```text
 //! file = header page, group*            everything starts at a multiple of 4096 and is padded with zeros
@@ -9,7 +9,7 @@
 //! 10  shard      u16                             8  body_crc      u32  of salt ^ seq, body
 //! 12  zero       u32                            12  body_len      u32
 //! 16  node       u128                           16  seq           u64
-//! 32  id         u64  the file's own            24  durable_seq   u64  the promise
+//! 32  id         u64  the file's own            24  durable_seq   u64  last group known to be durable
 //! 40  bytes      u64  length of the file, 0:    32  prev_body_crc u32  of the last DATA group here, or 0
 //!                     it grows                  36  zero          u32
 //! 48  salt       u64  random at each use        40  id            u64  the file's own
@@ -21,31 +21,34 @@
 //!   |header first_seq=8|DATA 8 dur=7 |DATA 9 dur=8 |SEAL 9 dur=9|DATA 10 dur=9|ROLL 10 dur=10|leftovers..
 //! ```
 //!
-//! Integers are little-endian. DATA groups are numbered without gaps across files; SEAL and ROLL have no body
-//! and repeat the number of the last DATA group (so that the first number of a file says exactly which
-//! data came before it). `durable_seq` promises: all groups up to here were on stable storage, and may have been
-//! answered, when this group was built. That promise is what tells a torn tail (never answered) from rot (walk.rs
-//! judges). Group checksums start from the salt, so groups left over from an earlier use of a recycled segment are
-//! not valid. Acknowledged pages are never written again: a short group wastes the rest of its page, because
-//! rewriting it would put answered bytes at risk.
+//! Integers are little-endian. DATA groups are numbered consecutively across files. SEAL and ROLL have no body, and
+//! repeat the number of the last DATA group, so that a file's first number says exactly which data precedes it.
+//!
+//! `durable_seq` states that, when this group was built, all groups up to that number were on stable storage and may
+//! have been acknowledged. The log reader (`walk.rs`) uses it to distinguish a torn tail, which was never acknowledged,
+//! from corruption.
+//!
+//! Group checksums are seeded with the salt, so groups left over from an earlier use of a recycled segment are invalid.
+//! Acknowledged pages are never rewritten: a short group wastes the rest of its page, because a rewrite would put
+//! acknowledged bytes at risk.
 
 use super::Owner;
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::planted::{self, Bug};
 
-/// Bytes of a group before its body.
+/// The size of a group's head, which precedes its body.
 pub const GROUP_HEAD_BYTES: usize = 56;
-/// Bytes of a group before what its head checksum covers.
+/// The offset in a group at which the bytes covered by the head checksum begin.
 pub(super) const CRC_FROM: usize = 8;
-/// Bytes of the header page that mean something.
+/// The number of bytes of the header page that are used.
 const HEADER_BYTES: usize = 76;
 const GROUP_MAGIC: u32 = 0x4752_5031;
-/// The format of logs, and of manifests without gaps.
+/// The format version of WAL segments, and of manifests without gaps.
 pub(crate) const FORMAT: u16 = 1;
-/// That of manifests with gaps.
+/// The format version of manifests that list gaps.
 pub(crate) const FORMAT_WITH_GAPS: u16 = 2;
-/// That of manifests of shards whose rows may have fields, with gaps or without.
+/// The format version of manifests, with or without gaps, of shards whose rows may have row metadata.
 pub(crate) const FORMAT_WITH_FIELDS: u16 = 3;
 
 /// Which log a file belongs to.
@@ -69,27 +72,28 @@ impl Log {
 pub struct Header {
     pub log: Log,
     pub owner: Owner,
-    /// The id in the file's name; if the two differ, the file was renamed and has not been used since.
+    /// The file's id. If it differs from the id in the file's name, the file was renamed and has not been used since.
     pub id: u64,
     /// Length of the file when it was prepared; 0 for a file that grows.
     pub bytes: u64,
+    /// The seed of the group checksums. It is chosen at random each time the file is used.
     pub salt: u64,
-    /// Number of the first DATA group.
+    /// The sequence number of the first DATA group.
     pub first_seq: u64,
-    /// The id of the file before this one; 0 for the first file of a boot.
+    /// The id of the previous file, or 0 for the first file after a start.
     pub prev_id: u64,
 }
 
 /// Why a page is not a usable header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadHeader {
-    /// All zero: prepared, never used.
+    /// The header is all zeros: the file was preallocated, but never used.
     Blank,
-    /// Too short, or the checksum does not fit.
+    /// The page is too short, or its checksum or content is invalid.
     Damaged,
-    /// Intact, but written by a version of this program we do not know.
+    /// The header is intact, but has a format version that this release does not know.
     UnknownFormat(u16),
-    /// Intact, but of another node or shard.
+    /// The header is intact, but belongs to another node or shard.
     Foreign(Owner),
 }
 
@@ -99,7 +103,7 @@ impl Header {
         self.encode_as(FORMAT, page);
     }
 
-    /// The same, for a file of that format.
+    /// Like [`Header::encode`], but with the given format version.
     pub(crate) fn encode_as(&self, format: u16, page: &mut [u8]) {
         let fields: [&[u8]; 9] = [
             &self.log.magic(),
@@ -118,7 +122,7 @@ impl Header {
         put(page, HEADER_BYTES - 4, &[&crc.to_le_bytes()]);
     }
 
-    /// Reads the first page of a file of `owner`.
+    /// Decodes the first page of a log file, and checks that it belongs to `owner`.
     pub fn decode(log: Log, owner: Owner, page: &[u8]) -> Result<Header, BadHeader> {
         let bytes = page.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         if bytes.iter().all(|&byte| byte == 0) {
@@ -166,44 +170,46 @@ impl Header {
     }
 }
 
+/// The type of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Holds records.
     Data,
-    /// "Everything so far is durable": written when the log falls idle and when it closes.
+    /// Records that all earlier groups are durable. It is written when the log becomes idle and when it is closed.
     Seal,
     /// The last group of a file that has a successor.
     Roll,
 }
 
-/// The head of a group, which stands before its body.
+/// The fixed-size head of a group, which precedes its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHead {
     pub kind: Kind,
     pub seq: u64,
-    /// Every group up to here was durable when this one was built.
+    /// Every group up to this sequence number was durable when this group was built.
     pub durable_seq: u64,
     pub prev_body_crc: u32,
     pub body_len: u32,
     pub body_crc: u32,
 }
 
-/// Why no group starts at a page.
+/// The reason why no valid group starts at a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoGroup {
     /// Zeros, or a group of an earlier use of the file.
     Unwritten,
-    /// Something else: a torn write, rot, or the middle of an earlier group.
+    /// Anything else: a torn write, corruption, or the middle of an earlier group.
     Damaged,
 }
 
-/// Length of a group on disk.
+/// Returns the size on disk of a group with a body of `body_len` bytes.
 #[must_use]
 pub fn group_bytes(body_len: usize) -> usize {
     (GROUP_HEAD_BYTES + body_len).next_multiple_of(DISK_PAGE_BYTES)
 }
 
-/// Whether `page` claims to start a group of file `id`. Not proof: used where the salt is lost.
+/// Returns true if `page` has the magic number of a group and the file id `id`. No checksum is verified, so this also
+/// works when the salt is lost.
 #[must_use]
 pub fn claims_group(page: &[u8], id: u64) -> bool {
     let read = |mut cursor: Cursor<'_>| -> Result<bool, Short> {
@@ -215,7 +221,7 @@ pub fn claims_group(page: &[u8], id: u64) -> bool {
 }
 
 impl GroupHead {
-    /// Reads the head at the start of `page`, for the file with this header.
+    /// Decodes and verifies the group head at the start of `page`, in the file that has this `header`.
     pub fn decode(page: &[u8], header: &Header) -> Result<GroupHead, NoGroup> {
         let head = page
             .first_chunk::<GROUP_HEAD_BYTES>()
@@ -268,7 +274,7 @@ impl GroupHead {
         Some((id, head))
     }
 
-    /// The body of the group that starts at `group[0]`; `None` when it is cut short or its checksum is wrong.
+    /// Returns the body of the group that starts at `group[0]`, or `None` if it is truncated or its checksum is wrong.
     #[must_use]
     pub fn body<'a>(&self, group: &'a [u8], header: &Header) -> Option<&'a [u8]> {
         let len = usize::try_from(self.body_len).ok()?;
@@ -278,7 +284,8 @@ impl GroupHead {
     }
 }
 
-/// The writing end of one file: numbers groups and links each to the one before.
+/// Encodes the groups of one log file. It numbers them, and links each to its predecessor by that group's body
+/// checksum.
 #[derive(Clone, Debug)]
 pub struct Chain {
     salt: u64,
@@ -299,14 +306,14 @@ impl Chain {
         }
     }
 
-    /// Number of the last DATA group written.
+    /// Returns the sequence number of the last DATA group that was written.
     #[must_use]
     pub fn seq(&self) -> u64 {
         self.seq
     }
 
-    /// Writes the next DATA group into `page`, zero-filled and [`group_bytes`] long. Everything before it is
-    /// durable: one write at a time is in flight.
+    /// Writes the next DATA group into `page`, which must be zero-filled and [`group_bytes`] long. All earlier groups
+    /// must be durable, which holds because only one write is in flight at a time.
     pub fn data(&mut self, body: &[u8], page: &mut [u8]) {
         let durable_seq = self.seq;
         self.seq += 1;
@@ -324,7 +331,7 @@ impl Chain {
         self.prev_body_crc = body_crc;
     }
 
-    /// Writes a SEAL or ROLL into one zero-filled page. Everything before it is durable.
+    /// Writes a SEAL or ROLL group into one zero-filled page. All earlier groups must be durable.
     pub fn mark(&self, kind: Kind, page: &mut [u8]) {
         debug_assert!(kind != Kind::Data, "a mark has no body");
         let head = GroupHead {
@@ -360,7 +367,7 @@ impl Chain {
     }
 }
 
-/// Copies `fields` one after the other into `page` from `at` on.
+/// Copies `fields` consecutively into `page`, starting at offset `at`.
 fn put(page: &mut [u8], mut at: usize, fields: &[&[u8]]) {
     for field in fields {
         page[at..at + field.len()].copy_from_slice(field);
@@ -394,7 +401,8 @@ mod tests {
         }
     }
 
-    /// These bytes are on disks. The golden file was made by tests/golden/format/frame.py, not by this code.
+    /// Existing data directories use this encoding. The golden file comes from tests/golden/format/frame.py, not from
+    /// this code.
     #[test]
     fn golden_bytes() {
         let golden = golden::bytes(include_str!("../../../tests/golden/format/frame.txt"));

@@ -1,9 +1,10 @@
-//! Pure. Finds the header of a log file again, from its groups.
+//! Pure. Reconstructs the lost header of a log file from the file's groups.
 //!
-//! Without the header nothing in the file can be verified, because all checksums start from the salt in it. But a CRC
-//! is linear: each bit of the salt inverts the same bits of a checksum, whatever else is true. So the checksum in the
-//! head of one group is a system of 32 equations for the salt. A salt of 32 bits solves it; it is rarely the one that
-//! was written, but gives the same checksums for every group of the file. Those of the group's body prove that.
+//! Without the header nothing in the file can be verified, because all checksums are seeded with the header's salt.
+//! However, a CRC is linear: each bit of the salt always flips the same bits of the checksum, whatever the other input
+//! is. The checksum in one group's head therefore gives 32 linear equations for the salt, which a 32-bit salt solves.
+//! That salt is rarely the original one, but it yields the same checksums for every group of the file. The checksum of
+//! the group's body confirms the solution.
 
 use super::Owner;
 use super::frame::{
@@ -11,7 +12,8 @@ use super::frame::{
 };
 use crate::base::limits::DISK_PAGE_BYTES;
 
-/// A header with which the groups of `file` can be read; `None`: it has no whole group. `id`: that in the file's name.
+/// Reconstructs a header with which the groups of `file` can be read. `id` is the id in the file's name. Returns `None`
+/// if the file has no intact group.
 #[must_use]
 pub fn header_of(log: Log, owner: Owner, id: u64, file: &[u8]) -> Option<Header> {
     let mut starts = (DISK_PAGE_BYTES..file.len()).step_by(DISK_PAGE_BYTES);
@@ -29,7 +31,7 @@ pub fn header_of(log: Log, owner: Owner, id: u64, file: &[u8]) -> Option<Header>
         };
         let head = GroupHead::decode(group, &header).ok()?;
         head.body(group, &header)?;
-        // If groups before this one are damaged, their numbers are missing.
+        // If earlier groups are corrupt, the reconstructed file starts after their sequence numbers.
         header.first_seq = match head.kind {
             Kind::Data => head.seq,
             Kind::Seal | Kind::Roll => head.seq + 1,
@@ -41,7 +43,8 @@ pub fn header_of(log: Log, owner: Owner, id: u64, file: &[u8]) -> Option<Header>
 /// Solves for a salt with which `covered` has this checksum.
 fn salt_for(covered: &[u8], crc: u32) -> Option<u64> {
     let without = seeded_crc(0, covered);
-    // Salts, each with the bits of the checksum that it inverts, by the highest of those.
+    // Gaussian elimination over GF(2). Each basis element pairs the checksum bits that a salt flips with that salt, and
+    // is indexed by the highest flipped bit.
     let mut basis = [(0u32, 0u64); 32];
     for bit in 0..32 {
         let mut salt = 1u64 << bit;
@@ -100,14 +103,14 @@ mod tests {
                 }
                 file.resize(file.len() + 2 * PAGE, 0);
                 chain.mark(Kind::Seal, &mut file[5 * PAGE..6 * PAGE]);
-                let found = header_of(log, header.owner, header.id, &file).expect("whole groups");
+                let found = header_of(log, header.owner, header.id, &file).expect("intact groups");
                 assert_eq!(found.first_seq, header.first_seq);
                 let mut walk = Walk::new(&file, found, 0, u64::MAX);
                 assert!(walk.by_ref().map(|group| group.body).eq(bodies));
                 assert_eq!(walk.end(), End::Clean);
-                // Not even the first group: the second says with which number the readable part begins.
+                // If the first group is corrupt too, the second group determines the first readable sequence number.
                 file[PAGE + 60] ^= 1;
-                let found = header_of(log, header.owner, header.id, &file).expect("whole groups");
+                let found = header_of(log, header.owner, header.id, &file).expect("intact groups");
                 assert_eq!(found.first_seq, header.first_seq + 1);
                 assert_eq!(header_of(log, header.owner, header.id ^ 1, &file), None);
             }

@@ -1,15 +1,17 @@
-//! Pure. The sparse index of a table: for every data block the shortest separator and the length of the block.
+//! Pure. The sparse index of a table, which holds the shortest separator key and the length of every data block.
 //!
 //! ```text
 //! payload = blocks u32, prefix_len varint, prefix, row *
 //! row     = separator_len varint, separator, bytes varint, entries varint, tombstones varint
 //! ```
 //!
-//! Blocks lie back to back from offset 0, so their offsets follow from their lengths. `prefix + separator` is greater
-//! than the last key of the block before and at most the first key of its own block: the shortest such string. Block
-//! 0 takes everything below block 1, its separator is empty. `prefix` is what all the other separators have in
-//! common; it is stored, and kept in memory, once. Compressing each entry against the one before was rejected: it
-//! saves a few bytes on disk, but the decoder's memory would not be bounded by the size of its input.
+//! Blocks are contiguous from offset 0, so their offsets follow from their lengths. `prefix + separator` is the
+//! shortest string that is greater than the last key of the previous block, and at most the first key of its own block.
+//! Block 0 covers all keys below block 1, and its separator is empty. `prefix` is the common prefix of all other
+//! separators, and is stored only once, on disk and in memory.
+//!
+//! Separators are not prefix-compressed against their predecessors. That would save a few bytes on disk, but the
+//! decoder's memory would no longer be bounded by the size of its input.
 
 use super::Corrupt;
 use super::block::{BuiltBlock, common_prefix};
@@ -17,18 +19,20 @@ use super::table::{BLOCK_TRAILER_BYTES, BlockHandle};
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
 
-/// A row is at least four varints of one byte.
+/// The minimum size of an index row: four varints of one byte each.
 const ROW_BYTES_MIN: usize = 4;
 
-/// The pinned index of an open table. Compact arrays, no allocation per block.
+/// The index of an open table, which stays in memory. It uses compact arrays, with no allocation per block.
 pub struct SparseIndex {
     prefix: Box<[u8]>,
-    /// Offset of each block and of the end of the last.
+    /// The offset of each block, followed by the end of the last block.
     offsets: Vec<u64>,
-    /// The first eight bytes of the separators of blocks 1.., so that most of a search stays in this array.
+    /// The first eight bytes of each separator, starting with block 1, so that most of a search touches only this
+    /// array.
     heads: Vec<u64>,
-    /// Where each of those separators ends in `slab`.
+    /// The end offset in `slab` of each separator, starting with block 1.
     ends: Vec<u32>,
+    /// The concatenated separators, without `prefix`.
     slab: Vec<u8>,
     entries: u64,
     tombstones: u64,
@@ -93,7 +97,7 @@ impl SparseIndex {
         Ok(())
     }
 
-    /// Number of the only block that may hold `key`.
+    /// Returns the number of the only block that may contain `key`.
     #[must_use]
     pub fn find(&self, key: &[u8]) -> usize {
         let Some(rest) = key.strip_prefix(&*self.prefix) else {
@@ -121,7 +125,7 @@ impl SparseIndex {
         low // the number of separators that are at most `key`
     }
 
-    /// Where block `number` lies; `None` after the last.
+    /// Returns the location of block `number`, or `None` beyond the last block.
     #[must_use]
     pub fn handle(&self, number: usize) -> Option<BlockHandle> {
         let (start, end) = (self.offsets.get(number)?, self.offsets.get(number + 1)?);
@@ -131,8 +135,8 @@ impl SparseIndex {
         })
     }
 
-    /// The smallest keys that the block at `offset` and the one after it can hold. `None` where there is no
-    /// separator: for the first block, and after the last.
+    /// Returns the lower key bounds of the block at `offset` and of the next block. A bound is `None` where there is no
+    /// separator: for the first block, and beyond the last.
     #[must_use]
     pub fn bounds(&self, offset: u64) -> [Option<Vec<u8>>; 2] {
         let behind = self.offsets.partition_point(|start| *start <= offset);
@@ -142,19 +146,19 @@ impl SparseIndex {
         })
     }
 
-    /// Offsets of all blocks.
+    /// Returns the offsets of all blocks.
     pub fn offsets(&self) -> impl Iterator<Item = u64> {
         let blocks = self.offsets.len() - 1;
         self.offsets.iter().copied().take(blocks)
     }
 
-    /// (entries, tombstones) of all blocks.
+    /// Returns the number of entries and the number of tombstones in all blocks.
     #[must_use]
     pub fn counts(&self) -> (u64, u64) {
         (self.entries, self.tombstones)
     }
 
-    /// Bytes the index keeps in memory.
+    /// Returns the memory that the index occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let arrays = 8 * (self.offsets.capacity() + self.heads.capacity());
@@ -172,7 +176,8 @@ impl SparseIndex {
     }
 }
 
-/// The first eight bytes, padded with zeros: ordered like the strings, except that ties say nothing.
+/// Returns the first eight bytes, padded with zeros, as an integer. These integers sort like the strings, except that
+/// equal integers do not imply equal strings.
 fn head(bytes: &[u8]) -> u64 {
     let mut head = [0; 8];
     let len = bytes.len().min(8);
@@ -180,10 +185,10 @@ fn head(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(head)
 }
 
-/// Gathers the rows of a table being written.
+/// Builds the index of a table that is being written.
 #[derive(Default)]
 pub struct IndexBuilder {
-    /// Ends of the separators in `separators`, and what is known of their blocks.
+    /// One row per block: the end of its separator in `separators`, its size and its counts.
     rows: Vec<Row>,
     separators: Vec<u8>,
 }
@@ -196,7 +201,7 @@ struct Row {
 }
 
 impl IndexBuilder {
-    /// The next block starts with `first_key`; the block before ended with `key_before`.
+    /// Starts the row of a block that begins with `first_key`. `key_before` is the last key of the previous block.
     pub fn open_block(&mut self, key_before: Option<&[u8]>, first_key: &[u8]) {
         if let Some(before) = key_before {
             let separator = &first_key[..=common_prefix(before, first_key)];
@@ -210,7 +215,7 @@ impl IndexBuilder {
         });
     }
 
-    /// The block opened last is `bytes` long on disk.
+    /// Completes the row of the most recently opened block, which has `bytes` bytes on disk.
     pub fn close_block(&mut self, block: &BuiltBlock, bytes: u64) {
         let row = self.rows.last_mut().expect("a block was opened");
         row.bytes = bytes;
@@ -224,7 +229,7 @@ impl IndexBuilder {
         out.extend_from_slice(&blocks.to_le_bytes());
         let prefix = match self.rows.len() {
             0 | 1 => 0,
-            // Separators ascend: what the first and the last share, all share.
+            // Separators ascend, so the common prefix of the first and the last is common to all.
             rows => common_prefix(self.separator(1), self.separator(rows - 1)),
         };
         put_prefixed(out, &self.separator(1)[..prefix]);
@@ -236,7 +241,7 @@ impl IndexBuilder {
         }
     }
 
-    /// Separator of block `i`; empty for block 0 and after the last.
+    /// Returns the separator of block `i`. It is empty for block 0 and beyond the last block.
     fn separator(&self, i: usize) -> &[u8] {
         match (self.rows.get(i.wrapping_sub(1)), self.rows.get(i)) {
             (Some(before), Some(row)) => &self.separators[before.separator_end..row.separator_end],
@@ -254,7 +259,7 @@ mod tests {
 
     const BLOCK_BYTES: u64 = 100;
 
-    /// An index of blocks that hold these keys.
+    /// Encodes the index of blocks that hold these keys.
     fn build(blocks: &[Vec<Vec<u8>>]) -> Vec<u8> {
         let mut builder = IndexBuilder::default();
         let mut before: Option<&[u8]> = None;
@@ -291,7 +296,7 @@ mod tests {
                     assert_eq!(index.find(key), number, "SEED={seed} {key:?}");
                 }
             }
-            // An absent key must be sent where its successor is, or to the block before that.
+            // An absent key must map to the block of its successor, or to the block before that.
             for key in random_rows(&mut rng, 50).into_keys() {
                 let number = index.find(&key);
                 let above = blocks.iter().position(|keys| keys.last() >= Some(&key));

@@ -1,18 +1,18 @@
-//! Pure. The bytes of a data directory: what each file is called and what lies in it. No I/O.
+//! Pure. The on-disk format of a data directory: the names of its files and their encodings. This module does no I/O.
 //!
 //! ```text
 //! <data>/NODE, NODE.bak            identity (cli/identity.rs)
 //! <data>/shards/0000/
-//!     CURRENT                      names the manifest in force; made before NODE, and never missing after it
-//!     MANIFEST-000007              log of edits: frame + edit
-//!     wal/00000000000000a1.wal     log of writes: frame + record
+//!     CURRENT                      names the live manifest; created before NODE, and never missing afterwards
+//!     MANIFEST-000007              log of manifest edits: frame + edit
+//!     wal/00000000000000a1.wal     write-ahead log segment: frame + record
 //!     sst/00000000000004d2.sst     table
-//!     reserve.tmp                  room for a full disk, and no data (store/reserve.rs)
-//!     *.tmp                        leftovers of a crash, removed at open
+//!     reserve.tmp                  disk space held back for a full disk; has no data (store/reserve.rs)
+//!     *.tmp                        leftovers of a crash, removed when the shard is opened
 //! ```
 //!
-//! Every format is frozen by golden files in `tests/golden/format`. Bytes from disk are never trusted: each
-//! decoder checks lengths before it allocates, and answers with an error that says what is wrong.
+//! Golden files in `tests/golden/format` pin every format. Bytes from disk are never trusted: each decoder checks
+//! lengths before it allocates, and returns an error that says what is wrong.
 
 pub mod block;
 pub mod bloom;
@@ -29,7 +29,8 @@ use std::path::{Path, PathBuf};
 
 use crate::base::codec::Short;
 
-/// Damaged bytes. The caller reports the file and where in it, and never answers "not found".
+/// A decoding error caused by corrupt bytes. The caller reports the file and the offset, and never turns the error into
+/// "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt(pub &'static str);
 
@@ -39,8 +40,8 @@ impl From<Short> for Corrupt {
     }
 }
 
-/// The owner of a log. Written into the header of every log file, so that a file copied from another node or moved
-/// between shard folders is refused instead of replayed.
+/// The node and shard that a log belongs to. The header of every log file records the owner, so that a file copied from
+/// another node or moved between shard directories is rejected instead of replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The `node_uuid` of the NODE file.
@@ -48,68 +49,72 @@ pub struct Owner {
     pub shard: u16,
 }
 
-/// The file that names the manifest in force.
+/// The name of the file that identifies the live manifest.
 pub const CURRENT: &str = "CURRENT";
-/// What CURRENT names in a shard that has never been opened.
+/// The manifest name that `CURRENT` contains in a shard that has never been opened.
 pub const NO_MANIFEST: &str = "EMPTY";
-/// What the name of a damaged table ends in, once another has taken its place.
+/// The suffix that is added to the name of a corrupt table, or of a corrupt shard's directory, once it has been
+/// replaced.
 pub const ASIDE_SUFFIX: &str = ".damaged";
-/// Suffix of files that are not finished and do not count; removed at open.
+/// The suffix of unfinished files. They are not part of the shard, and are removed when it is opened.
 pub const TMP_SUFFIX: &str = ".tmp";
-/// A file of a shard that holds nothing but room.
+/// The name of a shard's reserve file, which holds no data and only occupies disk space.
 pub const RESERVE: &str = "reserve.tmp";
 
-/// Folder of one shard below the data directory.
+/// Returns the directory of a shard, relative to the data directory.
 #[must_use]
 pub fn shard_dir(shard: u16) -> String {
     format!("shards/{shard:04}")
 }
 
-/// The one file of a shard that has never been opened: its path below the data directory, and its content. The file
-/// is durable before NODE is, so a shard without a CURRENT has lost its files and is not taken for an empty one.
+/// Returns the path (relative to the data directory) and content of `CURRENT` for a shard that has never been opened.
+/// This is the only file of such a shard.
+///
+/// The file is made durable before `NODE`. A shard without `CURRENT` has therefore lost its files, and is not mistaken
+/// for an empty shard.
 #[must_use]
 pub fn newborn(shard: u16) -> (PathBuf, Vec<u8>) {
     let path = Path::new(&shard_dir(shard)).join(CURRENT);
     (path, current_line(NO_MANIFEST))
 }
 
-/// What CURRENT holds when `name` is in force.
+/// Returns the content of `CURRENT` when the manifest `name` is live.
 #[must_use]
 pub fn current_line(name: &str) -> Vec<u8> {
     format!("{name} {:08x}\n", crc32fast::hash(name.as_bytes())).into_bytes()
 }
 
-/// Name of a WAL segment.
+/// Returns the file name of a WAL segment.
 #[must_use]
 pub fn segment_name(id: u64) -> String {
     format!("{id:016x}.wal")
 }
 
-/// The id in a WAL segment's name; `None` for any other name.
+/// Parses the id from a WAL segment's file name. Returns `None` for any other name.
 #[must_use]
 pub fn segment_id(name: &str) -> Option<u64> {
     hex_id(name.strip_suffix(".wal")?)
 }
 
-/// Name of a table.
+/// Returns the file name of a table.
 #[must_use]
 pub fn table_name(id: u64) -> String {
     format!("{id:016x}.sst")
 }
 
-/// The id in a table's name; `None` for any other name.
+/// Parses the id from a table's file name. Returns `None` for any other name.
 #[must_use]
 pub fn table_id(name: &str) -> Option<u64> {
     hex_id(name.strip_suffix(".sst")?)
 }
 
-/// Name of a manifest.
+/// Returns the file name of a manifest.
 #[must_use]
 pub fn manifest_name(id: u64) -> String {
     format!("MANIFEST-{id:06}")
 }
 
-/// The id in a manifest's name; `None` for any other name.
+/// Parses the id from a manifest's file name. Returns `None` for any other name.
 #[must_use]
 pub fn manifest_id(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("MANIFEST-")?;
@@ -122,10 +127,10 @@ fn hex_id(digits: &str) -> Option<u64> {
     (format!("{id:016x}") == digits).then_some(id)
 }
 
-/// Golden files: bytes in hex, `#` starts a comment line.
+/// Reads golden files, which contain bytes in hex. A line that starts with `#` is a comment.
 #[cfg(test)]
 pub(crate) mod golden {
-    /// The bytes a golden file spells.
+    /// Decodes the text of a golden file.
     pub(crate) fn bytes(file: &str) -> Vec<u8> {
         file.lines()
             .filter(|line| !line.starts_with('#'))

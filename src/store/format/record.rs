@@ -1,4 +1,4 @@
-//! Pure. The body of a WAL group: records, each a list of ops that take effect together.
+//! Pure. The body of a WAL group: a sequence of records, each a list of operations that take effect atomically.
 //!
 //! ```text
 //! body = op*
@@ -13,9 +13,9 @@
 //!   00  06 00 00 00 00 00 00 00  07 00 00 00  01 62
 //! ```
 //!
-//! A record never spans groups and a group is replayed whole or not at all: that is what makes a record atomic. MORE
-//! only marks where a record ends. Checksums are the group's (frame.rs), so a decoding error here is a bug or a forged
-//! file, not rot.
+//! A record is atomic because it never spans groups, and a group is replayed completely or not at all. `MORE` only
+//! marks where a record ends. The group's checksums (`frame.rs`) cover these bytes, so a decoding error here means a
+//! bug or a forged file, not bit rot.
 
 use super::Corrupt;
 use crate::base::codec::{Cursor, prefixed_len, put_prefixed, put_version};
@@ -25,7 +25,7 @@ use crate::base::record::{Entry, Row, State};
 const LIVE: u8 = 1;
 const TEXT: u8 = 2;
 const MORE: u8 = 4;
-/// The flags and the version of an op.
+/// The size of an operation's flags and version.
 const HEAD_BYTES: usize = 13;
 
 /// The number of bytes that [`encode`] appends.
@@ -36,7 +36,7 @@ pub fn encoded_len(rows: &[Row<'_>]) -> usize {
     rows.iter().map(op).sum()
 }
 
-/// Appends one record of all `rows`.
+/// Appends one record that contains all `rows`.
 pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
     for (at, row) in (1..).zip(rows) {
         let kind = match row.entry.state {
@@ -54,11 +54,11 @@ pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
     }
 }
 
-/// The ops of a group body, in the order they were written. After an error it ends.
+/// An iterator over the operations of a group body, in the order in which they were written. It ends after an error.
 #[derive(Clone, Debug)]
 pub struct Ops<'a> {
     cursor: Cursor<'a>,
-    /// The last op said that another one follows.
+    /// True if the last operation had the `MORE` flag, so another one must follow.
     more: bool,
 }
 
@@ -140,7 +140,7 @@ mod tests {
         body
     }
 
-    /// The worked example of the module header: these bytes are on disks.
+    /// Checks the example in the module header. Existing data directories use this encoding.
     #[test]
     fn golden_bytes() {
         let golden = include_str!("../../../tests/golden/format/record.txt");

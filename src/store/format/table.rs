@@ -1,21 +1,21 @@
-//! Pure. The frame of a table file: what lies where, and the checksums.
+//! Pure. The layout of a table file (SSTable), with its block trailers, footer and checksums.
 //!
 //! ```text
 //! file   = data block *, index block, filter block, props block, zeros to a page boundary, footer page
 //! block  = payload, type u8 (1 data 2 index 3 filter 4 props), compression u8, payload_len u32, crc u32
 //!          compression: 0 none, 1 LZ4 (compress.rs; only data blocks); payload_len is the length on disk
 //!          crc32 over: table id u64, offset of the block in the file u64, then the block up to the crc
-//! props  = see edit.rs: the manifest says the same of each table
+//! props  = see edit.rs; the manifest stores the same properties for each table
 //! footer = 4096 bytes at the very end
 //!   0 "KVTABLE\0"   8 version u64       16 table id u64   24 file bytes u64
 //!  32 index   44 filter   56 props             each: offset u64, bytes u32 with the block's trailer
-//!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has fields
+//!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has row metadata
 //!  68 zeros ...   4092 crc32 of the 4092 bytes before
 //! ```
 //!
-//! The file ends on a page because files are written with direct I/O. Checksums cover id and offset too, so a
-//! block of another file, or one written to a wrong place, is as bad as a flipped bit. Every length is checked
-//! against the length of the file before anything is allocated.
+//! The file ends on a page boundary because it is written with direct I/O. Block checksums also cover the table id and
+//! the offset, so a block from another file, or a misdirected write, is detected like a flipped bit. Every length is
+//! checked against the length of the file before anything is allocated.
 
 use std::borrow::Cow;
 
@@ -26,23 +26,23 @@ use crate::base::codec::Cursor;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::planted::{self, Bug};
 
-/// Where a block lies in its file.
+/// The location of a block in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHandle {
     pub offset: u64,
-    /// On disk, trailer included.
+    /// The size on disk, including the trailer.
     pub bytes: u32,
 }
 
 impl BlockHandle {
-    /// Offset of the first byte after the block; `None` when that is beyond any file.
+    /// Returns the offset of the first byte after the block, or `None` on overflow.
     #[must_use]
     pub fn end(self) -> Option<u64> {
         self.offset.checked_add(u64::from(self.bytes))
     }
 }
 
-/// What a block holds. The number is the byte on disk.
+/// The type of a block's content. The discriminant is the byte that is stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum BlockType {
@@ -57,12 +57,13 @@ pub const BLOCK_TRAILER_BYTES: usize = 10;
 const COMPRESSION_NONE: u8 = 0;
 const COMPRESSION_LZ4: u8 = 1;
 
-/// Turns a payload into a block of `table` at `offset`.
+/// Appends the trailer to `payload`, which turns it into a block of `table` at `offset`.
 pub fn seal(payload: &mut Vec<u8>, kind: BlockType, table: u64, offset: u64) {
     seal_as(payload, kind, COMPRESSION_NONE, table, offset);
 }
 
-/// Turns a payload into a data block of `table` at `offset`, compressed if that is worth it. Returns whether it is.
+/// Turns `payload` into a data block of `table` at `offset`, and compresses it if that is worthwhile. Returns true if
+/// it was compressed.
 pub(crate) fn seal_compressed(
     payload: &mut Vec<u8>,
     compressor: &mut Compressor,
@@ -87,7 +88,7 @@ fn seal_as(payload: &mut Vec<u8>, kind: BlockType, compression: u8, table: u64, 
     payload.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The payload of a block read from `offset` of `table`, which is not compressed.
+/// Verifies an uncompressed block that was read from `offset` of `table`, and returns its payload.
 pub fn unseal(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<&[u8], Corrupt> {
     match verify(block, kind, table, offset)? {
         (payload, COMPRESSION_NONE) => Ok(payload),
@@ -95,7 +96,7 @@ pub fn unseal(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<
     }
 }
 
-/// The payload of a data block read from `offset` of `table`.
+/// Verifies a data block that was read from `offset` of `table`, and returns its payload, decompressed if necessary.
 pub fn unseal_data(block: &[u8], table: u64, offset: u64) -> Result<Cow<'_, [u8]>, Corrupt> {
     match verify(block, BlockType::Data, table, offset)? {
         (payload, COMPRESSION_NONE) => Ok(Cow::Borrowed(payload)),
@@ -104,7 +105,7 @@ pub fn unseal_data(block: &[u8], table: u64, offset: u64) -> Result<Cow<'_, [u8]
     }
 }
 
-/// What lies in a block, and its compression byte.
+/// Verifies a block's checksum, type and length. Returns the stored payload and its compression byte.
 pub(crate) fn verify(
     block: &[u8],
     kind: BlockType,
@@ -149,20 +150,20 @@ pub struct Footer {
     pub props: BlockHandle,
     /// Whether any data block is compressed.
     pub compressed: bool,
-    /// Whether any row has fields.
+    /// Whether any row has row metadata.
     pub has_fields: bool,
 }
 
 pub const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
 const MAGIC: &[u8; 8] = b"KVTABLE\0";
-/// Each format, and whether its tables have compressed blocks, and rows with fields.
+/// Each format version, with whether its tables have compressed blocks and whether they have rows with row metadata.
 const FORMATS: [(u64, (bool, bool)); 4] = [
     (1, (false, false)),
     (2, (true, false)),
     (3, (false, true)),
     (4, (true, true)),
 ];
-/// Not damage: a later program wrote the table.
+/// The error for a table that a newer release wrote. It does not indicate corruption.
 pub const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does not know");
 
 impl Footer {
@@ -187,7 +188,7 @@ impl Footer {
         out
     }
 
-    /// The footer of `table`, whose file is `file_bytes` long, from the last page of that file.
+    /// Decodes and validates the footer of `table` from the last page of its file, which is `file_bytes` long.
     pub fn decode(page: &[u8], table: u64, file_bytes: u64) -> Result<Footer, Corrupt> {
         if page.len() != FOOTER_BYTES || !page.starts_with(MAGIC) {
             return Err(Corrupt("no table footer"));
@@ -236,7 +237,7 @@ pub fn decode_props(payload: &[u8], footer: &Footer) -> Result<TableMeta, Corrup
     let meta = TableMeta::decode(footer.table, footer.file_bytes, &mut cursor)?;
     match cursor.is_empty() {
         true => Ok(meta),
-        false => Err(Corrupt("bytes behind the properties")),
+        false => Err(Corrupt("extra bytes after the properties")),
     }
 }
 

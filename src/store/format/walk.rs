@@ -1,20 +1,20 @@
-//! Pure. Reads the groups of one log file in order, and judges how the file ends.
+//! Pure. The log reader. It reads the groups of one log file in order, and classifies how the file ends.
 //!
 //! ```text
 //! group n expected at page p:
-//!   valid, numbered n, linked to n-1            -> taken
-//!   else look at all later pages, and at what is known from outside (`promised`):
-//!     somebody promised n                       -> BROKEN   answered data is damaged: refuse
-//!     the next valid group continues the chain  -> go on there (only a SEAL was damaged: nothing lost)
-//!     later groups, but none promises n         -> TORN     n was in flight: nobody was told
+//!   valid, numbered n, linked to n-1            -> returned
+//!   else inspect all later pages, and what the caller knows to have been durable:
+//!     n is known to have been durable           -> BROKEN   acknowledged data is corrupt: refuse the log
+//!     the next valid group continues the chain  -> continue there (only a SEAL was corrupt: nothing is lost)
+//!     later groups, but none says n was durable -> TORN     n was in flight, and was never acknowledged
 //!     nothing, and p is blank or left over,     -> CLEAN
-//!       or a SEAL stands before it
-//!     nothing, and p is something else          -> TORN     (or the last answered group rotted before it
-//!                                                  was sealed: the one case bytes cannot tell apart)
+//!       or a SEAL precedes it
+//!     nothing, and p is something else          -> TORN     (or the last acknowledged group became corrupt before
+//!                                                  it was sealed: the one case that the bytes cannot distinguish)
 //! ```
 //!
-//! Truncating silently here is how other engines lost data; appending after a torn tail is how they lost more. This
-//! code only reads, and nothing is ever appended to a file that was recovered.
+//! Silently truncating a log at this point loses data, and so does appending after a torn tail. This code therefore
+//! only reads, and nothing is ever appended to a file that was recovered.
 
 use super::frame::{GroupHead, Header, Kind, NoGroup, group_bytes};
 use crate::base::limits::DISK_PAGE_BYTES;
@@ -26,37 +26,39 @@ pub struct Group<'a> {
     pub body: &'a [u8],
 }
 
-/// How a file ends.
+/// How a log file ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Nothing was being written.
+    /// No write was in progress.
     Clean,
-    /// By a ROLL: there must be a successor.
+    /// The file ends with a ROLL group, so a successor must exist.
     Rolled,
-    /// A write was cut off; it was never answered.
+    /// The last write was interrupted, and was never acknowledged.
     Torn,
-    /// A group that had been promised is damaged or missing.
+    /// A group that is known to have been durable is corrupt or missing.
     Broken { offset: u64, why: &'static str },
 }
 
-/// Iterator over the DATA groups of a file; ask [`Walk::end`] afterwards.
+/// An iterator over the DATA groups of a log file. Afterwards, [`Walk::end`] says how the file ended.
 pub struct Walk<'a> {
     file: &'a [u8],
     header: Header,
-    /// Highest number known from outside to have been durable (the manifest, the next file).
+    /// The highest sequence number that is known to have been durable, initially from the manifest or the next file.
     promised: u64,
-    /// Groups above this number belong to the next file.
+    /// Groups with a higher sequence number belong to the next file.
     limit: u64,
     at: usize,
     next_seq: u64,
     prev_body_crc: u32,
-    /// The last group taken was a SEAL. What follows it may be the middle of a group of an earlier use of the file.
+    /// True if the last group read was a SEAL. The next page may then be the middle of a group from an earlier use of
+    /// the file.
     sealed: bool,
     end: Option<End>,
 }
 
 impl<'a> Walk<'a> {
-    /// `file`: the whole file, header page included.
+    /// Creates a reader. `file` is the entire file, including its header page. Groups up to `promised` are known to
+    /// have been durable, and groups after `limit` belong to the next file.
     #[must_use]
     pub fn new(file: &'a [u8], header: Header, promised: u64, limit: u64) -> Walk<'a> {
         Walk {
@@ -72,26 +74,26 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Number the next DATA group would have.
+    /// Returns the sequence number that the next DATA group must have.
     #[must_use]
     pub fn next_seq(&self) -> u64 {
         self.next_seq
     }
 
-    /// Where the next group would lie, bytes from the start of the file.
+    /// Returns the file offset at which the next group is expected.
     #[must_use]
     pub fn at(&self) -> u64 {
         self.at as u64
     }
 
-    /// How the file ended. To be called once the iterator has ended.
+    /// Returns how the file ended. Call it after the iterator is exhausted.
     #[must_use]
     pub fn end(&self) -> End {
         self.end.unwrap_or(End::Clean)
     }
 
-    /// To be called after [`End::Broken`]: goes on behind the damage, at the next group that is whole, if there is one.
-    /// Returns the number of the last group that is lost.
+    /// Resumes reading after [`End::Broken`], at the next intact group if there is one. Returns the sequence number of
+    /// the last group that is lost.
     pub fn pass_damage(&mut self) -> u64 {
         let due = self.next_seq;
         self.end = Some(End::Clean);
@@ -114,7 +116,7 @@ impl<'a> Walk<'a> {
         (self.next_seq - 1).max(due)
     }
 
-    /// The group at the current page, if it is the one that belongs there.
+    /// Returns the group at the current page, if it is valid and continues the chain.
     fn group_here(&self) -> Result<(GroupHead, &'a [u8]), NoGroup> {
         let here = self.file.get(self.at..).unwrap_or(&[]);
         if here.is_empty() {
@@ -129,6 +131,7 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Returns true if `head` has the expected sequence number, and links to the last DATA group that was read.
     fn continues(&self, head: &GroupHead) -> bool {
         let seq = match head.kind {
             Kind::Data => self.next_seq,
@@ -137,7 +140,8 @@ impl<'a> Walk<'a> {
         head.seq == seq && head.prev_body_crc == self.prev_body_crc
     }
 
-    /// Decides about a page that holds no valid next group: `Some` ends the walk, `None` goes on elsewhere.
+    /// Classifies a page that does not hold the expected group. Returns how the file ends, or `None` if reading
+    /// continues at a later page.
     fn judge(&mut self, found: NoGroup) -> Option<End> {
         let offset = self.at as u64;
         let mut promised = self.promised;
@@ -154,7 +158,7 @@ impl<'a> Walk<'a> {
         }
         if promised >= self.next_seq {
             self.promised = promised;
-            let why = "a group that had been answered is damaged or missing";
+            let why = "a group that had been acknowledged is damaged or missing";
             return Some(End::Broken { offset, why });
         }
         if let Some((at, head)) = first_later
@@ -224,7 +228,7 @@ mod tests {
         }
     }
 
-    /// Three DATA groups, the second two pages long, then `marks`, then two blank pages.
+    /// Builds a file with three DATA groups (the second is two pages long), then `marks`, then two blank pages.
     fn file(marks: &[Kind]) -> Vec<u8> {
         let bodies: [&[u8]; 3] = [b"first", &[7; 5000], b"third"];
         let mut file = vec![0; PAGE];
@@ -306,7 +310,7 @@ mod tests {
                 );
             }
         }
-        // Nothing whole follows: what was promised is lost.
+        // No intact group follows, so all remaining groups that were known to be durable are lost.
         let mut bytes = file(&[]);
         bytes[2 * PAGE..].fill(7);
         let mut walk = Walk::new(&bytes, header(), 12, u64::MAX);
@@ -343,8 +347,8 @@ mod tests {
         assert_eq!((walk.end(), walk.next_seq()), (End::Clean, 12));
     }
 
-    /// Never wrong data: what is read is a prefix, and a shorter prefix is either reported as corruption or
-    /// lacks only the last group, which nothing sealed.
+    /// Asserts that the reader never returns wrong data. The groups read must be a prefix of those written. A shorter
+    /// prefix must be reported as corruption, unless it lacks only the last group and that group was not sealed.
     fn check(bytes: &[u8], sealed: bool, what: &dyn std::fmt::Display) {
         let whole = file(&[]);
         let mut expected = Walk::new(&whole, header(), 0, u64::MAX);
@@ -368,7 +372,7 @@ mod tests {
             for bit in PAGE * 8..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                // Scanning 5,000 identical body bytes bit by bit teaches nothing new.
+                // Flipping every bit of 5,000 identical body bytes would add no coverage.
                 if bit / 8 % PAGE < 128 || bit % 1024 < 8 {
                     check(&flipped, !marks.is_empty(), &format_args!("bit {bit}"));
                 }

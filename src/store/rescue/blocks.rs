@@ -1,23 +1,24 @@
-//! Pure. Finds the blocks of a table without its index: each ends with its own length and a checksum, which covers the
-//! place where it begins.
+//! Pure. Finds the blocks of a table without its index. This is possible because each block ends with its own length
+//! and a checksum, which also covers the block's offset.
 
 use crate::store::format::table::{BLOCK_TRAILER_BYTES, BlockType, verify};
 
-/// A whole block in a piece of a table.
+/// An intact block that was found in a part of a table file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Spotted {
     pub(super) kind: BlockType,
-    /// Where it begins and ends in the piece.
+    /// The block's start offset within the searched bytes. `to` is its end offset.
     pub(super) from: usize,
     pub(super) to: usize,
 }
 
-/// The block at the very beginning of `piece`, which lies at `offset` of the file. `None`: it is damaged, or longer.
+/// Returns the block at the start of `piece`, which was read from `offset` of the file. Returns `None` if that block is
+/// corrupt or extends beyond `piece`.
 pub(super) fn first(piece: &[u8], table: u64, offset: u64) -> Option<Spotted> {
     search(piece, table, offset, |from| from == 0)
 }
 
-/// The block that ends first, wherever it begins.
+/// Returns the intact block in `piece` that ends first, wherever it begins.
 pub(super) fn any(piece: &[u8], table: u64, offset: u64) -> Option<Spotted> {
     search(piece, table, offset, |_| true)
 }
@@ -52,12 +53,13 @@ mod tests {
     use super::*;
     use crate::store::format::table::seal;
 
-    /// Blocks of many lengths one after the other, and where each begins.
+    /// Builds consecutive blocks of various lengths. Returns their bytes, and their start offsets followed by the total
+    /// length.
     fn file() -> (Vec<u8>, Vec<usize>) {
         let mut rng = fastrand::Rng::with_seed(3);
         let (mut file, mut begins) = (Vec::new(), Vec::new());
         for len in [0, 1, 9, 300, 5000, 40] {
-            // Bytes that look like trailers are frequent.
+            // Small byte values make sequences that resemble trailers frequent.
             let mut block: Vec<u8> = (0..len).map(|_| rng.u8(..3)).collect();
             begins.push(file.len());
             seal(&mut block, BlockType::Data, 7, file.len() as u64);

@@ -1,14 +1,15 @@
-//! Which files of a shard count: what its manifest says, or as much as can be told without it.
+//! Determines which files of a shard are live, from its manifest or, if that is corrupt, as well as possible without
+//! it.
 //!
 //! ```text
-//!  CURRENT ─▶ manifest, whole ─────────────────────────────▶ certain
-//!   damaged ─▶ the newest manifest, whole ─────────────────▶ certain
-//!               damaged ─▶ its readable edits, and all of sst/ that they do not remove ─▶ in doubt
+//!  CURRENT ─▶ manifest, intact ────────────────────────────▶ certain
+//!   damaged ─▶ the newest manifest, intact ────────────────▶ certain
+//!               damaged ─▶ its readable edits, and all of sst/ that they do not remove ─▶ uncertain
 //! ```
 //!
-//! In doubt, a table may be one that a compaction has replaced: what it holds is older than, or equal to, what the
-//! other tables hold, except for keys whose deletion was already forgotten. So too many tables lose nothing, but may
-//! bring back deleted keys.
+//! An uncertain listing may include a table that a compaction has replaced. The entries of such a table are no newer
+//! than those of the other tables, except for keys whose tombstones have been purged. Extra tables therefore lose
+//! nothing, but may bring back deleted keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -26,25 +27,26 @@ use crate::store::manifest::{self, Contents, Found};
 use crate::store::table::just_above;
 use crate::store::unreadable::Unreadable;
 
-/// What to read.
+/// The tables of a shard that must be read, and the point from which its WAL is needed.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) tables: Vec<Listed>,
-    /// Every group of the log up to here is in tables.
+    /// Every WAL group up to this sequence number is in tables.
     pub(super) flushed_seq: u64,
-    /// False: some of these tables may have been replaced, and more of the log may be in tables.
+    /// False if some of the tables may have been replaced, and more of the WAL may have been flushed.
     pub(super) is_certain: bool,
 }
 
-/// One table.
+/// One table of a [`Listing`].
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) id: u64,
-    /// What the manifest says of it, if anything.
+    /// The table's metadata from the manifest, if that is available.
     pub(super) meta: Option<TableMeta>,
 }
 
 impl Listing {
+    /// Builds the listing from an intact manifest, and reports the gaps that the manifest records.
     pub(super) fn certain(tree: &Tree, contents: &Contents, found: &mut Vec<Damage>) -> Listing {
         let (gaps, tables) = contents.by_kind();
         found.extend(gaps.iter().map(|gap| known_gap(tree, gap)));
@@ -62,10 +64,11 @@ impl Listing {
     }
 }
 
-/// What a table has lost before: the node knows of it, and nobody has sent it yet.
+/// Reports a gap that the manifest records: a key range that a table lost earlier, and that no replica has restored
+/// yet.
 fn known_gap(tree: &Tree, gap: &TableMeta) -> Damage {
     let to = match gap.largest.len() {
-        // The greatest key below the next one.
+        // A key of maximum length stands for the greatest key below the exclusive end of the gap.
         STORED_KEY_BYTES_MAX => Bound::Excluded(just_above(&gap.largest)),
         _ => Bound::Included(gap.largest.clone()),
     };
@@ -78,7 +81,7 @@ fn known_gap(tree: &Tree, gap: &TableMeta) -> Damage {
     tree.damage(&tree.table(gap.id), 0, why, lost)
 }
 
-/// Reads the manifest of a shard.
+/// Lists the live files of a shard, and adds any corruption of its manifest to `found`.
 pub(super) async fn read(
     rt: &Rt,
     tree: &Tree,
@@ -139,7 +142,7 @@ pub(super) async fn read(
     }
 }
 
-/// What the readable edits of a damaged manifest say.
+/// The combined effect of the readable edits of a corrupt manifest.
 #[derive(Default)]
 struct Edits {
     tables: BTreeMap<u64, TableMeta>,
@@ -178,7 +181,7 @@ impl Edits {
             if level == GAPS {
                 self.gaps.insert(meta.id, meta);
             } else {
-                // It was removed from another level.
+                // A table that moves between levels is first removed, and then added again.
                 self.removed.remove(&meta.id);
                 self.tables.insert(meta.id, meta);
             }

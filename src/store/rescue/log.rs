@@ -1,7 +1,7 @@
-//! Reads the log of a shard past what is damaged. What is missing is known by number: groups are numbered without gaps,
-//! and each segment says with which number it begins.
+//! Reads the WAL of a shard, and continues past corruption. Lost groups are identified by sequence number, because
+//! groups are numbered consecutively and each segment's header records its first number.
 //!
-//! A segment whose header is damaged is read all the same (`format/headless.rs`).
+//! A segment with a corrupt header is still read, by reconstructing the header (`format/headless.rs`).
 
 use super::listing::Listing;
 use super::{Damage, Lost, READ_BYTES, Tree, Writes, is_refusal, names, read_all, read_patiently};
@@ -17,25 +17,25 @@ use crate::store::format::{Corrupt, segment_id, segment_name};
 use crate::store::replay::SEGMENT_BYTES_MIN;
 use crate::store::unreadable::Unreadable;
 
-/// The log of one shard, read segment by segment.
+/// Reads the WAL of one shard, segment by segment.
 pub(super) struct Log<'a> {
     rt: &'a Rt,
     tree: &'a Tree,
-    /// In use, oldest first; and those that cannot be read.
+    /// The remaining segments, oldest first: those in use, and those that are unreadable.
     segments: std::vec::IntoIter<Segment>,
     flushed_seq: u64,
-    /// The number of the next group.
+    /// The sequence number of the next expected group.
     due: u64,
-    /// When the last write was stamped.
+    /// The timestamp of the last write that was read, in milliseconds since the Unix epoch.
     last_ms: Option<u64>,
 }
 
 struct Segment {
     id: u64,
     bytes: u64,
-    /// The header is damaged. If there is one all the same, it was found from the groups.
+    /// True if the stored header is corrupt. If `header` is valid nevertheless, it was reconstructed from the groups.
     is_headless: bool,
-    /// Or why it cannot be read.
+    /// The header, or the reason why the segment cannot be read.
     header: Result<Header, String>,
 }
 
@@ -60,7 +60,8 @@ impl<'a> Log<'a> {
         let mut due = listing.flushed_seq + 1;
         let first = segments.first().map(|first| &first.header);
         if let (false, Some(Ok(first))) = (listing.is_certain, first) {
-            // What came before is in tables, or was removed too early: without a manifest nobody can tell.
+            // Earlier groups are either in tables or were removed too early. Without a manifest, that cannot be
+            // determined.
             due = due.max(first.first_seq);
         }
         let log = Log {
@@ -77,7 +78,8 @@ impl<'a> Log<'a> {
         Ok(log)
     }
 
-    /// Reads the next segment, and hands over the writes and Paxos promises that are not in tables. False: there is none.
+    /// Reads the next segment, and passes the writes and Paxos promises that are not in tables to `take`. Returns false
+    /// if no segment is left.
     pub(super) async fn read_next(
         &mut self,
         take: &mut dyn FnMut(u64, Row<'_>),
@@ -156,7 +158,7 @@ impl<'a> Log<'a> {
                     found.push(self.damage(name, at, why, lost));
                 }
                 self.due = self.due.max(group.seq + 1);
-                // Now it is known when the groups before this one were written.
+                // This group's timestamp is the upper time bound for lost groups that directly precede it.
                 if let Some(Lost::Writes(writes)) = ended
                     .take()
                     .and_then(|at| found.get_mut(at))
@@ -176,6 +178,7 @@ impl<'a> Log<'a> {
         }
     }
 
+    /// Passes the rows of `group` to the callback, unless the group has been flushed.
     fn take(
         &mut self,
         group: Group<'_>,
@@ -192,7 +195,7 @@ impl<'a> Log<'a> {
         Ok(())
     }
 
-    /// The loss of all groups from the one that is due to `last`.
+    /// Describes the loss of all groups from the next expected one up to `last`.
     fn lost(&self, last: Option<u64>) -> Lost {
         match last {
             Some(last) if last < self.due => Lost::Nothing,
@@ -210,7 +213,7 @@ impl<'a> Log<'a> {
     }
 }
 
-/// What the header of a segment says that cannot be true.
+/// Checks a segment's header against the file's length and the next segment's header, and describes any contradiction.
 fn contradiction(
     header: &Header,
     bytes: u64,
@@ -225,11 +228,11 @@ fn contradiction(
         return Some("the next segment begins before this one");
     }
     let is_next = [0, header.id].contains(&next.prev_id);
-    (!is_next).then_some("the next segment follows on another one")
+    (!is_next).then_some("the next segment names a different predecessor")
 }
 
 impl Segment {
-    /// Reads the header. `None`: the segment was never used, or not since it was renamed.
+    /// Reads the header of a segment. Returns `None` if the segment was never used, or not since it was renamed.
     async fn read(rt: &Rt, tree: &Tree, id: u64) -> Result<Option<Segment>, Unreadable> {
         let path = tree.path(&format!("wal/{}", segment_name(id)));
         let opened = rt.open(&path, Mode::Read).await;
@@ -263,7 +266,7 @@ impl Segment {
                 Err(BadHeader::Blank | BadHeader::Damaged) if has_groups(&file, id).await => {
                     is_headless = true;
                     let header = header_of(Kind::Wal, tree.owner, id, &read_all(&file).await);
-                    header.ok_or_else(|| "neither the header nor any group is whole".to_owned())
+                    header.ok_or_else(|| "neither the header nor any group is intact".to_owned())
                 }
                 Err(BadHeader::Blank | BadHeader::Damaged) => return Ok(None),
             }
@@ -277,6 +280,7 @@ impl Segment {
     }
 }
 
+/// Returns true if any page of the file appears to start a group of segment `id`.
 async fn has_groups(file: &File, id: u64) -> bool {
     let mut at = 0;
     while at < file.len() {

@@ -1,16 +1,17 @@
-//! Reads the files of a stopped node although some of them are damaged, and says what that costs.
+//! Offline tools that read the files of a stopped node: check, salvage, reshard and export. Check and salvage continue
+//! past corruption, and report what is lost.
 //!
 //! ```text
 //!  manifest ─▶ listing ─┬─ tables ─▶ by index, or block by block ─┐
-//!                       └─ log ────▶ group by group ──────────────┴─▶ entries, and a `Damage` for each gap
+//!                       └─ log ────▶ group by group ──────────────┴─▶ entries, and a `Damage` for each loss
 //!                                                                         ├─▶ salvage: a new shard
 //!                                                                         └─▶ reshard: new shards, if nothing is damaged
 //! ```
 //!
-//! The parsers are those of the store; what differs is that reading goes on behind a damage. Nothing is written to the
-//! files, which may lie on a read-only disk. Memory holds one segment of the log or one window of a table at a time.
+//! These tools use the store's own parsers, but keep reading after corrupt data. They never write to the source files,
+//! which may be on a read-only disk. Only one log segment or one window of a table is in memory at a time.
 //!
-//! Invariant: an entry that is not handed over is covered by the `Lost` of some damage.
+//! Invariant: every entry that is not delivered is covered by the [`Lost`] of some reported [`Damage`].
 
 mod blocks;
 mod listing;
@@ -40,36 +41,36 @@ use crate::rt::file::{File, Mode};
 /// Log files are read in pieces of this size.
 const READ_BYTES: usize = 1 << 20;
 
-/// The files of one shard: its data, or the hints it keeps for others.
+/// The location and owner of one shard's LSM tree, which holds either data or hints for other nodes.
 #[derive(Clone, Debug)]
 pub struct Tree {
     /// The data directory.
     pub dir: PathBuf,
-    /// Where `shards/` lies below it: empty for data.
+    /// The parent of `shards/`, relative to the data directory. It is empty for data shards.
     pub below: PathBuf,
     pub owner: Owner,
 }
 
-/// One damaged place.
+/// One instance of corruption: where it is, what is wrong, and what is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Path below the data directory.
+    /// The path of the file, relative to the data directory.
     pub file: PathBuf,
     pub offset: u64,
     pub why: String,
     pub lost: Lost,
 }
 
-/// What cannot be told because of a damage.
+/// The data that is lost, or made uncertain, by a [`Damage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lost {
-    /// Nothing: other bytes say the same.
+    /// Nothing is lost, because the information is also stored elsewhere.
     Nothing,
-    /// Entries of these keys, this many at most. Older values may be found instead, or none.
+    /// At most `count` entries in this key range are lost. Reads may find older values instead, or none.
     Entries { keys: Keys, count: Option<u64> },
-    /// Writes to any keys. Older values may be found instead, or none.
+    /// WAL groups are lost, which may have written any key. Reads may find older values instead, or none.
     Writes(Writes),
-    /// Nothing of what was stored, but keys that were deleted may be found again.
+    /// No stored entry is lost, but deleted keys in this range may reappear.
     Deletions(Keys),
 }
 
@@ -81,24 +82,26 @@ pub struct Keys {
     pub to: Bound<Vec<u8>>,
 }
 
-/// Groups of the log, each the writes of a moment.
+/// A range of lost WAL groups. Each group holds the writes that were committed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writes {
+    /// The sequence number of the first lost group.
     pub first: u64,
-    /// `None`: nobody knows how many there were.
+    /// The sequence number of the last lost group, or `None` if it is unknown.
     pub last: Option<u64>,
-    /// When the last readable write before them was stamped, and the first one after them: milliseconds since 1970.
+    /// The timestamp of the last readable write before the lost groups, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
+    /// The timestamp of a write in the first readable group after the lost ones, in milliseconds since the Unix epoch.
     pub until_ms: Option<u64>,
 }
 
-/// How much was read.
+/// Counts of what a check has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub tables: u64,
-    /// Entries of tables, older ones of the same key included.
+    /// The number of entries in tables, including older versions of the same key.
     pub entries: u64,
-    /// Writes that are only in the log.
+    /// The number of writes that are only in the WAL.
     pub logged: u64,
 }
 
@@ -142,12 +145,12 @@ impl Keys {
 }
 
 impl Tree {
-    /// The folder of the shard, or a file in it.
+    /// Returns the full path of a file in the shard's directory, or of that directory if `name` is empty.
     fn path(&self, name: &str) -> PathBuf {
         self.dir.join(self.name(name))
     }
 
-    /// The same below the data directory, as messages name it.
+    /// Like `path`, but relative to the data directory, which is how messages name files.
     fn name(&self, name: &str) -> PathBuf {
         let folder = self.below.join(shard_dir(self.owner.shard));
         match name {
@@ -156,7 +159,7 @@ impl Tree {
         }
     }
 
-    /// The name of a table.
+    /// Returns the path of a table, relative to the shard's directory.
     fn table(&self, id: u64) -> String {
         format!("sst/{}", table_name(id))
     }
@@ -171,7 +174,8 @@ impl Tree {
     }
 }
 
-/// The node that wrote the files of a shard, for a directory that has lost its identity.
+/// Returns the UUID of the node that wrote a shard's files, from a log header. It is used for a data directory that has
+/// lost its identity file.
 pub async fn writer(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
     let nobody = Owner { node: 0, shard };
     let folder = dir.join(shard_dir(shard));
@@ -191,8 +195,8 @@ pub async fn writer(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
     None
 }
 
-/// Reads every file of the shard that counts, and tells each damage. An error: a file may be whole, but this process
-/// cannot read it.
+/// Reads every live file of the shard, and passes each instance of corruption to `tell`. An error means that this
+/// process cannot read a file, although the file may be intact.
 pub async fn check(rt: &Rt, tree: &Tree, tell: &mut dyn FnMut(Damage)) -> Result<Seen, Unreadable> {
     let mut found = Vec::new();
     let listing = listing::read(rt, tree, &mut found).await?;
@@ -222,7 +226,7 @@ pub async fn check(rt: &Rt, tree: &Tree, tell: &mut dyn FnMut(Damage)) -> Result
     Ok(seen)
 }
 
-/// What the log held.
+/// A summary of the writes that were found in the WAL.
 #[derive(Default)]
 struct Logged {
     count: u64,
@@ -230,6 +234,7 @@ struct Logged {
 }
 
 impl Logged {
+    /// Counts a write and, if `widen` is set, extends the key range to include its key.
     fn note(&mut self, key: &[u8], widen: bool) {
         self.count += 1;
         if widen && !self.keys.as_ref().is_some_and(|keys| keys.holds(key)) {
@@ -244,15 +249,16 @@ impl Logged {
 }
 
 impl Tree {
-    /// What follows for the keys of a file if no manifest says whether it was still in use.
+    /// Reports that deleted keys in a file's range may reappear, because no manifest says whether the file was still
+    /// live.
     fn doubt(&self, name: &str, keys: Keys) -> Damage {
         let why = "no manifest says whether this was still in use";
         self.damage(name, 0, why, Lost::Deletions(keys))
     }
 }
 
-/// Whether this process was refused the file, which says nothing about the bytes. All other errors are those of a disk
-/// that has lost some.
+/// Returns true if the error is a problem of this process, such as a missing permission, and says nothing about the
+/// file's content. All other errors are treated as data that the disk has lost.
 fn is_refusal(error: &Unreadable) -> bool {
     use io::ErrorKind as Kind;
     matches!(
@@ -261,7 +267,7 @@ fn is_refusal(error: &Unreadable) -> bool {
     )
 }
 
-/// Reads a piece of a file; pages that the disk does not deliver are zeros.
+/// Reads part of a file. If that fails, it retries page by page, and returns zeros for unreadable pages.
 async fn read_patiently(file: &File, at: u64, len: usize) -> Vec<u8> {
     if let Ok(bytes) = file.read_at(at, len).await {
         return bytes;
@@ -276,7 +282,7 @@ async fn read_patiently(file: &File, at: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Reads a whole manifest or segment. The latter has 64 MiB, or more if one group needs more.
+/// Reads an entire manifest or WAL segment. A segment has 64 MiB, or more if a single group needs more.
 async fn read_all(file: &File) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(file.len() as usize);
     while (bytes.len() as u64) < file.len() {
@@ -287,7 +293,7 @@ async fn read_all(file: &File) -> Vec<u8> {
     bytes
 }
 
-/// Names in a folder; none when it does not exist.
+/// Lists the file names in a directory. A missing directory counts as empty.
 async fn names(rt: &Rt, dir: &Path) -> Result<Vec<String>, Unreadable> {
     match rt.list(dir).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

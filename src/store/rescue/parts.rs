@@ -1,8 +1,8 @@
-//! The sorted sources of a salvaged shard, and their merge.
+//! The sorted input tables of a shard that is being salvaged or resharded, and their merge into new tables.
 //!
-//! Only the tables that overlap the current key are open, so memory does not grow with the data: a window ends where
-//! another table begins. A table that cannot be read is replaced by a copy of what is readable in it, and the merge
-//! goes on behind the last key that was written.
+//! The merge advances in windows, each of which ends at the key where another table begins. Only the tables that
+//! overlap the current window are open, so memory does not grow with the data. An unreadable table is replaced by a
+//! copy of its readable entries, and the merge resumes after the last key that was written.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -18,54 +18,56 @@ use crate::store::table::{Table, just_above};
 use crate::store::table_write::{TablePolicy, TableWriter};
 use crate::store::unreadable::Unreadable;
 
-/// A table of the new shard ends when it is this large.
+/// A table of the new shard is finished when it reaches this size.
 const TABLE_BYTES: u64 = 64 << 20;
-/// A table also ends with this many entries, because its writer holds 16 bytes for each until then.
+/// A table is also finished at this many entries, because its writer keeps 16 bytes per entry in memory until then.
 const TABLE_ENTRIES: u64 = 1 << 18;
 
-/// Where new tables are written.
+/// Creates new tables in one directory, and assigns their ids.
 #[derive(Clone)]
 pub(super) struct New {
     pub(super) rt: Rt,
     pub(super) sst: PathBuf,
     pub(super) policy: TablePolicy,
-    /// Above the ids of the old shard, so that an id says which table cannot be read.
+    /// The id of the next table. It is higher than all ids of the old shard, so that the id in a read error identifies
+    /// the table.
     pub(super) next_id: u64,
 }
 
-/// A table to merge.
+/// One input table of the merge.
 #[derive(Clone)]
 pub(super) struct Part {
-    /// The file of the old shard that its entries come from.
+    /// The file of the old shard that the table's entries come from.
     source: String,
     pub(super) path: PathBuf,
-    /// The shard under which errors name the table.
+    /// The shard number with which errors refer to the table.
     pub(super) shard: u16,
-    /// Written here, to be removed at the end.
+    /// True if the table was written only for the merge, and must be removed at the end.
     pub(super) is_copy: bool,
     pub(super) meta: TableMeta,
     table: Option<Rc<Table>>,
 }
 
-/// All tables to merge.
+/// All input tables of one shard's merge.
 pub(super) struct Parts<'a> {
     tree: &'a Tree,
     pub(super) new: New,
     pub(super) parts: Vec<Part>,
 }
 
-/// The tables of the new shard: disjoint, and in order.
+/// Writes the tables of the new shard, which are disjoint and in key order.
 #[derive(Default)]
 pub(super) struct Output {
     writer: Option<TableWriter>,
     pub(super) done: Vec<TableMeta>,
     pub(super) entries: u64,
-    /// The smallest key that may follow.
+    /// The smallest key that may be added next.
     next: Vec<u8>,
 }
 
 impl New {
-    /// Starts a table. One that is only for the merge has a name that the next open ignores and removes.
+    /// Starts a table whose file name ends in `suffix`. A table that is only an input of the merge gets the temporary
+    /// suffix, so that the next open of the shard ignores and removes it.
     pub(super) async fn table(
         &mut self,
         suffix: &str,
@@ -80,7 +82,7 @@ impl New {
 }
 
 impl Part {
-    /// A table that was written only for a merge.
+    /// Describes a temporary table that was written only for a merge.
     pub(super) fn written(path: PathBuf, shard: u16, meta: TableMeta) -> Part {
         Part {
             source: String::new(),
@@ -93,7 +95,7 @@ impl Part {
     }
 }
 
-/// The first key above `key` at which another table begins.
+/// Returns the first key greater than `key` at which another table begins.
 pub(super) fn window_end(parts: &[Part], key: &[u8]) -> Option<Vec<u8>> {
     let starts = parts.iter().map(|part| &part.meta.smallest);
     starts.filter(|start| start.as_slice() > key).min().cloned()
@@ -156,7 +158,7 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Adds what is readable of a table of the old shard.
+    /// Copies the readable entries of a table of the old shard into a temporary table, and adds that table.
     async fn copy(&mut self, listed: &Listed, found: &mut Vec<Damage>) -> Result<(), Unreadable> {
         let (path, mut writer) = self.new.table(TMP_SUFFIX).await?;
         let rt = self.new.rt.clone();
@@ -166,7 +168,8 @@ impl<'a> Parts<'a> {
             .await
     }
 
-    /// Adds a table that was written for the merge; `None`: it got no entries.
+    /// Finishes and adds a temporary table. A `writer` of `None` means that the table got no entries, and its file is
+    /// removed.
     pub(super) async fn add_written(
         &mut self,
         source: String,
@@ -183,7 +186,8 @@ impl<'a> Parts<'a> {
         Ok(())
     }
 
-    /// For each table, the keys in it that may have been deleted, if nobody knows whether it was still in use.
+    /// Reports, for each table, the key range in which deleted keys may reappear. It is used when no manifest says
+    /// which tables were still live.
     pub(super) fn doubts(&self) -> impl Iterator<Item = Damage> {
         let parts = self.parts.iter();
         parts.map(|part| self.tree.doubt(&part.source, Keys::of(&part.meta)))
@@ -214,7 +218,7 @@ impl<'a> Parts<'a> {
         }
     }
 
-    /// Replaces the table of an error by what is readable of it.
+    /// Replaces the table that `error` names with a copy of its readable entries.
     async fn replace(
         &mut self,
         error: Unreadable,
@@ -223,7 +227,7 @@ impl<'a> Parts<'a> {
         let name = error.file.file_name().and_then(|name| name.to_str());
         let is_bad = |part: &Part| !part.is_copy && Some(&*table_name(part.meta.id)) == name;
         let Some(at) = self.parts.iter().position(is_bad) else {
-            // What was just written cannot be read: the new disk is at fault.
+            // A table that was just written is unreadable, so the destination disk is at fault.
             return Err(error);
         };
         let part = self.parts.swap_remove(at);
@@ -234,7 +238,7 @@ impl<'a> Parts<'a> {
         self.copy(&listed, found).await
     }
 
-    /// Removes the copies. What stays is removed by the first open.
+    /// Removes the temporary tables. Any that remain are removed when the shard is first opened.
     pub(super) async fn clear(self) {
         let copies = self.parts.into_iter().filter(|part| part.is_copy);
         for path in copies.map(|part| part.path) {
@@ -244,7 +248,8 @@ impl<'a> Parts<'a> {
 }
 
 impl Output {
-    /// Writes what `sources` hold from the next key on, up to `end`. The outer error is that of the new table.
+    /// Merges `sources` into the output, from the key `next` up to but excluding `end`. The outer error comes from
+    /// writing the new table, and the inner one from reading a source.
     async fn take(
         &mut self,
         new: &mut New,
@@ -271,7 +276,7 @@ impl Output {
         Ok(Ok(()))
     }
 
-    /// Appends an entry whose key is above all earlier ones.
+    /// Appends an entry whose key is greater than all earlier keys.
     pub(super) async fn add(
         &mut self,
         new: &mut New,
@@ -296,7 +301,7 @@ impl Output {
         Ok(())
     }
 
-    /// Ends the current table.
+    /// Finishes the current table, if there is one.
     pub(super) async fn cut(&mut self) -> Result<(), Unreadable> {
         if let Some(writer) = self.writer.take() {
             let meta = writer.finish().await;

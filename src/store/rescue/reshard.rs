@@ -1,15 +1,16 @@
-//! Distributes the rows of stopped shards over another number of shards. Any damage ends it.
+//! Resharding: redistributes the rows of a stopped node over a different number of shards. Any corruption aborts it.
 //!
 //! ```text
 //!  old shards ─▶ their tables, and their logs as temporary tables ─▶ merge (runs) ─▶ by hash ─▶ tables of new shards
 //! ```
 //!
-//! A shard is a range of key hashes, so a new shard takes its rows from a few neighbouring old ones. One pass over those
-//! writes up to [`WRITERS_MAX`] new shards. Memory holds one segment of a log, or the open tables of one pass.
+//! A shard is a range of key hashes, so a new shard takes its rows from a few adjacent old shards. One pass over those
+//! writes up to [`WRITERS_MAX`] new shards. Only one log segment, or the open tables of one pass, is in memory at a
+//! time.
 //!
-//! A new shard inherits three things besides rows: the open Paxos promises of its keys, the format of shards with
-//! fields, and the largest version of its sources. That version may belong to a purged tombstone. The clock and the
-//! bound on forgotten promises begin above it at the next start.
+//! Besides rows, a new shard inherits three things: the outstanding Paxos promises of its keys, the manifest format for
+//! rows with row metadata, and the highest version of its source shards. That version may belong to a purged tombstone.
+//! At the next start, the clock and the bound on forgotten promises begin above that version.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -30,18 +31,18 @@ use crate::store::manifest::{AppendError, Found};
 use crate::store::promises::Promises;
 use crate::store::unreadable::Unreadable;
 
-/// The most new shards that one pass writes. Each takes up to 5 MiB.
+/// The maximum number of new shards that one pass writes. Each needs up to 5 MiB of memory.
 const WRITERS_MAX: usize = 32;
 /// The ids of temporary tables begin here, above those of any shard, so that an error identifies its table.
 const TEMPORARY_IDS_FROM: u64 = 1 << 62;
-/// Progress is reported after this many rows,
+/// Progress is reported each time this many rows have been read.
 const REPORT_ROWS: u64 = 1024;
-/// or after this many bytes.
+/// Progress is also reported after this many bytes.
 const REPORT_BYTES: usize = 1 << 20;
 
-/// The old shards of one kind: those of the data, or those of the hints.
+/// The source shards of a resharding: either all data shards, or all hint shards.
 pub(crate) struct OldShards {
-    /// By shard number.
+    /// Indexed by shard number.
     shards: Vec<OldShard>,
     layout: Layout,
     scratch: New,
@@ -52,7 +53,7 @@ struct OldShard {
     folder: PathBuf,
     parts: Vec<Part>,
     max_version: Version,
-    /// `None`: no row has ever had fields.
+    /// The outstanding Paxos promises, or `None` if no row has ever had row metadata.
     promises: Option<OpenPromises>,
 }
 
@@ -67,16 +68,16 @@ pub(crate) struct NewShard {
     pub(crate) is_required: bool,
 }
 
-/// Returns the hash that decides the shard of a row; `None`: the row is not copied.
+/// A function that returns the hash which determines a row's shard, or `None` if the row is not to be copied.
 pub(crate) type Placement = fn(Row<'_>) -> Option<KeyHash>;
 
-/// What was done since the last report.
+/// The progress since the previous report.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Report {
     /// Rows that were copied to new shards, and their bytes.
     pub(crate) rows: u64,
     pub(crate) bytes: usize,
-    /// An estimate of how much of all the work is done.
+    /// An estimate of the overall progress, in percent.
     pub(crate) percent: u64,
 }
 
@@ -139,7 +140,7 @@ impl OldShards {
         Ok(())
     }
 
-    /// Hands over the rows of one shard, deletions included. An error of `take` says why the row is damaged.
+    /// Passes the rows of one shard, including tombstones, to `take`. An error from `take` says why the row is corrupt.
     pub(crate) async fn read(
         &self,
         shard: u16,
@@ -151,8 +152,8 @@ impl OldShards {
         runs::for_each_row(&self.scratch.rt, old.parts.clone(), take).await
     }
 
-    /// Writes all new shards durably, and removes the temporary tables. `new_shards`: by shard number. The manifests
-    /// come last, so no shard with rows can be opened before all rows are written.
+    /// Writes all new shards durably, and removes the temporary tables. `new_shards` is indexed by shard number. The
+    /// manifests are written last, so no shard with rows can be opened before all rows are written.
     pub(crate) async fn write(
         mut self,
         new_shards: &[NewShard],
@@ -182,7 +183,7 @@ impl OldShards {
         &self.shards[usize::from(range.start)..usize::from(range.end)]
     }
 
-    /// Writes the tables of neighbouring new shards, in one merge of their sources.
+    /// Writes the tables of adjacent new shards, in one merge of their source shards.
     async fn pass<'a>(
         &mut self,
         pass: &'a [NewShard],
@@ -209,7 +210,7 @@ impl OldShards {
                 meter.count(row, false);
                 return Ok(());
             };
-            // No other pass would copy such a row.
+            // A row that is stored in the wrong shard would not be copied by any other pass either.
             if !sources.contains(&hash.shard(old_count)) {
                 let why = format!("the key {} is in the wrong shard", row.key.escape_ascii());
                 return Err(Unreadable::corrupt(
@@ -234,7 +235,7 @@ impl OldShards {
         Ok(writers)
     }
 
-    /// What the manifest of a new shard, one of `count`, takes over from those of its sources.
+    /// Returns the manifest state that a new shard, one of `count`, inherits from its source shards.
     fn inheritance(&self, shard: &NewShard, count: u16) -> Edit {
         let mut edit = Edit::default();
         for old in self.sources(&shard.sources) {
@@ -249,6 +250,7 @@ impl OldShards {
     }
 }
 
+/// Returns the first instance of corruption, if any, as an error.
 fn refuse_damage(tree: &Tree, found: &[Damage]) -> Result<(), Unreadable> {
     found.first().map_or(Ok(()), |damage| {
         let file = tree.dir.join(&damage.file);
@@ -256,14 +258,14 @@ fn refuse_damage(tree: &Tree, found: &[Damage]) -> Result<(), Unreadable> {
     })
 }
 
-/// A new shard while it is written.
+/// A new shard that is being written.
 struct Writer<'a> {
     shard: &'a NewShard,
-    /// Those of `added_rows` that are still to be written.
+    /// The rows of `added_rows` that have not been written yet.
     pending: &'a [OwnedRow],
     tables: New,
     output: Output,
-    /// `None`: the folder has not been created.
+    /// `None` until the shard's directory has been created.
     manifest: Option<Found>,
 }
 
@@ -311,7 +313,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Ends the last table, which frees its buffers.
+    /// Writes the remaining added rows and finishes the last table, which frees its buffers.
     async fn finish(&mut self) -> Result<(), Unreadable> {
         if self.manifest.is_none() && (self.shard.is_required || !self.pending.is_empty()) {
             self.create_folder().await?;
@@ -320,7 +322,7 @@ impl<'a> Writer<'a> {
         self.output.cut().await
     }
 
-    /// Writes the manifest: `inherited` and the tables.
+    /// Writes the manifest, with the `inherited` state and the new tables.
     async fn commit(self, inherited: Edit) -> Result<(), Unreadable> {
         let (
             Some(manifest),
@@ -338,7 +340,7 @@ impl<'a> Writer<'a> {
             next_file_id: next_id,
             ..inherited
         };
-        // The manifest needs no room for further edits, because the first start begins a new one.
+        // The manifest needs no space for further edits, because the first start begins a new manifest.
         match manifest.into_manifest(&rt, 0).append(&edit).await {
             Ok(()) => Ok(()),
             Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => {
@@ -350,7 +352,7 @@ impl<'a> Writer<'a> {
 
 /// Measures the progress of one pass. Hashes are uniform, so every new shard counts as the same amount of work.
 struct Meter<'a> {
-    /// New shards: those of earlier passes, those of this pass, and all.
+    /// The number of new shards that earlier passes have written.
     shards_done: u64,
     shards_in_pass: u64,
     shards: u64,
@@ -380,7 +382,7 @@ impl<'a> Meter<'a> {
         }
     }
 
-    /// Counts a row that was read. `is_copied`: it goes to a new shard now.
+    /// Counts a row that was read. `is_copied` is true if the row is being written to a new shard.
     fn count(&mut self, row: Row<'_>, is_copied: bool) {
         let bytes = row.key.len() + row.entry.value().map_or(0, <[u8]>::len);
         self.rows_read += 1;

@@ -1,4 +1,4 @@
-//! An external merge sort over any number of tables, in bounded memory. It ends at the first damage.
+//! An external merge sort over any number of tables, in bounded memory. It fails at the first corruption.
 //!
 //! A *run* is a list of tables whose key ranges are disjoint, so a merge has one table of each run open at a time. If
 //! there are more than [`FAN_IN_MAX`] runs, the smallest are first merged into temporary tables.
@@ -12,7 +12,7 @@ use crate::store::format::{shard_dir, table_name};
 use crate::store::merge::Merge;
 use crate::store::unreadable::Unreadable;
 
-/// The most tables that a merge has open. Each takes about 1 MiB: its index, its filter and two reads.
+/// The maximum number of tables that a merge has open. Each needs about 1 MiB for its index, its filter and two reads.
 pub(super) const FAN_IN_MAX: usize = 32;
 
 /// Divides tables into the fewest runs.
@@ -32,13 +32,14 @@ pub(super) fn runs_of(mut parts: Vec<Part>) -> Vec<Vec<Part>> {
     runs
 }
 
-/// The entries of these tables, older ones of the same key included.
+/// Returns the number of entries in these tables, including older versions of the same key.
 pub(super) fn entries(parts: &[Part]) -> u64 {
     parts.iter().map(|part| part.meta.entries).sum()
 }
 
-/// Merges runs into temporary tables until at most [`FAN_IN_MAX`] are left, and returns the tables of those. Deletions
-/// are kept. `observe` sees each row that is written. A table written here is removed as soon as it is merged again.
+/// Merges runs into temporary tables until at most [`FAN_IN_MAX`] runs are left, and returns their tables. Tombstones
+/// are kept. `observe` is called for each row that is written. A table written here is removed as soon as it has been
+/// merged again.
 pub(super) async fn reduce(
     scratch: &mut New,
     mut runs: Vec<Vec<Part>>,
@@ -81,7 +82,8 @@ pub(super) async fn remove_temporary(
     Ok(())
 }
 
-/// Hands over the newest entry of each key in key order, deletions included. Every block is read and verified.
+/// Passes the newest entry of each key to `take`, in key order and including tombstones. Every block is read and
+/// verified.
 pub(super) async fn for_each_row(
     rt: &Rt,
     mut parts: Vec<Part>,
@@ -108,7 +110,8 @@ pub(super) async fn for_each_row(
     Ok(())
 }
 
-/// A table names itself by shard and id, which does not say whether it holds data, hints or a temporary run.
+/// Replaces the file name in a table's error with its full path. The error has only the shard and the table id, which
+/// do not say whether the table holds data, hints or a temporary run.
 fn with_full_path(error: Unreadable, parts: &[Part]) -> Unreadable {
     let is_named = |part: &&Part| {
         let sst = Path::new(&shard_dir(part.shard)).join("sst");

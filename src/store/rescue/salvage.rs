@@ -1,14 +1,15 @@
-//! Copies what can be read of a damaged shard into a new one: of each key the newest entry, deletions included.
+//! Salvage: copies the readable data of a corrupt shard into a new shard. It keeps the newest entry of each key,
+//! including tombstones.
 //!
 //! ```text
-//!  tables, whole ────────────────────────────────┐
-//!  damaged ─▶ what is readable, as a new table ──┼─▶ merge (parts) ─▶ tables of the lowest level
+//!  intact tables ────────────────────────────────┐
+//!  damaged ─▶ what is readable, as a new table ──┼─▶ merge ─▶ tables of the last level
 //!  log ─▶ memtable ─▶ a new table ───────────────┘
 //! ```
 //!
-//! Tables are read once, by the merge itself, which notices what is damaged.
+//! Tables are not checked beforehand. The merge reads them once, and detects corruption as it goes.
 //!
-//! What it does not do: write NODE. Until the caller does, no node takes the new files for whole.
+//! This module does not write the `NODE` file. Until the caller does, no node treats the new directory as complete.
 
 use std::ops::Bound;
 
@@ -29,17 +30,17 @@ use crate::store::memtable::Memtable;
 use crate::store::table_write::TablePolicy;
 use crate::store::unreadable::Unreadable;
 
-/// A memtable of writes from the log becomes a table when it is this large.
+/// The memtable that collects writes from the WAL is flushed to a table when it reaches this size.
 const MEMTABLE_BYTES: u64 = 32 << 20;
-/// New tables go to the lowest level.
+/// The level to which new tables are added: the last one.
 pub(super) const LEVEL: u8 = LEVELS as u8 - 1;
 
-/// How new tables are laid out.
+/// The settings with which new tables are written.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
-    /// SPARSE_INDEX_INTERVAL
+    /// The `SPARSE_INDEX_INTERVAL` setting.
     pub keys_per_block_max: usize,
-    /// BLOOM_SIZE_L1
+    /// The `BLOOM_SIZE_L1` setting.
     pub bloom: u64,
 }
 
@@ -54,8 +55,10 @@ impl Layout {
     }
 }
 
-/// Copies the shard `tree` to `to`, which must not exist, and tells each damage. Returns the number of entries that
-/// were written. An error: this process may not read a file that may be whole, or cannot write a new one.
+/// Copies the shard `tree` to `to`, which must not exist, and passes each instance of corruption to `tell`. Returns the
+/// number of entries that were written.
+///
+/// An error means that this process cannot read a file that may be intact, or cannot write a new file.
 pub async fn salvage(
     rt: &Rt,
     tree: &Tree,
@@ -107,7 +110,8 @@ pub async fn salvage(
     }
 }
 
-/// Adds the writes that are only in the log, as tables. `observe` sees every record, Paxos promises included.
+/// Adds the writes that are only in the WAL to the merge, as temporary tables. `observe` is called for every record,
+/// including Paxos promises.
 pub(super) async fn add_log(
     rt: &Rt,
     tree: &Tree,

@@ -1,7 +1,7 @@
-//! Reads one table from its first entry to its last, and past what is damaged.
+//! Reads one table from its first entry to its last, and continues past corruption.
 //!
-//! With a whole index, what a damaged block may hold is known from the keys at which it and the next one begin. Without
-//! it, blocks are found by their own lengths and checksums, and nothing is lost.
+//! If the index is intact, the separators of a corrupt block and of its successor bound the keys that are lost. If the
+//! index is corrupt, blocks are found by their own lengths and checksums, so the index's loss costs no entries.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -25,18 +25,19 @@ use crate::store::table::{Table, just_above};
 use crate::store::table_write::TableWriter;
 use crate::store::unreadable::Unreadable;
 
-/// Without an index, this much of a table is held while a block is searched for; it doubles up to twice the largest.
+/// The initial size of the window in which a block is searched for when there is no index. The window doubles until it
+/// is twice as large as the largest block.
 const WINDOW_BYTES: usize = 256 << 10;
 const WINDOW_BYTES_MAX: usize = 2 * (VALUE_BYTES_MAX + STORED_KEY_BYTES_MAX + WINDOW_BYTES);
 
-/// What was read of a table.
+/// The result of reading a table.
 pub(super) struct Read {
     pub(super) entries: u64,
-    /// From the first to the last that may be in it; `None`: nothing was found.
+    /// The range of keys that the table may contain, or `None` if nothing was found.
     pub(super) keys: Option<Keys>,
 }
 
-/// Reads a table and adds what is damaged to `found`. Entries go to `writer`, if there is one, in order.
+/// Reads a table, and adds any corruption to `found`. If there is a `writer`, the entries are added to it in order.
 pub(super) async fn read(
     rt: &Rt,
     tree: &Tree,
@@ -94,7 +95,7 @@ pub(super) async fn read(
     })
 }
 
-/// What a table says of itself.
+/// Reads a table's metadata from its own footer and properties block.
 pub(super) async fn describe(rt: &Rt, path: &Path, id: u64) -> Result<TableMeta, Unreadable> {
     let (file, footer) = footer(rt, path, id).await?;
     let at = footer.props;
@@ -125,7 +126,7 @@ fn damaged(path: &Path, offset: u64, why: Corrupt) -> Unreadable {
     }
 }
 
-/// What cannot be read.
+/// An unreadable part of a table, and the keys that it may have held.
 struct Gap {
     offset: u64,
     why: String,
@@ -140,7 +141,7 @@ impl Gap {
 }
 
 impl Keys {
-    /// The part of the range that a table with these bounds can have.
+    /// Narrows the range to the keys that a table with this metadata can contain.
     fn within(self, meta: Option<&TableMeta>) -> Keys {
         let Some(meta) = meta else {
             return self;
@@ -155,12 +156,12 @@ impl Keys {
     }
 }
 
-/// Where entries go.
+/// Receives the entries that are read. It checks their order, counts them, and passes them to the optional writer.
 struct Rows<'a> {
     writer: Option<&'a mut TableWriter>,
     count: u64,
     first: Option<Vec<u8>>,
-    /// The last key; empty before the first.
+    /// The last key that was received. It is empty before the first entry.
     last: Vec<u8>,
 }
 
@@ -192,7 +193,7 @@ impl Rows<'_> {
         }
     }
 
-    /// The smallest key that may come next.
+    /// Returns the smallest key that may come next.
     fn next(&self) -> Vec<u8> {
         match &self.first {
             Some(_) => just_above(&self.last),
@@ -201,8 +202,8 @@ impl Rows<'_> {
     }
 }
 
-/// Reads a table that opens. A block that cannot be read is tried once more, alone: a disk that has lost one page fails
-/// the whole of a longer read.
+/// Reads a table whose index is intact. An unreadable block is retried once on its own, because a single bad page fails
+/// an entire longer read.
 async fn by_index(
     table: &Rc<Table>,
     rows: &mut Rows<'_>,
@@ -218,7 +219,7 @@ async fn by_index(
         }
         let to = next.clone().map_or(Bound::Unbounded, Bound::Excluded);
         match gaps.last_mut() {
-            // One gap of many blocks.
+            // Adjacent unreadable blocks form one gap.
             Some(last) if last.keys.to == Bound::Excluded(from.clone()) => last.keys.to = to,
             _ => gaps.push(Gap::new(error.offset, error.why, Keys { from, to })),
         }
@@ -230,7 +231,8 @@ async fn by_index(
     Ok(())
 }
 
-/// Reads on from a key. The outer error is the writer's.
+/// Reads the table from the key `from` to its end. The outer error comes from the writer, and the inner one from the
+/// table.
 async fn read_from(
     table: &Rc<Table>,
     from: &[u8],
@@ -258,7 +260,7 @@ async fn read_from(
     Ok(Ok(()))
 }
 
-/// Reads a table whose index cannot be used. Returns what it says of itself, if that can be read.
+/// Reads a table whose index cannot be used. Returns the metadata from its properties block, if that is readable.
 async fn block_by_block(
     file: &File,
     table: u64,
@@ -272,7 +274,8 @@ async fn block_by_block(
         bytes: Vec::new(),
     };
     let why = "this part of the table is damaged, and so is its index";
-    // Where the next block is due; where a gap began, and the smallest key that may be in it.
+    // `due` is the offset at which the next block is expected. `gap` is the start offset of the current gap, and the
+    // smallest key that it may hold.
     let (mut due, mut gap) = (0, None);
     let mut props = None;
     while let Some(spotted) = window.next_block().await {
@@ -309,7 +312,7 @@ async fn block_by_block(
     if props.is_none() {
         gap.get_or_insert_with(|| (due, rows.next()));
     }
-    // It may be the index alone that is damaged: the number of entries tells.
+    // It is possible that only the index is corrupt. The caller detects that from the number of entries.
     if let Some((offset, from)) = gap {
         let to = Bound::Unbounded;
         gaps.push(Gap::new(offset, why, Keys { from, to }));
@@ -317,6 +320,7 @@ async fn block_by_block(
     Ok(props)
 }
 
+/// Verifies and decodes a data block, and passes each of its entries to the callback.
 fn take_block(
     block: &[u8],
     table: u64,
@@ -333,17 +337,17 @@ fn take_block(
     Ok(())
 }
 
-/// The part of a table in which the next block is searched for.
+/// The part of a table file in which the next block is searched for.
 struct Window<'a> {
     file: &'a File,
     table: u64,
-    /// Where it begins in the file.
+    /// The file offset of the window's first byte.
     at: u64,
     bytes: Vec<u8>,
 }
 
 impl Window<'_> {
-    /// The next whole block. What lies before it in the window is damaged.
+    /// Finds the next intact block. Any bytes before it in the window are corrupt.
     async fn next_block(&mut self) -> Option<Spotted> {
         loop {
             if let Some(found) = blocks::first(&self.bytes, self.table, self.at) {
@@ -360,7 +364,7 @@ impl Window<'_> {
         }
     }
 
-    /// Reads more. False: it is as large as it may be, or at the end of the file.
+    /// Extends the window. Returns false if it has reached its maximum size or the end of the file.
     async fn grow(&mut self) -> bool {
         let end = self.at + self.bytes.len() as u64;
         let more = self.bytes.len().max(WINDOW_BYTES);
@@ -377,6 +381,7 @@ impl Window<'_> {
         self.bytes.get(spotted.from..spotted.to).unwrap_or_default()
     }
 
+    /// Drops the first `bytes` bytes from the window.
     fn pass(&mut self, bytes: usize) {
         self.bytes.drain(..bytes);
         self.at += bytes as u64;

@@ -1,7 +1,7 @@
-//! The rows of stopped shards, in the order of their keys; of several copies of a key, the one that wins.
+//! Offline export: reads the rows of stopped shards in key order. If several shards hold a key, the newest row wins.
 //!
-//! Unlike its neighbours this reads as a node does, and ends at the first damage. Memory holds the logs, and indexes
-//! and filters.
+//! Unlike check and salvage, this reads as a running node does, and fails at the first corruption. The WAL contents,
+//! indexes and Bloom filters of all shards are held in memory.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -21,10 +21,10 @@ use crate::store::replay::replay;
 use crate::store::table::Table;
 use crate::store::unreadable::Unreadable;
 
-/// Entries read ahead from a log's memtable at a time.
+/// The number of entries that are read ahead at a time from the memtable of a replayed WAL.
 const REFILL: usize = 128;
 
-/// Hands over each row from the key `from` on, deletions included, until `take` returns false.
+/// Passes each row from the key `from` onwards, including tombstones, to `take`, until that returns false.
 pub async fn rows(
     rt: &Rt,
     trees: &[Tree],
@@ -61,7 +61,8 @@ pub async fn rows(
     Ok(())
 }
 
-/// A table names itself by its path below the data directory, and here there are several.
+/// Prefixes the path in an error with the data directory. A table reports a relative path, which is ambiguous when
+/// several directories are read.
 fn within(tree: &Tree) -> impl FnOnce(Unreadable) -> Unreadable {
     |error| Unreadable {
         file: tree.dir.join(&error.file),
@@ -69,6 +70,7 @@ fn within(tree: &Tree) -> impl FnOnce(Unreadable) -> Unreadable {
     }
 }
 
+/// Opens the tables of a shard and replays its WAL. Returns them as the sources of a merge.
 async fn sources(rt: &Rt, tree: &Tree) -> Result<Vec<Source>, Unreadable> {
     let contents = Found::read(rt, &tree.path(""), tree.owner).await?.contents;
     let (gaps, listed) = contents.by_kind();

@@ -1,4 +1,5 @@
-//! A log that is longer than memory: it is replayed in parts, and only once all of it has been judged.
+//! Tests of a WAL that is larger than the memtables. It is replayed in chunks, but only after all of it has been
+//! validated.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::store::shared::Shared;
 
 const KEYS: usize = 100;
 
-/// Leaves a shard whose data is in its log alone, and killed. The value of key `n` has `1000 + n` bytes.
+/// Creates a killed shard whose data is only in its WAL. The value of key `n` has `1000 + n` bytes.
 fn with_long_log(seed: u64) -> World {
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);
@@ -55,7 +56,7 @@ fn a_log_longer_than_memory_is_replayed_in_parts_whenever_it_is_cut_off() {
         world.run(&rt, async {
             let shard = Shard::open(&rt, options(), 0).await;
             let held = shard.store.stats().memtable_bytes;
-            // Groups are not divided, and `pour` has up to 21 records in flight.
+            // Replay does not split groups, and `pour` has up to 21 records in flight.
             let group = 21 * 1200;
             let most = 5 * options().memtable_bytes + 2 * group;
             assert!(held <= most, "SEED={seed}: {held} bytes of {most}");
@@ -76,12 +77,12 @@ fn damage_at_the_end_of_a_long_log_leaves_everything_as_it_was() {
     let disk = world.disk(1);
     let is_log = |path: &std::path::Path| path.extension().is_some_and(|it| it == "wal");
     let logs = disk.files().into_iter().filter(|(path, _)| is_log(path));
-    // The first segment is the only one with data: a later group promises those before it.
+    // Only the first segment has data. Its later groups record that the earlier ones were durable.
     let (path, _) = logs.min().expect("there is a log");
     let mut bytes = disk.read(&path).expect("it can be read");
     let value = |upto: usize| bytes[..upto].windows(3).rposition(|it| it == b"xxx");
     let last = value(bytes.len()).expect("values");
-    // Some groups before the end.
+    // The corrupted byte is several groups before the end.
     let damaged = value(last - 40_000).expect("more values");
     bytes[damaged] ^= 1;
     disk.write(&path, &bytes);

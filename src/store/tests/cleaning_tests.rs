@@ -1,4 +1,5 @@
-//! Slices that were given up: their rows go from memory and from every level, for good, and no others do.
+//! Tests of cleanup: the rows of slices that the node no longer replicates are removed permanently from the memtables
+//! and every level, and all other rows stay.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ fn rows_of_slices_that_were_given_up_are_removed() {
             for key in keys() {
                 shard.pour(&key, 100).await.unwrap();
             }
-            // Compactions are under way, and the last rows in memory.
+            // Compactions are still running, and the last rows are only in memory.
             shard.settle(0).await;
             shard.shared.give_up(&given_up);
             let until = rt.now() + Duration::from_secs(10);

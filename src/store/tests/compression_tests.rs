@@ -1,4 +1,4 @@
-//! A shard whose lower levels are compressed, or were until its last restart.
+//! Tests of a shard whose lower levels are compressed, or were compressed until its last restart.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
 
-/// How many tables have compressed blocks.
+/// Returns the number of tables that have compressed blocks.
 fn compressed(world: &World) -> usize {
     let files = world.disk(1).files().into_iter();
     let footers = files.filter_map(|(path, bytes)| {
@@ -68,7 +68,7 @@ async fn agrees(shard: &Shard, wanted: &BTreeMap<String, Option<String>>) {
     assert!(found.iter().eq(live));
 }
 
-/// Keys that ascend overlap nothing, so their tables could go down without being written again.
+/// Ascending keys produce tables that overlap nothing, which a compaction could move down without rewriting them.
 #[test]
 fn rows_in_order_are_compressed_too() {
     for (setting, some) in [(Compression::Lz4, true), (Compression::Off, false)] {

@@ -1,4 +1,5 @@
-//! Deletions: their space comes back, whether others write or not, and nothing is rewritten for ever.
+//! Tests that the space of deleted keys is reclaimed, with or without further writes, and that compaction eventually
+//! stops.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use crate::rt::Rt;
 use crate::store::options::Options;
 use crate::store::{ScanRange, Store};
 
-/// Sleeps in short steps, so that compactions without end fail the test instead of hanging it.
+/// Sleeps for `time` in short steps, so that endless compactions fail the test instead of hanging it.
 async fn sleep_while_it_compacts(rt: &Rt, store: &Store, time: Duration, compactions_max: u64) {
     let until = rt.now() + time;
     while rt.now() < until {
@@ -18,7 +19,8 @@ async fn sleep_while_it_compacts(rt: &Rt, store: &Store, time: Duration, compact
     }
 }
 
-/// Of every ten keys `deleted` are deleted. `disorder`: versions arrive up to this much out of order.
+/// Deletes `deleted` of every ten keys, and asserts that their space is reclaimed. Versions arrive up to `disorder` out
+/// of order.
 fn space_of_deletions_comes_back(seed: u64, deleted: u64, disorder: u64) {
     const KEYS: u64 = 2000;
     const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -48,7 +50,7 @@ fn space_of_deletions_comes_back(seed: u64, deleted: u64, disorder: u64) {
             shard.settle(0).await;
             rt.sleep(LONG).await;
         }
-        // Entries and tombstones in tables.
+        // Counts the entries and tombstones in tables.
         let count = || {
             let levels = shard.store.levels();
             let metas = levels.with_levels().map(|(_, table)| table.meta());
@@ -60,7 +62,7 @@ fn space_of_deletions_comes_back(seed: u64, deleted: u64, disorder: u64) {
             let (entries, tombstones) = count();
             assert!(
                 entries - tombstones < KEYS / 2,
-                "{what}: most comes back soon"
+                "{what}: most space is reclaimed soon"
             );
         }
         sleep_while_it_compacts(&rt, &shard.store, 12 * DAY, 1000).await;
@@ -98,7 +100,7 @@ fn the_space_of_deletions_comes_back_and_nothing_is_rewritten_for_ever() {
 
 #[test]
 fn what_was_deleted_frees_its_space_while_nobody_writes() {
-    // Of the memtable that holds the tombstones, or of several tables; in level 0 or below.
+    // The memtable sizes vary whether the tombstones fit in one memtable or fill several tables, in level 0 or deeper.
     for (seed, memtable_bytes) in (16..).zip([1 << 20, 64 << 10, 16 << 10]) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);

@@ -1,4 +1,4 @@
-//! Rows that end, promises, and the formats that they need.
+//! Tests of expiring rows and Paxos promises, and of the manifest format that their row metadata requires.
 
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ fn ended_values_give_their_space_back_and_bring_no_older_one_back() {
             assert!(shard.shows(&rt, "7").await);
             rt.sleep(MINUTE).await;
             assert!(10 * shard.store.stats().table_bytes < before);
-            // From a replica that has missed the write.
+            // An older row arrives from a replica that has missed the expired write.
             shard.write(&[("7", Some("older"))]).await;
             assert_eq!(shard.shows(&rt, "7").await, bug.is_some());
             shard.store.flush().await;

@@ -1,4 +1,4 @@
-//! Damaged blocks: each costs its own rows, and nothing is answered in their place.
+//! Tests of corrupt blocks. Each loses only its own rows, and reads of those rows fail instead of returning wrong data.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,10 +18,10 @@ use crate::store::format::Corrupt;
 use crate::store::format::edit::TableMeta;
 use crate::store::{ReadError, ScanRange};
 
-/// More than the pauses before a damaged table is put right.
+/// A wait that exceeds the delays before a corrupt table is scrubbed.
 const MENDED: Duration = Duration::from_secs(30);
 
-/// What every key holds, with the version that was written last.
+/// The reference model: the last version and value that was written for each key.
 type Truth = BTreeMap<String, (Version, Option<String>)>;
 
 fn files(world: &World, extension: &str) -> Vec<(PathBuf, u64)> {
@@ -49,7 +49,7 @@ async fn read(shard: &Shard, key: &str) -> Result<Option<String>, ReadError> {
     })
 }
 
-/// Reads every key: what is answered must be true. Returns the number of keys that cannot be read.
+/// Reads every key, and asserts that each successful read matches the model. Returns the number of unreadable keys.
 async fn check(shard: &Shard, truth: &Truth, when: &str) -> usize {
     let mut unreadable = 0;
     for (key, (_, value)) in truth {
@@ -61,7 +61,7 @@ async fn check(shard: &Shard, truth: &Truth, when: &str) -> usize {
     unreadable
 }
 
-/// A forgotten gap turns what was lost into "not found".
+/// The injected bug ignores a gap, which turns a lost row into "not found".
 #[test]
 fn a_forgotten_gap_is_noticed() {
     let world = world(1);
@@ -81,7 +81,7 @@ fn a_forgotten_gap_is_noticed() {
     });
 }
 
-/// Walks over everything, past what cannot be read.
+/// Scans all keys, and skips the ranges that are unreadable.
 async fn walk(shard: &Shard) -> Vec<String> {
     let mut range = ScanRange {
         apart: true,
@@ -95,7 +95,7 @@ async fn walk(shard: &Shard) -> Vec<String> {
                 keys.extend(found.map(|key| String::from_utf8(key).expect("text")));
                 page.resume
             }
-            Err(error) => Some(error.upto.expect("a walk gets past damage")),
+            Err(error) => Some(error.upto.expect("the scan can skip the corrupt range")),
         };
         if range.after.is_none() {
             return keys;
@@ -103,7 +103,7 @@ async fn walk(shard: &Shard) -> Vec<String> {
     }
 }
 
-/// Writes the rows of a gap as another replica has them, and closes it.
+/// Writes the rows of a gap from the model, as another replica would send them, and closes the gap.
 async fn refill(shard: &mut Shard, truth: &Truth, gap: &TableMeta) {
     for (key, (version, value)) in truth {
         if gap.smallest[..] <= *key.as_bytes() && *key.as_bytes() <= gap.largest[..] {
@@ -197,7 +197,7 @@ fn a_damaged_block_costs_its_own_rows_until_others_have_sent_them() {
     assert!((1..=16).contains(&most), "{most} of 60 keys");
 }
 
-/// Otherwise this copy would never call itself whole, and a damaged replica would wait for that for ever.
+/// Otherwise this replica would never report itself as intact, and a corrupt replica would wait for that forever.
 #[test]
 fn a_suspicion_that_nobody_reports_is_looked_into() {
     let world = world(3623);
@@ -207,7 +207,7 @@ fn a_suspicion_that_nobody_reports_is_looked_into() {
         shard.write(&[("a", Some("1"))]).await;
         shard.store.flush().await;
         rt.sleep(LONG).await;
-        shard.store.levels().level(0)[0].damaged_at(b"a", Corrupt("as if"));
+        shard.store.levels().level(0)[0].damaged_at(b"a", Corrupt("injected"));
         assert!(shard.store.vouch().is_err());
         rt.sleep(LONG).await;
         assert!(shard.store.vouch().is_ok());

@@ -1,5 +1,5 @@
-//! Shards with one wrong byte, or one lost page: the damage is found or does no harm, and what is not named as lost is
-//! salvaged.
+//! Tests of check and salvage on shards with one wrong byte or one lost page. The corruption is either detected or
+//! harmless, and every row that is not reported as lost is salvaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,17 +23,17 @@ use crate::store::rescue::{Damage, Layout, Lost, Tree, check, salvage};
 use crate::store::shared::Shared;
 use crate::store::{ReadError, ScanRange, Store};
 
-/// Every key of a shard with its newest entry, deletions included. Each was written with a group of its own, whose
-/// number is in its version.
+/// Every key of a shard with its newest entry, including tombstones. Each entry was written in its own WAL group, and
+/// its version is that group's sequence number.
 type Entries = BTreeMap<Vec<u8>, OwnedEntry>;
 
-/// A shard that was closed.
+/// The files and entries of a shard that was filled and then closed.
 struct Filled {
     files: Vec<(PathBuf, Vec<u8>)>,
     entries: Entries,
 }
 
-/// Tables in several levels, deletions that were forgotten, and writes that are only in the log.
+/// Builds a shard with tables in several levels, purged tombstones, and writes that are only in the WAL.
 fn filled(seed: u64) -> Filled {
     let mut rng = Rng::with_seed(seed);
     let world = world(seed);
@@ -53,7 +53,7 @@ fn filled(seed: u64) -> Filled {
                 shard.store.flush().await;
             }
         }
-        // Until compactions have ended: they forget deletions.
+        // Wait for the compactions to finish, because they purge tombstones.
         rt.sleep(Duration::from_secs(1)).await;
         let entries = entries(&shard).await;
         shard.store.close().await;
@@ -87,7 +87,7 @@ async fn entries(shard: &Shard) -> Result<Entries, ReadError> {
 }
 
 impl Filled {
-    /// The same shard in a world of its own.
+    /// Copies the shard into a new simulated world.
     fn copy(&self, seed: u64) -> World {
         let world = World::new(seed);
         for (path, bytes) in &self.files {
@@ -96,11 +96,11 @@ impl Filled {
         world
     }
 
-    /// The same with a damage; says where.
+    /// Copies the shard into a new simulated world, and corrupts one file. Also returns a description of the location.
     fn damaged(&self, harm: Harm, rng: &mut Rng) -> (World, String) {
         let world = self.copy(rng.u64(..));
         let (path, bytes) = rng.choice(&self.files).expect("a shard has files");
-        // Most pages of a log are blank, and nobody reads them.
+        // Most pages of a log are blank and are never read, so prefer a page that is in use.
         let pages = (0..).zip(bytes.chunks(DISK_PAGE_BYTES));
         let used = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
         let used = rng.choice(used.collect::<Vec<_>>());
@@ -123,7 +123,7 @@ impl Filled {
     }
 }
 
-/// What happens to one file.
+/// The kind of corruption that is injected into a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
     /// One byte is wrong.
@@ -144,7 +144,7 @@ fn tree() -> Tree {
     }
 }
 
-/// The new shard: another directory, of another node.
+/// Returns the options of the salvaged shard, which is in another directory and belongs to another node.
 fn other() -> Options {
     Options {
         dir: "/salvaged".into(),
@@ -177,7 +177,7 @@ async fn salvaged(rt: &Rt) -> Vec<Damage> {
 }
 
 async fn opened(rt: &Rt, options: Options) -> Result<Entries, ReadError> {
-    // No compaction forgets a deletion meanwhile.
+    // The long grace period keeps compactions from purging tombstones during the scan.
     let options = Options {
         gc_grace: Duration::from_secs(u64::MAX),
         ..options
@@ -186,7 +186,7 @@ async fn opened(rt: &Rt, options: Options) -> Result<Entries, ReadError> {
     entries(&shard).await
 }
 
-/// Whether a loss may be why this key, which should have `entry`, has another one or none.
+/// Returns true if `lost` can explain why `key`, which should have `entry`, has a different entry or none.
 fn names(lost: &Lost, key: &[u8], entry: Option<&OwnedEntry>) -> bool {
     match lost {
         Lost::Nothing => false,
@@ -201,7 +201,7 @@ fn names(lost: &Lost, key: &[u8], entry: Option<&OwnedEntry>) -> bool {
     }
 }
 
-/// The first key that differs although no damage says so.
+/// Describes the first key that differs although no reported damage covers it.
 fn unnamed(wanted: &Entries, found: &Entries, damages: &[Damage]) -> Option<String> {
     let keys: BTreeSet<&Vec<u8>> = wanted.keys().chain(found.keys()).collect();
     let mut wrong = keys.into_iter().filter(|key| {
@@ -218,7 +218,8 @@ fn unnamed(wanted: &Entries, found: &Entries, damages: &[Damage]) -> Option<Stri
     })
 }
 
-/// Looks for a key that is lost without a word in this many shards.
+/// Corrupts each of `shards` shards `damages_each` times, and describes the first key that is lost without being
+/// reported.
 fn first_unnamed(harm: Harm, shards: u64, damages_each: u32) -> Option<String> {
     let mut rng = Rng::with_seed(1);
     let (mut harmless, mut lossless) = (0, 0);
@@ -283,7 +284,7 @@ fn what_the_node_knew_to_be_lost_is_named_too() {
         for n in 0..40 {
             shard.write(&[(&format!("k{n:03}"), Some("value"))]).await;
         }
-        // From memory, so that no block is in the cache.
+        // This scan reads the memtable, so no block enters the cache.
         let wanted = entries(&shard).await.expect("nothing is damaged yet");
         shard.store.flush().await;
         let files = world.disk(1).files();
@@ -295,7 +296,7 @@ fn what_the_node_knew_to_be_lost_is_named_too() {
                 .flip(&table.expect("it was flushed").0, 200, 1)
         );
         assert!(entries(&shard).await.is_err());
-        // Until the table is replaced by a copy and a gap.
+        // Wait until the table has been replaced by a scrubbed copy and a gap.
         rt.sleep(Duration::from_secs(30)).await;
         shard.store.close().await;
         let damages = salvaged(&rt).await;
@@ -340,13 +341,13 @@ fn files_of_a_later_version_are_no_damage() {
         world.disk(1).write(path, &later);
         let rt = world.boot(1, 1).remove(0);
         let checked = world.run(&rt, async { check(&rt, &tree(), &mut |_| {}).await });
-        let refused = checked.expect_err("it cannot know");
+        let refused = checked.expect_err("the format is unknown");
         assert!(refused.to_string().contains("newer version"), "{refused}");
-        // Nor does a shard with such a file begin anew.
+        // A shard with such a file must not be reset as corrupt either.
         let rt = world.boot(1, 1).remove(0);
         let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
         let opened = world.run(&rt, Store::open_again(&rt, options(), &shared));
-        let closed = opened.map(drop).expect_err("it cannot read it");
+        let closed = opened.map(drop).expect_err("the format is unknown");
         assert!(closed.why.contains("newer version"), "{}", closed.why);
         assert_eq!(closed.sign, None);
     }

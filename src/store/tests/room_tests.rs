@@ -1,4 +1,5 @@
-//! A shard on a disk that fills up, by its own doing or by others': there is always a way out.
+//! Tests of a shard whose disk is filled by its own writes or by other programs. It must always be possible to free
+//! space again.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,7 +38,7 @@ fn key(n: usize) -> String {
 }
 
 impl Shard {
-    /// Writes values under new keys until they are refused, and returns how many there are now.
+    /// Writes values under new keys, numbered from `from`, until the disk is full. Returns the total number of keys.
     async fn fill(&mut self, rt: &Rt, from: usize) -> usize {
         for n in from.. {
             match self.pour(&key(n), VALUE).await {
@@ -64,7 +65,7 @@ impl Shard {
     }
 }
 
-/// Opens the shard with a clock that goes on.
+/// Opens the shard with a clock that starts at the wall time, or at `hlc` if that is later.
 async fn open(rt: &Rt, options: &Options, hlc: u64) -> Shard {
     let now = crate::base::version::Version::at_ms(rt.wall_ms()).hlc;
     Shard::open(rt, options.clone(), now.max(hlc)).await
@@ -122,7 +123,7 @@ fn a_disk_filled_by_others_is_emptied_by_deletions() {
     });
 }
 
-/// Writers who do not wait for each other, and go on when they are refused. Their deletions keep flushes going.
+/// Concurrent writers keep retrying after they are rejected. Their deletions keep triggering flushes.
 #[test]
 fn a_crowd_that_insists_leaves_the_room_that_is_kept() {
     let world = world(37);
@@ -148,7 +149,7 @@ fn a_crowd_that_insists_leaves_the_room_that_is_kept() {
     });
 }
 
-/// Starts and stops `world` ten times. Each time everything can be read and something deleted.
+/// Restarts the shard ten times. After each start, all keys must be readable and one more must be deletable.
 fn lives_on(world: &World, mut hlc: u64, count: usize) {
     for boot in 0..10 {
         let rt = world.boot(1, 1).remove(0);
@@ -190,7 +191,7 @@ fn a_node_on_a_full_disk_stops_and_starts_again_and_again() {
     }
 }
 
-/// There is room for two segments of the log, or for one and the table that frees the old one.
+/// The disk has space for either two WAL segments, or one segment and the table whose flush releases the old one.
 #[test]
 fn a_flush_goes_before_a_segment_that_is_not_needed_yet() {
     let world = world(36);
@@ -276,8 +277,8 @@ fn the_same_values_are_overwritten_for_ever() {
     });
 }
 
-/// The result of a merge is installed in steps, and readers go on meeting the upper table: an old value in it must stay
-/// hidden although the tombstone lay in a lower table that has gone.
+/// A compaction installs its output in steps, while its upper input table stays visible to readers. An old value in
+/// that table must stay hidden, although the lower table that held its tombstone has been removed.
 #[test]
 fn a_stop_between_two_steps_brings_no_deleted_key_back() {
     const KEYS: usize = 80;
@@ -310,7 +311,7 @@ fn a_stop_between_two_steps_brings_no_deleted_key_back() {
             shard.store.close().await;
             shard.hlc - 2 * KEYS as u64
         });
-        // From now on the tombstones may go.
+        // From now on, tombstones may be purged.
         options.gc_grace = Duration::ZERO;
         let rt = world.boot(1, 1).remove(0);
         let ended = world.try_run(&rt, async {

@@ -1,4 +1,4 @@
-//! Where compactions end their tables.
+//! Tests of the keys at which compactions split their output into tables.
 
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ fn most_tables_end_where_one_of_the_level_below_does() {
             for pair in levels.level(1).windows(2) {
                 let between = &pair[0].meta().largest..&pair[1].meta().smallest;
                 let mut below = levels.level(2).iter().map(|table| &table.meta().largest);
-                // Two that are no neighbours any more have the tables between them in the level below.
+                // Skip pairs that were not written as neighbours: the tables between them have since moved down a
+                // level.
                 if below.clone().filter(|end| between.contains(end)).count() <= 1 {
                     aligned += usize::from(below.any(|end| between.contains(&end)));
                     all += 1;

@@ -1,4 +1,5 @@
-//! The disk space of a shard beside its tables: small while the shard is, and small again when it is idle.
+//! Tests of the disk space that a shard uses apart from its tables. It is small while the shard is small, and shrinks
+//! again when the shard is idle.
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +30,7 @@ fn defaults() -> Options {
     }
 }
 
-/// A new shard on a disk of known size, which it needs to keep a reserve.
+/// Creates a new shard on a disk of known capacity. A shard keeps a reserve only if the capacity is known.
 fn large_disk(seed: u64) -> (World, Disk) {
     let world = world(seed);
     let disk = world.disk(1);
@@ -37,11 +38,11 @@ fn large_disk(seed: u64) -> (World, Disk) {
     (world, disk)
 }
 
-/// Starts the shard and runs `body` on it. `None`: the disk crashed meanwhile.
+/// Starts the shard and runs `body` on it. Returns `None` if the disk crashed meanwhile.
 fn boot<T>(world: &World, body: impl AsyncFnOnce(&Rt, &mut Shard) -> T) -> Option<T> {
     let rt = world.boot(1, 1).remove(0);
     let run = world.try_run(&rt, async {
-        // Versions of this start are above those of the one before.
+        // The pause makes this run's versions newer than those of the previous run.
         rt.sleep(Duration::from_secs(1)).await;
         let now = Version::at_ms(rt.wall_ms()).hlc;
         body(&rt, &mut Shard::open(&rt, defaults(), now).await).await
@@ -248,8 +249,8 @@ fn an_idle_shard_keeps_its_log_on_a_full_disk() {
     .unwrap();
 }
 
-/// Runs a shrink with `disturb` aimed at each of its disk operations in turn, then cuts the power and starts again.
-/// The last group of the log holds only a promise, which no flush of a memtable covers.
+/// Runs a shrink of the WAL once for each of its disk operations, and injects a fault at that operation with `disturb`.
+/// It then cuts the power and restarts. The last WAL group holds only a Paxos promise, which no memtable flush covers.
 fn disturb_each_step_of_a_shrink(disturb: impl Fn(&Disk, u64)) {
     const KEYS: usize = 5;
     for op in 0.. {
@@ -270,7 +271,7 @@ fn disturb_each_step_of_a_shrink(disturb: impl Fn(&Disk, u64)) {
             first_op = disk.ops();
             disturb(&disk, first_op + op);
             rt.sleep(LONG).await;
-            // A failed write to the log or the manifest ends the node; after any other failure the shrink is retried.
+            // A failed write to the WAL or the manifest stops the node. After any other failure the shrink is retried.
             let has_failed = shard.shared.completions().failure().is_some();
             let bytes_max = shard.store.footprint().idle_log_bytes_max();
             let has_shrunk = shard.store.wal.disk_bytes() <= bytes_max;

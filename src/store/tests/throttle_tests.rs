@@ -1,4 +1,4 @@
-//! Writers that are faster than the disk.
+//! Tests of write throttling, for writers that are faster than the disk.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn nobody_is_slowed_down_for_compactions_that_fail() {
         let rest = &store.rests[Lane::Compact as usize];
         let long = Duration::from_secs(3600);
         for _ in 0..20 {
-            rest.borrow_mut().fail(rt.now(), "as if", long);
+            rest.borrow_mut().fail(rt.now(), "injected failure", long);
         }
         for n in 0..6 {
             shard.write(&[(&format!("{n}"), Some("v"))]).await;
@@ -64,6 +64,6 @@ fn nobody_is_slowed_down_for_compactions_that_fail() {
         assert!(!store.wal.holds_back());
         rest.borrow_mut().end();
         store.regulate();
-        assert!(store.wal.holds_back(), "the test would notice");
+        assert!(store.wal.holds_back(), "throttling resumes after the backoff");
     });
 }

@@ -1,4 +1,4 @@
-//! A shard on a disk that is full or damaged: what it refuses, what it goes on doing, and what it tells.
+//! Tests of a shard on a full or corrupt disk: what it rejects, what keeps working, and what it logs.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{Refused, ScanRange, Store};
 
-/// Inverts a bit in every table that is on disk now.
+/// Flips one bit in every table that the shard has on disk.
 fn damage_tables(world: &World, shard: u16) {
     let sst = options().dir.join(shard_dir(shard)).join("sst");
     for (path, _) in world.disk(1).files() {
@@ -65,7 +65,7 @@ fn a_disk_without_room_for_another_manifest_takes_writes() {
         let mut shard = Shard::open(&rt, options(), 0).await;
         rt.sleep(LONG).await;
         let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
-        // Less than a usual manifest, more than all of the tables.
+        // The free space is less than a manifest of the usual size, but more than all tables need.
         disk.set_capacity(used + (700 << 10));
         for n in 0..300 {
             shard.pour(&format!("{:01}", n % 7), 4 << 10).await.unwrap();
@@ -125,7 +125,8 @@ fn tables_that_read_back_damaged_refuse_writers_and_are_reported_once() {
             assert!(n < 60, "writers wait for flushes that cannot succeed");
         }
         rt.sleep(LONG).await;
-        // Now and then the wrong bit does no harm. Each attempt names another file: that alone is no news.
+        // Sometimes the flipped bit is harmless, and a flush succeeds. Each attempt names a different file, which alone
+        // must not cause a new log line.
         let told = told.take();
         let flushes: Vec<_> = told
             .iter()
@@ -165,7 +166,7 @@ fn a_node_on_a_full_disk_starts_again() {
             rt.sleep(LONG).await;
             shard.store.close().await;
         });
-        // No space is left but what an unused segment will give back.
+        // The only free space is what removing an unused segment will release.
         disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
     }
 }

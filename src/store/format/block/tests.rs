@@ -77,7 +77,7 @@ fn lookups_seeks_and_steps_agree_with_a_map() {
     }
 }
 
-/// Does everything a reader does, and must neither panic nor go on for ever.
+/// Runs a lookup, a seek and a scan on `payload`, none of which may panic or loop forever. Returns true if all succeed.
 fn read_all(payload: &[u8], key: &[u8]) -> bool {
     let Ok(block) = Block::parse(payload) else {
         return false;
