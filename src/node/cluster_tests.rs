@@ -1,5 +1,5 @@
-//! Three nodes in a simulated world, N=3: how members are recognised, and what happens when clocks and addresses
-//! change.
+//! Tests of a simulated cluster of three nodes, with N=3 unless a test changes it. This file covers member identities,
+//! handshakes, anti-entropy, read failover and address changes. The submodules cover the other topics.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ mod watch_tests;
 
 use self::town::*;
 
-/// Checks that clients of a node with an empty store get nothing from it, and are told what to do.
+/// Asserts that a node with a new, unaccepted disk rejects all client requests, and that its errors name the remedy.
 fn gets_nothing_from(town: &Town, node: u16) {
     for request in [
         put("k1", "w"),
@@ -78,17 +78,17 @@ fn a_member_with_a_new_disk_is_refused_until_it_is_accepted_and_then_sent_everyt
             let heard = town.setup(B).log.borrow().clone();
             assert!(
                 town.logged(B, &remedy),
-                "SEED={seed}: the new one hears of it too, {heard:#?}"
+                "SEED={seed}: the new node logs it too, {heard:#?}"
             );
         }
-        // Of the writes that a refused member misses, only the slice is noted.
+        // A write that a rejected member misses marks its slice dirty, and stores no hint.
         let one = put_with("consistency=one", "k40", "v");
         assert_eq!(town.ask(A, &one), "200 OK", "SEED={seed}");
         town.world.run_for(Duration::from_secs(5));
         let noted = ["hints_kept", "hint_bytes", "dirty_slices"].map(|name| town.metric(A, name));
         assert_eq!(noted, [0, 0, 1], "SEED={seed}");
         gets_nothing_from(&town, B);
-        // What is known of members survives a restart, and the refused one counts towards no write.
+        // The identities of members survive a restart, and the rejected member counts towards no write quorum.
         town.boot(A);
         town.until(A, "{\"name\":\"b:1\",\"state\":\"mismatch\"}");
         town.until(A, "{\"name\":\"c:1\",\"state\":\"up\"}");
@@ -111,7 +111,7 @@ fn a_member_with_a_new_disk_is_refused_until_it_is_accepted_and_then_sent_everyt
         }
         town.world.run_for(3 * SOON);
         assert!(town.file(A, "MEMBERS").contains(&uuid(201)), "SEED={seed}");
-        // The new disk is known by now, and need not be accepted again.
+        // The new disk's identity is now stored, so it need not be accepted again.
         town.boot(A);
         town.until(A, "\"status\":\"ok\"");
         town.world.kill(ip_of(A));
@@ -124,8 +124,8 @@ fn a_member_with_a_new_disk_is_refused_until_it_is_accepted_and_then_sent_everyt
     }
 }
 
-/// A has accepted B's new disk, but shares no key with it and so owes it nothing; C, which still refuses it, may have
-/// what it lacks. Until C has been heard, A does not take B's word that a key does not exist.
+/// A has accepted B's new disk, but shares no key with B and so has nothing to send it. C still rejects B, and may have
+/// rows that B lacks. Until C accepts B, A must not trust B's response that a key does not exist.
 #[test]
 fn a_new_disk_that_some_member_refuses_tells_nobody_what_is_absent() {
     for seed in 0..4 {
@@ -159,7 +159,8 @@ fn a_new_disk_that_some_member_refuses_tells_nobody_what_is_absent() {
     }
 }
 
-/// Writes this many keys, from `k0` on, with values of 300 bytes. `level`: the consistency parameter of the requests.
+/// Writes this many keys, starting with `k0`, with values of 300 bytes. `level` is the query parameter that sets the
+/// consistency level.
 fn fill(town: &Town, node: u16, level: &str, keys: usize) {
     let value = "v".repeat(300);
     for first in (0..keys).step_by(200) {
@@ -174,7 +175,7 @@ fn fill(town: &Town, node: u16, level: &str, keys: usize) {
 
 #[test]
 fn a_member_that_dies_while_it_is_sent_everything_gets_the_rest() {
-    // More than one page of each shard, so that it dies when some have come and some have not.
+    // Each shard needs more than one page, so that the member dies in the middle of the transfer.
     const KEYS: usize = 2400;
     let mut midway = 0;
     for seed in 0..10 {
@@ -197,10 +198,10 @@ fn a_member_that_dies_while_it_is_sent_everything_gets_the_rest() {
             match round {
                 0 => town.world.crash(ip_of(B)),
                 1 => town.world.kill(ip_of(B)),
-                // What remains to be sent is still known after a restart.
+                // The sender must remember after a restart what remains to be sent.
                 _ => town.world.crash(ip_of(A)),
             }
-            // It is sent more from the moment it can be reached, long before it serves.
+            // The transfer resumes as soon as the member is reachable, long before it serves clients.
             let again = if round == 2 { A } else { B };
             town.launch(again);
             town.ask_early(again, &get("/health"));
@@ -218,7 +219,7 @@ fn a_member_that_dies_while_it_is_sent_everything_gets_the_rest() {
     assert!(midway > 10, "{midway} deaths came midway");
 }
 
-/// A node cannot know that it has lost its disk until others say so; until then it answers nothing about its data.
+/// A node learns only from its peers that it has lost its disk. Until it has reached them, it must not serve data.
 #[test]
 fn a_new_data_directory_answers_nobody_before_the_members_are_heard() {
     for seed in 0..6 {
@@ -239,7 +240,7 @@ fn a_new_data_directory_answers_nobody_before_the_members_are_heard() {
         );
         assert!(!announced.get(), "SEED={seed}");
         town.world.heal();
-        // The request waits until the others are heard. They know this node with another directory.
+        // The request waits until the peers respond. They know this node with a different data directory.
         for _ in 0..20 {
             let answer = town.ask(B, &get("/get?key=k"));
             assert!(
@@ -249,7 +250,8 @@ fn a_new_data_directory_answers_nobody_before_the_members_are_heard() {
             town.world.run_for(Duration::from_millis(50));
         }
         assert!(announced.get(), "SEED={seed}");
-        // When no other member can be reached it serves what it has: the first node of a new cluster looks the same.
+        // If no peer is reachable, the node serves what it has, because it cannot be distinguished from the first node
+        // of a new cluster.
         for other in [A, C] {
             town.world.kill(ip_of(other));
         }
@@ -272,7 +274,7 @@ fn what_an_accepted_member_lacks_is_noted_before_it_is_known() {
             town.stop(node);
         }
         town.wipe(B, 201);
-        // B is not running yet when A accepts it, and A crashes as soon as it knows B.
+        // B is not running yet when A accepts it, and A crashes as soon as it has stored B's new identity.
         town.boot_accepting(A, B);
         town.launch(B);
         while !town.file(A, "MEMBERS").contains(&uuid(201)) {
@@ -328,7 +330,7 @@ fn a_disk_that_refuses_members_is_asked_again() {
     }
 }
 
-/// The other members must speak of the lost disk, not only of the setting: it would serve otherwise.
+/// The peers must report the lost disk, and not only the mismatched setting, because the node would otherwise serve.
 #[test]
 fn a_member_that_lost_its_disk_and_a_setting_serves_nothing() {
     for seed in 0..4 {
@@ -341,7 +343,8 @@ fn a_member_that_lost_its_disk_and_a_setting_serves_nothing() {
     }
 }
 
-/// The replicas have different numbers of shards, the node that kept the hints has lost them, and nobody reads.
+/// The replicas have different numbers of shards, the node that stored the hints has lost them, and no read triggers a
+/// read repair.
 #[test]
 fn what_no_hint_holds_is_found_by_comparison() {
     for seed in 0..6 {
@@ -392,7 +395,7 @@ fn what_no_hint_holds_is_found_by_comparison() {
     }
 }
 
-/// A damaged block on this node must not become the answer when other replicas have the row.
+/// A corrupt block on the coordinator must not determine the response when other replicas have the row.
 #[test]
 fn what_this_node_cannot_read_comes_from_another_replica() {
     for seed in 0..4 {
@@ -418,7 +421,7 @@ fn what_this_node_cannot_read_comes_from_another_replica() {
         }
         assert!(town.world.disk(ip_of(A)).rotten_reads() > 20, "SEED={seed}");
         town.world.disk(ip_of(A)).end_rot();
-        // These rows are on no other node: that the others lack them must not be taken for an answer.
+        // These rows exist only on A. Their absence on the other replicas must not be returned as "not found".
         town.stop(B);
         town.stop(C);
         for at in 60..90 {
@@ -440,7 +443,7 @@ fn what_this_node_cannot_read_comes_from_another_replica() {
             !got.iter().any(|got| got.starts_with("404 ")),
             "SEED={seed}: {got:#?}"
         );
-        // Without the other replicas, what cannot be read is an error and never a 404.
+        // Without the other replicas, an unreadable row is an error and never a 404.
         town.world.kill(ip_of(B));
         town.world.kill(ip_of(C));
         let alone: Vec<String> = (0..60)
@@ -457,7 +460,7 @@ fn what_this_node_cannot_read_comes_from_another_replica() {
     }
 }
 
-/// The request with which B dials A.
+/// Returns the HTTP upgrade request with which B opens a link to A.
 fn dial(town: &Town) -> String {
     let topology = town.config(B).cluster.expect("a member").topology;
     let hello = Hello {
@@ -473,7 +476,7 @@ fn dial(town: &Town) -> String {
     String::from_utf8(hello.request_head("a")).expect("text")
 }
 
-/// It dials in the name of a member, but does not know the secret.
+/// The client connects under the name of a member, but does not know the cluster secret.
 #[test]
 fn a_stranger_is_turned_away_by_the_length_of_its_frame() {
     let mut town = Town::new(1);
@@ -495,8 +498,8 @@ fn a_stranger_is_turned_away_by_the_length_of_its_frame() {
     assert!(town.logged(A, "link of peer b:1: it sends no frames: Length("));
 }
 
-/// A member dials on a connection that first has to take a large answer: its request waits until there is room, and is
-/// then judged like any other.
+/// A member sends its handshake on a connection that still has a large response pending. The handshake waits until the
+/// output has drained, and is then validated like any other.
 #[test]
 fn a_member_that_dials_behind_a_large_answer_is_heard() {
     let mut welcomed = 0;
@@ -520,13 +523,13 @@ fn a_member_that_dials_behind_a_large_answer_is_heard() {
     assert!(welcomed > 0);
 }
 
-/// One line each, however many cores notice it.
+/// Each event is logged once, however many cores detect it.
 #[test]
 fn the_log_has_one_line_when_a_peer_goes_and_one_when_it_is_back() {
     for seed in [1, 3, 5] {
         let town = Town::whole(seed);
         let down = "{\"name\":\"b:1\",\"state\":\"down\"}";
-        // Members start one after another, which is logged too.
+        // The members start one after another, which is logged too.
         town.world.run_for(SOON);
         town.setup(A).log.borrow_mut().clear();
         match seed % 3 {
@@ -577,7 +580,8 @@ fn a_member_is_found_when_its_address_becomes_known_and_when_it_moves() {
         assert!(book.set(usize::from(B), vec![address(B)]));
         assert!(book.set(usize::from(C), vec![address(C)]));
         town.until(A, "\"status\":\"ok\"");
-        // No address is looked up for members that are up. A's own stays wanted, because its book has none.
+        // The addresses of members that are up are not resolved again. A's own address stays requested, because its
+        // cache has none.
         book.take_wanted();
         town.world.run_for(SOON);
         assert_eq!(book.take_wanted(), [usize::from(A)], "SEED={seed}");

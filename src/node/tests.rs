@@ -1,5 +1,5 @@
-//! The whole node in a simulated world: several cores, a slow network that splits what is sent, a disk, and clients
-//! that send raw bytes.
+//! Tests of a single node in a simulated world, and their fixtures. The node has several cores and a disk. Its clients
+//! send raw bytes over a slow network that fragments them.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -32,16 +32,17 @@ mod pressure_tests;
 const SERVER: u16 = 1;
 pub(super) const CLIENT: u16 = 2;
 pub(super) const PORT: u16 = 8081;
-/// Pauses of a client that waits for the network.
+/// The shortest pause of a client that polls the network.
 const SHORT: Duration = Duration::from_micros(50);
+/// The longest pause of a client that polls the network.
 const LONG: Duration = Duration::from_millis(20);
 
-/// How cores of a node have ended.
+/// The results of the cores of a node that have exited.
 pub(super) type Ended = Rc<RefCell<Vec<Result<(), NodeError>>>>;
-/// What an operator was told.
+/// The lines that a node has written to its log.
 pub(super) type Log = Rc<RefCell<Vec<String>>>;
 
-/// A running node, and a machine for its clients.
+/// A running node under test, and a simulated host for its clients.
 struct Town {
     world: World,
     client: Rt,
@@ -76,7 +77,7 @@ pub(super) fn config(shards: u16) -> Config {
     }
 }
 
-/// Starts a node on these cores; the flag tells whether it has announced itself.
+/// Starts a node on these cores. The returned flag is set when the node announces that it has started.
 pub(super) fn start(
     cores: Vec<Rt>,
     config: impl Fn() -> Config,
@@ -111,7 +112,7 @@ pub(super) fn until_announced(world: &World, announced: &Cell<bool>) {
 }
 
 impl Town {
-    /// Boots the server and waits until it has announced itself.
+    /// Boots the node, and waits until it announces that it has started.
     fn new(seed: u64, cores: usize, shards: u16) -> Town {
         let world = World::new(seed);
         let client = world.boot(CLIENT, 1).remove(0);
@@ -140,7 +141,7 @@ impl Town {
         SocketAddr::new(World::ip(SERVER), PORT)
     }
 
-    /// Runs a client to its end.
+    /// Runs `body` to completion on a new connection to the node.
     fn client<T>(&self, body: impl AsyncFnOnce(&mut Client) -> T) -> T {
         let (rt, server) = (self.client.clone(), self.server());
         let seed = self.world.seed();
@@ -150,7 +151,8 @@ impl Town {
         })
     }
 
-    /// Asks the node to stop, and gives it `patience`; true when every core has returned Ok.
+    /// Requests a graceful shutdown, and waits for `patience`. Returns true if every core has returned `Ok` and nothing
+    /// was logged.
     fn stop(&self, patience: Duration) -> bool {
         self.world.stop(SERVER);
         self.world.run_for(patience);
@@ -160,17 +162,17 @@ impl Town {
     }
 }
 
-/// One connection that speaks raw bytes.
+/// A client connection that sends raw bytes.
 pub(super) struct Client {
     pub(super) rt: Rt,
     net: Net,
     token: Token,
     seed: u64,
-    /// Bytes received and not taken yet.
+    /// The bytes that have been received but not yet consumed.
     input: Vec<u8>,
-    /// The server has closed (`true`: by reset).
+    /// Set once the server has closed the connection: `Some(true)` for a reset, `Some(false)` for an orderly close.
     closed: Option<bool>,
-    /// `X-Kv-Next` of the last answer.
+    /// The `X-Kv-Next` header of the last response.
     next: Option<String>,
 }
 
@@ -196,7 +198,7 @@ impl Client {
             match self.net.write(self.token, &bytes[sent..]) {
                 Ok(taken) => sent += taken,
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    // Read meanwhile, or both ends would wait for each other with full buffers.
+                    // Read meanwhile, or both sides would deadlock with full buffers.
                     self.receive();
                     self.wait(&mut pause).await;
                 }
@@ -205,13 +207,13 @@ impl Client {
         }
     }
 
-    /// Waits longer each time: bulk data moves in large pieces, and single answers are seen soon.
+    /// Sleeps, and doubles the pause. Single responses are thus seen soon, while bulk data moves in large pieces.
     async fn wait(&mut self, pause: &mut Duration) {
         self.rt.sleep(*pause).await;
         *pause = (*pause * 2).min(LONG);
     }
 
-    /// Takes what has arrived; false when nothing had.
+    /// Reads from the socket into `input`. Returns false if nothing has arrived.
     fn receive(&mut self) -> bool {
         let mut buf = [0; 64 << 10];
         match self.net.read(self.token, &mut buf) {
@@ -226,7 +228,7 @@ impl Client {
         false
     }
 
-    /// Takes in this many bytes of an answer, and leaves the rest.
+    /// Receives at least `bytes` more bytes of a response, and leaves the rest in the socket.
     pub(super) async fn take_more(&mut self, bytes: usize) {
         let (wanted, mut pause) = (self.input.len() + bytes, SHORT);
         while self.input.len() < wanted && self.closed.is_none() {
@@ -236,7 +238,7 @@ impl Client {
         }
     }
 
-    /// Takes all bytes that come within this time.
+    /// Receives for this duration, and returns all unconsumed bytes.
     pub(super) async fn take_for(&mut self, span: Duration) -> Vec<u8> {
         let (until, mut pause) = (self.rt.now() + span, SHORT);
         while self.rt.now() < until {
@@ -248,7 +250,7 @@ impl Client {
         std::mem::take(&mut self.input)
     }
 
-    /// Waits until the server has closed; returns whether it was by reset.
+    /// Waits until the server closes the connection. Returns true if it was reset.
     pub(super) async fn until_closed(&mut self) -> bool {
         let mut pause = SHORT;
         loop {
@@ -261,7 +263,8 @@ impl Client {
         }
     }
 
-    /// Returns the next answer as `status body`, or how the server closed when that comes before the answer is whole.
+    /// Returns the next response as `status body`, with ` close` after the status if it ends the connection. Returns
+    /// `closed` or `reset` if the connection ends before the response is complete.
     pub(super) async fn answer(&mut self, method: Method) -> String {
         let mut answers = Answers::new(64 << 20);
         let mut pause = SHORT;
@@ -295,6 +298,7 @@ impl Client {
         }
     }
 
+    /// Sends a request, and returns its response in the format of [`Client::answer`].
     pub(super) async fn ask(&mut self, request: &str) -> String {
         self.send(request.as_bytes()).await;
         let method = if request.starts_with("HEAD") {
@@ -365,8 +369,8 @@ fn the_conversation_of_the_readme() {
     }
 }
 
-/// A node that is alone may have been restored from a backup: it does not pass off an older version as the one asked
-/// for.
+/// A standalone node may have been restored from a backup. It must not return an older version than the one that
+/// `X-KV-After` requires.
 #[test]
 fn a_version_it_does_not_have_is_no_answer() {
     let town = Town::new(1, 2, 3);
@@ -387,8 +391,8 @@ fn a_version_it_does_not_have_is_no_answer() {
     assert!(town.stop(Duration::from_secs(3)));
 }
 
-/// Random requests, pipelined without waiting and split anywhere, get their answers in order, and every read sees the
-/// writes in front of it.
+/// Random requests are pipelined, and fragmented at arbitrary points. Their responses must arrive in order, and every
+/// read must see the writes that precede it.
 #[test]
 fn pipelined_requests_are_answered_in_order_and_reads_see_earlier_writes() {
     for seed in 0..60 {
@@ -470,7 +474,7 @@ fn bad_framing_is_answered_once_and_nothing_after_it_is_done() {
             assert_eq!(client.answer(Method::Get).await, "200 OK", "SEED={seed}");
             let bad = client.answer(Method::Get).await;
             assert!(bad.starts_with("400 close "), "SEED={seed}: {bad}");
-            assert!(!client.until_closed().await, "SEED={seed}: a reset may eat the answer");
+            assert!(!client.until_closed().await, "SEED={seed}: a reset may discard the response");
             assert_eq!(client.input, b"", "SEED={seed}");
         });
         let after = town.client(async |client: &mut Client| client.ask(&get("/get?key=a")).await);
@@ -505,14 +509,15 @@ fn shards_survive_another_number_of_cores() {
     }
 }
 
-/// The disk fails under the log: client and operator are told the truth, and the node ends.
+/// A WAL write fails. The client gets the outcome `unknown`, the failure is logged, and the node exits.
 #[test]
 fn a_failed_log_ends_the_node_and_promises_nothing() {
     for seed in 0..40 {
         let town = Town::new(seed, 2, 2);
         let answer = town.client(async |client: &mut Client| {
             assert_eq!(client.ask(&put("a", "1")).await, "200 OK", "SEED={seed}");
-            // By then the log is sealed and its next segment ready, so this write is the first to meet the fault.
+            // After this pause the WAL is sealed and its next segment is ready, so the next write is the first to hit
+            // the fault.
             client.rt.sleep(Duration::from_secs(1)).await;
             let disk = town.world.disk(SERVER);
             disk.fail_from(disk.ops(), Fault::Io);
@@ -531,7 +536,7 @@ fn a_failed_log_ends_the_node_and_promises_nothing() {
         let log = town.log.borrow();
         assert!(
             log.iter().any(|line| line.contains("WAL write")),
-            "SEED={seed}: the operator is told, {log:?}"
+            "SEED={seed}: the failure is logged, {log:?}"
         );
     }
 }

@@ -1,9 +1,10 @@
-//! Clocks that are wrong, are set, or were wrong before a restart.
+//! Tests of wall clocks that are skewed, that jump, or that were wrong before a restart.
 
 use super::*;
 use crate::rt::sim::disk::Fault;
 
-/// With one copy of each key, a node keeps no copy of most writes it stamps, so only `CLOCK` tells what it has stamped.
+/// With N=1, a coordinator stores few of the writes to which it assigns versions, so only `CLOCK` bounds the versions
+/// that it has assigned.
 #[test]
 fn stamps_go_on_above_all_before_when_the_wall_clock_is_set_back() {
     for seed in 0..24 {
@@ -18,7 +19,7 @@ fn stamps_go_on_above_all_before_when_the_wall_clock_is_set_back() {
             } else {
                 town.stop(A);
             }
-            // All of them, because a node whose clock alone is set back takes no writes.
+            // Set back all clocks, because a node whose clock alone is set back rejects writes.
             for node in [A, B, C] {
                 town.world.set_skew_ms(ip_of(node), -3_600_000 * round);
             }
@@ -36,7 +37,7 @@ fn stamps_go_on_above_all_before_when_the_wall_clock_is_set_back() {
     }
 }
 
-/// Starts A anew with all wall clocks set back by so much, on a disk that refuses its first ceiling.
+/// Restarts A with all wall clocks set back by `back`, on a disk that fails the write of the first clock bound.
 fn without_a_ceiling(seed: u64, back: Duration) -> Town {
     let town = Town::whole(seed);
     assert_eq!(town.ask(A, &put_with("w=3", "k", "0")), "200 OK");
@@ -45,7 +46,7 @@ fn without_a_ceiling(seed: u64, back: Duration) -> Town {
         town.world
             .set_skew_ms(ip_of(node), -(back.as_millis() as i64));
     }
-    // The first ceiling is written when the others have been heard.
+    // The first clock bound is written only after the peers have responded.
     for node in [B, C] {
         town.world.partition(ip_of(A), ip_of(node));
     }
@@ -58,12 +59,12 @@ fn without_a_ceiling(seed: u64, back: Duration) -> Town {
     town
 }
 
-/// The next start would begin at the same ceiling, and give the same versions to other writes.
+/// Otherwise the next start would begin at the same clock bound, and assign the same versions to other writes.
 #[test]
 fn clocks_that_began_ahead_stamp_nothing_that_the_disk_does_not_bound() {
     for seed in 0..4 {
         let town = without_a_ceiling(seed, Duration::from_secs(3600));
-        // Any core may answer.
+        // Repeat the request, because any core may respond.
         for answer in [A; 6].map(|node| town.ask(node, &put("k", "1"))) {
             assert!(
                 answer.starts_with("503 ") && answer.contains("refuses the file CLOCK"),
@@ -94,8 +95,8 @@ fn clocks_that_began_ahead_need_no_ceiling_once_the_wall_clock_has_caught_up() {
     }
 }
 
-/// After a clean shutdown no clock may be ahead of the wall clock, or the next writes of other members would lose.
-/// After a crash the node waits for the wall clock instead.
+/// After a clean shutdown, no hybrid logical clock may be ahead of the wall clock, or the next writes through other
+/// members would lose. After a crash, the node waits for the wall clock instead.
 #[test]
 fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
     for seed in 0..16 {
@@ -118,7 +119,8 @@ fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
     }
 }
 
-/// Versions from a clock that was far ahead are on all disks; a restarted node follows them no more than a running one.
+/// All disks hold versions from a clock that was far ahead. A restarted node must not follow them, just as a running
+/// node does not.
 #[test]
 fn a_restart_does_not_follow_a_clock_gone_wild() {
     for seed in 0..8 {
@@ -141,7 +143,7 @@ fn a_restart_does_not_follow_a_clock_gone_wild() {
     }
 }
 
-/// A clock that was wrong for a while, and a restart after it: no write of another member may lose because of it.
+/// A clock is wrong for a while, and the node then restarts. No write through another member may lose because of that.
 #[test]
 fn a_clock_that_leaps_and_comes_back_leaves_nothing_behind() {
     for seed in 0..8 {
@@ -187,7 +189,7 @@ fn a_node_whose_clock_is_far_from_the_others_takes_no_writes() {
             town.logged(A, "it takes no writes from clients"),
             "SEED={seed}"
         );
-        // It still serves reads, and stores what is written through others.
+        // The node still serves reads, and stores the writes that other nodes coordinate.
         assert_eq!(town.ask(A, &get("/get?key=k")), "200 1", "SEED={seed}");
         town.until(B, "\"status\":\"ok\"");
         assert_eq!(town.ask(B, &all("3")), "200 OK", "SEED={seed}");
@@ -232,7 +234,7 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
         town.world.kill(ip_of(B));
         town.world.set_skew_ms(ip_of(B), 3_600_000);
         let announced = town.launch(B);
-        // The first thing it hears is a write.
+        // The first request that the node receives is a write.
         let answer = town.ask_early(B, &put("k", "early"));
         assert!(
             answer.starts_with("503 this node's clock is 3600.0 s ahead"),
@@ -241,7 +243,7 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
         assert!(announced.get(), "SEED={seed}");
         town.world.run_for(Duration::from_secs(60));
         town.world.set_skew_ms(ip_of(B), 0);
-        // Whatever it has noted of the wrong time must not last either.
+        // Nothing that the node has persisted about the wrong time may have a lasting effect.
         town.world.crash(ip_of(B));
         town.boot(B);
         for (node, value) in [(B, "1"), (A, "2")] {

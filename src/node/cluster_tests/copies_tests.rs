@@ -1,5 +1,5 @@
-//! What the copies of a key hold after absences, hints, repairs, batches and odd names. Each fault of the program that
-//! this one replaces is told as the short story that shows it (docs/original-bugs.md).
+//! Tests of what the replicas of a key hold after outages, hints, repairs, batches and unusual keys. They include a
+//! short scenario for each bug of the program that kvstore replaces (docs/original-bugs.md).
 
 use std::cell::RefCell;
 
@@ -11,13 +11,13 @@ use crate::http::client::put_query_value;
 
 const ALL: [u16; NODES as usize] = [A, B, C];
 
-/// Runs a story twice: as it is, when it must hold, and with a planted bug, when it must not.
+/// Runs a scenario twice. It must pass normally, and fail when `bug` is injected.
 fn holds_but_for(bug: Bug, story: impl Fn() -> bool) {
     assert!(story());
     planted::plant(Some(bug));
     let held = story();
     planted::plant(None);
-    assert!(!held, "the story holds with {bug:?} too");
+    assert!(!held, "the scenario passes with {bug:?} too");
 }
 
 fn target(path: &str, key: &str, level: &str) -> String {
@@ -26,7 +26,7 @@ fn target(path: &str, key: &str, level: &str) -> String {
     target
 }
 
-/// Writes a key, or deletes it when there is no value; `copies` replicas must have it.
+/// Writes a key, or deletes it if there is no value, with W = `copies`.
 pub(super) fn write(town: &Town, node: u16, (key, value): (&str, Option<&str>), copies: u8) {
     let request = match value {
         Some(value) => {
@@ -39,11 +39,12 @@ pub(super) fn write(town: &Town, node: u16, (key, value): (&str, Option<&str>), 
     assert!(told.starts_with("200 "), "{}: {told}", town.seed());
 }
 
-/// Returns the answer from a node's own copy.
+/// Reads a key with R=1, which uses the node's local replica if it has one.
 pub(super) fn own(town: &Town, node: u16, key: &str) -> String {
     town.ask(node, &get(&target("/get", key, "r=1")))
 }
 
+/// Waits until the `/health` of `node` reports the peer `other` in this state.
 pub(super) fn sees(town: &Town, node: u16, other: u16, state: &str) {
     let name = NAMES[usize::from(other)];
     town.until(
@@ -52,8 +53,8 @@ pub(super) fn sees(town: &Town, node: u16, other: u16, state: &str) {
     );
 }
 
-/// Two nodes miss an old value and an old deletion, come back and take newer values; then the one that keeps their
-/// hints comes back too, and hands them over.
+/// Two nodes miss a write and a deletion, come back, and store newer values. The node that holds their hints then comes
+/// back too, and delivers the outdated hints.
 #[test]
 fn late_hints_bring_nothing_old_back() {
     for seed in 0..3 {
@@ -86,7 +87,7 @@ fn late_hints_bring_nothing_old_back() {
     }
 }
 
-/// The copies of one write have the same version, so a comparison finds nothing to repair.
+/// All replicas store a write with the same version, so a read of all of them finds nothing to repair.
 #[test]
 fn copies_of_one_write_have_one_version() {
     for seed in 0..3 {
@@ -108,8 +109,8 @@ fn copies_of_one_write_have_one_version() {
     }
 }
 
-/// A replica that has missed a deletion and an overwrite takes part in a scan: the deleted key stays away, and the
-/// newer value wins although its bytes are smaller. A replica that is down does not count as an empty one.
+/// A replica that has missed a deletion and an overwrite takes part in a scan. The deleted key must stay deleted, and
+/// the newer value must win although its bytes sort lower. A replica that is down must not count as an empty one.
 #[test]
 fn scans_show_the_newest_of_all_copies_or_fail() {
     for seed in 0..3 {
@@ -122,7 +123,7 @@ fn scans_show_the_newest_of_all_copies_or_fail() {
             sees(&town, A, C, "down");
             write(&town, A, ("changed", Some("aaa")), 2);
             write(&town, A, ("deleted", None), 2);
-            // The hints for C go down with A.
+            // The hints for C are unavailable while A is down.
             town.world.kill(ip_of(A));
             town.boot(C);
             sees(&town, B, C, "up");
@@ -141,8 +142,7 @@ fn scans_show_the_newest_of_all_copies_or_fail() {
     }
 }
 
-/// When a batch has the same key several times, the last one counts on every replica, although its value is the
-/// smallest.
+/// If a batch has the same key several times, the last item wins on every replica, although its value sorts lowest.
 #[test]
 fn of_equal_keys_in_a_batch_all_replicas_keep_the_last() {
     for seed in 0..4 {
@@ -165,8 +165,8 @@ fn of_equal_keys_in_a_batch_all_replicas_keep_the_last() {
     }
 }
 
-/// Keys full of characters that mean something in a URL, a form or a file name, and values that look like something
-/// else.
+/// The keys contain characters that are special in URLs, forms or file names, and the values resemble markers or
+/// metadata.
 #[test]
 fn no_key_and_no_value_means_anything_to_the_nodes() {
     const KEYS: [&str; 12] = [
@@ -222,14 +222,14 @@ fn no_key_and_no_value_means_anything_to_the_nodes() {
     }
 }
 
-/// Misses, scans and deletions go over the links that already exist.
+/// Reads of absent keys, scans and deletions use the links that already exist.
 #[test]
 fn requests_between_nodes_open_no_connections() {
     let town = Town::whole(2);
     let accepted = || town.metric(B, "connections_accepted");
     let mut before = 0;
     for n in 0..110 {
-        // The first requests cause links to other cores to be dialled.
+        // The first requests open links to further cores.
         if n == 10 {
             town.world.run_for(SOON);
             before = accepted();
@@ -239,12 +239,12 @@ fn requests_between_nodes_open_no_connections() {
         assert_eq!(town.ask(C, &get("/scan?r=3&end=b")), "200 {}\n");
         write(&town, A, (&format!("n{n}"), None), 3);
     }
-    // The one more is the connection that asks for this metric.
+    // The one extra connection is the one that requests this metric.
     assert_eq!(accepted(), before + 1);
 }
 
-/// No request waits for more copies than it asked for: neither for silent replicas, nor until they are known to be
-/// down.
+/// A request waits only for the replicas that its consistency level needs. It waits neither for unresponsive replicas,
+/// nor for the failure detector to mark them as down.
 #[test]
 fn silent_replicas_delay_nobody_who_does_not_need_them() {
     for seed in 0..4 {
@@ -279,12 +279,13 @@ fn silent_replicas_delay_nobody_who_does_not_need_them() {
     }
 }
 
-/// The coordinator's own log refuses a write that the others take: it gets a hint like any other replica.
+/// The coordinator's own WAL rejects a write that the other replicas accept. The coordinator then gets a hint like any
+/// other replica.
 #[test]
 fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
     for seed in 0..4 {
         let town = Town::whole(seed);
-        // This gives its hint log some room before the disk is full.
+        // These writes allocate space for A's hint log before the disk is full.
         town.world.kill(ip_of(B));
         sees(&town, A, B, "down");
         for n in 0..20 {
@@ -324,14 +325,14 @@ fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
     }
 }
 
-/// What has come with a version ahead of a node's clock, and what was read there, loses against the next write through
-/// that node.
+/// A node has stored or returned a row whose version is ahead of its clock. The next write through that node must still
+/// win.
 #[test]
 fn a_write_wins_over_what_the_node_has_stored_or_shown() {
     for seed in 0..8 {
         let town = Town::whole(seed);
-        // Within the difference that is followed. The rows come over the few links that are open at first, and some
-        // must go on to another core.
+        // This skew is small enough for A's clock to follow. The rows arrive over the few links that are open at first,
+        // so some must be forwarded to another core.
         town.world.set_skew_ms(ip_of(C), 400);
         let keys: Vec<String> = (0..8).map(|key| format!("stored{key}")).collect();
         for key in &keys {
@@ -345,7 +346,7 @@ fn a_write_wins_over_what_the_node_has_stored_or_shown() {
         for key in &keys {
             assert_eq!(own(&town, A, key), "200 second", "SEED={seed} {key}");
         }
-        // Too far ahead to be followed when it comes, but not when it is read.
+        // This version is too far ahead for A's clock to follow when it arrives, but no longer when it is read.
         town.hide(B);
         town.world.set_skew_ms(ip_of(C), 3_000);
         write(&town, C, ("shown", Some("first")), 2);
@@ -357,7 +358,7 @@ fn a_write_wins_over_what_the_node_has_stored_or_shown() {
     }
 }
 
-/// A node without a copy asks one replica for most reads with R=1, not all of them.
+/// For most reads with R=1, a coordinator that is not a replica contacts one replica instead of all.
 #[test]
 fn most_reads_of_one_copy_ask_one_replica() {
     const KEYS: usize = 200;
@@ -367,7 +368,7 @@ fn most_reads_of_one_copy_ask_one_replica() {
         let town = town.started();
         fill(&town, A, "w=2", KEYS);
         town.world.run_for(SOON);
-        // Without a cache, each read of a replica costs it the same number of misses.
+        // Without a block cache, every read of a replica causes the same number of cache misses.
         let misses = || -> u64 {
             ALL.map(|node| town.metric(node, "cache_misses"))
                 .iter()
@@ -386,7 +387,7 @@ fn most_reads_of_one_copy_ask_one_replica() {
     }
 }
 
-/// With one copy of each key, the keys of a dead member cannot be written: the client is told which items failed.
+/// With N=1, the keys of a dead member cannot be written. The response must list the items that failed.
 #[test]
 fn a_batch_of_which_a_part_fails_tells_which_items() {
     for seed in 0..4 {
@@ -395,7 +396,7 @@ fn a_batch_of_which_a_part_fails_tells_which_items() {
         let town = town.started();
         town.stop(C);
         sees(&town, A, C, "down");
-        // One key comes twice: only its last item counts, written or not.
+        // One key appears twice. Only its last item counts, whether or not it is written.
         let keys: Vec<String> = (0..40).chain([7]).map(|key| format!("k{key}")).collect();
         let items: Vec<String> = keys
             .iter()
@@ -423,7 +424,7 @@ fn a_batch_of_which_a_part_fails_tells_which_items() {
     }
 }
 
-/// When replicas are compared, only what a node cannot read is left out, and not everything after it.
+/// Anti-entropy skips only the unreadable rows, and not everything after them.
 #[test]
 fn a_damaged_block_does_not_end_the_comparison() {
     const KEYS: usize = 300;
@@ -457,7 +458,7 @@ fn a_damaged_block_does_not_end_the_comparison() {
     }
 }
 
-/// Large values and a slow disk: what a node acknowledges can be read through it.
+/// With large values and a slow disk, every write that a node acknowledges must be readable through that node.
 #[test]
 fn a_busy_coordinator_acknowledges_nothing_that_it_does_not_show() {
     let town = Town::whole(0);
@@ -491,7 +492,7 @@ fn a_busy_coordinator_acknowledges_nothing_that_it_does_not_show() {
     }
 }
 
-/// Many scans at once over rows on disk: only some of their pages are read at a time, and all get their turn.
+/// Many concurrent scans read rows from disk. Only some of their pages are read at a time, and no scan starves.
 #[test]
 fn scans_that_wait_for_the_disk_get_their_turn() {
     let mut town = Town::new(1);

@@ -1,4 +1,5 @@
-//! Members with a shard that does not open: others answer for it, and fill it again if they are whole themselves.
+//! Tests of members with a corrupt shard. The other replicas serve its keys and, if they are intact themselves, rebuild
+//! it.
 
 use super::copies_tests::{own, sees, write};
 use super::*;
@@ -6,7 +7,7 @@ use crate::base::hash::KeyHash;
 use crate::base::planted::{self, Bug};
 
 const KEYS: usize = 60;
-/// The shard that is damaged.
+/// The shard that the tests corrupt.
 const SHARD: u16 = 1;
 
 fn key(at: usize) -> String {
@@ -17,7 +18,7 @@ fn is_in_shard(key: &str) -> bool {
     KeyHash::of(key.as_bytes()).shard(SHARDS) == SHARD
 }
 
-/// The files of the shard whose names contain `part`, with their lengths.
+/// Returns the paths and lengths of the shard's files whose paths contain `part`.
 fn files(town: &Town, node: u16, part: &str) -> Vec<(PathBuf, u64)> {
     let mut files = town.world.disk(ip_of(node)).files();
     let dir = format!("/data/shards/{SHARD:04}/");
@@ -28,13 +29,13 @@ fn files(town: &Town, node: u16, part: &str) -> Vec<(PathBuf, u64)> {
     files
 }
 
-/// Flips a bit in files that the shard needs to open. The node must have been stopped in order.
+/// Flips a bit in files that the shard needs in order to open. The node must have been shut down cleanly.
 fn damage(town: &Town, node: u16, part: &str) {
     let disk = town.world.disk(ip_of(node));
     let files = files(town, node, part);
     assert!(!files.is_empty(), "{}: no {part}", town.seed());
     for (path, bytes) in files {
-        // The first group behind the header, or the last byte of a footer.
+        // Corrupt the last byte of a table's footer, the name in `CURRENT`, or the first group after a log header.
         let at = match part {
             ".sst" => bytes - 1,
             "CURRENT" => 3,
@@ -44,7 +45,7 @@ fn damage(town: &Town, node: u16, part: &str) {
     }
 }
 
-/// Three nodes with data, of which A is stopped.
+/// Returns a cluster of three nodes with data, in which A is stopped.
 fn filled(seed: u64) -> Town {
     let mut town = Town::new(seed);
     (town.on_disk, town.quorum) = (true, 2);
@@ -57,8 +58,8 @@ fn filled(seed: u64) -> Town {
     town
 }
 
-/// Whatever the file is: the member starts, clients get the right answers from it all the time, and in the end it has
-/// everything itself.
+/// Whichever file is corrupt, the member starts, clients always get correct responses from it, and it eventually has
+/// all rows again.
 #[test]
 fn a_shard_that_does_not_open_is_filled_by_the_others() {
     for (seed, part) in (0..).zip(["MANIFEST", ".wal", ".sst", "CURRENT"]) {
@@ -111,7 +112,8 @@ fn a_shard_that_does_not_open_is_filled_by_the_others() {
     }
 }
 
-/// One of those that are to fill the shard has a damaged block itself, whether that shows before or meanwhile.
+/// One of the replicas that must rebuild the shard has a corrupt block itself, which is detected before or during the
+/// rebuild.
 #[test]
 fn damage_to_a_second_copy_is_no_dead_end() {
     for late in [false, true] {
@@ -147,7 +149,7 @@ fn damage_to_a_second_copy_is_no_dead_end() {
     }
 }
 
-/// Scans avoid a damaged copy for a while, unless they need it.
+/// Scans avoid a corrupt replica for a while, unless they need it.
 #[test]
 fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
     let town = filled(5);
@@ -155,7 +157,7 @@ fn a_scan_of_all_copies_works_as_soon_as_the_damaged_one_is_mended() {
     assert!(disk.flip(&files(&town, A, ".sst")[0].0, 100, 1));
     town.boot(A);
     sees(&town, B, A, "up");
-    // Any core may answer.
+    // Repeat the scan, because any core may respond.
     let scans = |node| [node; 6].map(|node| town.ask(node, &get("/scan?r=3")));
     for refused in scans(A) {
         assert!(refused.starts_with("500 "), "{refused}");
@@ -181,7 +183,7 @@ fn scans_that_can_do_without_a_damaged_copy_leave_it_alone_for_a_while() {
     town.until(A, "\"status\":\"ok\"");
     let blocks_read = || {
         let before = town.metric(A, "cache_misses");
-        // Any core may answer.
+        // Repeat the scan, because any core may respond.
         for rows in [A; 6].map(|node| town.ask(node, &get("/scan?r=1"))) {
             assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
         }
@@ -194,7 +196,7 @@ fn scans_that_can_do_without_a_damaged_copy_leave_it_alone_for_a_while() {
     assert!(blocks_read() > 0);
 }
 
-/// The same bit is wrong on all three. Returns how many of them have been emptied after a while.
+/// Corrupts the same bit on all three nodes. Returns how many of them have reset the shard after a while.
 fn emptied(seed: u64) -> usize {
     let town = filled(seed);
     town.stop(B);

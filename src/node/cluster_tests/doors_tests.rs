@@ -1,5 +1,6 @@
-//! What a member does with a coordinator that lags behind a change, and with votes. The test plays that member, on a
-//! link of its own. Each promise is shown to break with the bug that is planted against it.
+//! Tests of how a member treats a coordinator that lags behind a membership change, and of its membership votes. The
+//! test impersonates the lagging member on its own link. Each guarantee is also shown to break when the matching bug is
+//! injected.
 
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use crate::wire::frame;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// All rows of A go to C.
+/// The membership change that moves all rows of A to C.
 const REPLACE_A: &str = r#"{"replace":{"a:1":"c:1"}}"#;
-/// Within the time for which a door stays open.
+/// A delay during which requests of the old epoch are still accepted.
 const LAG: Duration = Duration::from_secs(3);
 
-/// A connection to A in the name of B.
+/// A link to A, opened under the name of B.
 struct Link<'t> {
     town: &'t Town,
     client: Client,
@@ -29,7 +30,7 @@ struct Link<'t> {
 
 impl<'t> Link<'t> {
     fn open(town: &'t Town, is_call: bool) -> Link<'t> {
-        // It has the epoch on its disk, and marks the link with none.
+        // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
         let (mut client, mut head) = (
             Client::connect(&town.client, address(A), 0),
             dial(town).into_bytes(),
@@ -63,7 +64,7 @@ impl<'t> Link<'t> {
         read(frame::next(&answer).unwrap().expect("an answer").0.message)
     }
 
-    /// Whether A has stored it.
+    /// Sends a write of `key`. Returns true if A stores it, and false if A rejects it as outdated.
     fn write(&mut self, key: &str) -> bool {
         let entry = Entry {
             version: Version::at_ms(self.town.client.wall_ms()),
@@ -83,6 +84,7 @@ impl<'t> Link<'t> {
     }
 }
 
+/// Asserts that `promise` holds normally, and fails when `bug` is injected.
 fn holds_but_for(bug: Bug, promise: impl Fn(u64) -> bool) {
     for seed in 0..2 {
         planted::plant(None);
@@ -161,7 +163,8 @@ fn a_promise_of_a_leaver_binds_the_new_list() {
         town.order(A, REPLACE_A);
         town.world.run_for(SOON);
         assert_eq!(town.metric(C, "epoch"), 2);
-        // A row above the ballot: whatever that round has sent is without effect.
+        // C must have received a row that is newer than the ballot, so anything that the promised round sent has no
+        // effect.
         town.metric(C, "memtable_bytes") > pair(seed, 2).metric(C, "memtable_bytes")
     });
 }

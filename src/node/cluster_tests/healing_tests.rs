@@ -1,4 +1,4 @@
-//! What members get that were away: hints that are too old or cannot be read, and rows behind damaged blocks.
+//! Tests of hinted handoff and repair when hints are outdated or unreadable, or when tables have corrupt blocks.
 
 use super::copies_tests::{own, sees, write};
 use super::*;
@@ -6,7 +6,7 @@ use crate::base::planted::{self, Bug};
 
 const KEYS: usize = 300;
 
-/// Flips a bit near the beginning of the largest table of each shard below a folder of a node.
+/// Flips a bit near the start of each shard's largest table under the directory `below` of a node.
 pub(super) fn damage_tables(town: &Town, node: u16, below: &str) {
     let disk = town.world.disk(ip_of(node));
     let mut tables = disk.files();
@@ -20,7 +20,7 @@ pub(super) fn damage_tables(town: &Town, node: u16, below: &str) {
     }
 }
 
-/// Flips a bit near the beginning of the table that begins with this key.
+/// Flips a bit near the start of each table that begins with this key.
 fn damage_table_of(town: &Town, node: u16, key: &str) {
     let disk = town.world.disk(ip_of(node));
     let begins = |path: &PathBuf| {
@@ -38,8 +38,8 @@ fn damage_table_of(town: &Town, node: u16, key: &str) {
     }
 }
 
-/// B misses a write and then a deletion, of which only the slice is noted. When it is accepted with its new disk, the
-/// deletion is so old that nobody has it any more.
+/// B misses a write, for which a hint is stored, and then a deletion, which only marks the slice dirty. By the time
+/// that B is accepted with its new disk, the tombstone has been purged everywhere.
 #[test]
 fn an_old_hint_brings_no_deleted_key_back() {
     for seed in 0..3 {
@@ -54,7 +54,8 @@ fn an_old_hint_brings_no_deleted_key_back() {
         town.boot(B);
         sees(&town, A, B, "mismatch");
         write(&town, A, ("gone", None), 2);
-        // Two hours, of which GC_GRACE is one. The clients' writes make the shards forget the tombstone.
+        // Advance the clocks by two hours, twice `GC_GRACE`. The following writes cause compactions that purge the
+        // tombstone.
         for node in [A, B, C] {
             town.world.set_skew_ms(ip_of(node), 7_200_000);
         }
@@ -79,7 +80,8 @@ fn an_old_hint_brings_no_deleted_key_back() {
     }
 }
 
-/// With fewer copies than members, a node may take writes of which it keeps no copy, and hints are all it has of them.
+/// If N is less than the number of members, a node may coordinate writes of which it is not a replica. Its hints are
+/// then its only record of them.
 #[test]
 fn a_node_without_a_copy_keeps_hints_however_long_a_member_is_away() {
     let mut town = Town::new(1);
@@ -112,7 +114,7 @@ fn a_node_without_a_copy_keeps_hints_however_long_a_member_is_away() {
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
 }
 
-/// What lies behind a damaged block is sent, and the copy does not count as complete.
+/// The rows after a corrupt block are still sent, and the receiving replica does not count as complete.
 #[test]
 fn a_damaged_block_does_not_end_a_hand_off() {
     for seed in 0..4 {
@@ -149,8 +151,8 @@ fn a_damaged_block_does_not_end_a_hand_off() {
     }
 }
 
-/// When hints are damaged, the member they were for is sent all its rows, whether the damage is met while serving or at
-/// a start, and even if the node dies right after it.
+/// If hints are corrupt, their target member is sent all its rows. This holds whether the corruption is detected while
+/// serving or at startup, and even if the node crashes right afterwards.
 #[test]
 fn damaged_hints_are_replaced_by_whole_slices() {
     const KEYS: usize = 60;
@@ -163,7 +165,7 @@ fn damaged_hints_are_replaced_by_whole_slices() {
         town.world.widen_sockets();
         town.world.kill(ip_of(B));
         sees(&town, A, B, "down");
-        // Enough hints for a table.
+        // Write enough hints to cause a flush to a table.
         for at in 0..KEYS {
             write(&town, A, (&format!("key{at}"), Some(&value)), 2);
         }
@@ -212,7 +214,7 @@ fn damaged_hints_are_replaced_by_whole_slices() {
     }
 }
 
-/// A comparison without one of the replicas is not a whole one.
+/// An anti-entropy pass that omits one of the replicas counts as incomplete.
 #[test]
 fn a_comparison_that_leaves_out_a_member_is_counted_apart() {
     let mut town = Town::new(1);
@@ -233,7 +235,7 @@ fn a_comparison_that_leaves_out_a_member_is_counted_apart() {
     );
 }
 
-/// A wrong bit in a table costs nothing for good: the others send what was in the block, deletions included.
+/// A flipped bit in a table loses nothing permanently. The other replicas send the block's rows, including tombstones.
 #[test]
 fn what_a_damaged_block_held_comes_from_the_others() {
     for seed in 0..4 {
@@ -244,7 +246,7 @@ fn what_a_damaged_block_held_comes_from_the_others() {
     }
 }
 
-/// With R = 2, others read in place of the copy that has the damage, and no row is missing.
+/// With R = 2, the other replicas take over from the corrupt one, and no row is missing.
 #[test]
 fn a_scan_leaves_damage_to_the_other_replicas() {
     for seed in 0..4 {
@@ -277,7 +279,8 @@ fn a_gap_that_is_closed_too_early_is_noticed() {
     assert!(noticed);
 }
 
-/// A has a damaged table; each of the other two has missed some of the writes. In the end A is alone.
+/// Corrupts tables of A, while each of the other two nodes has missed some of the writes, and lets A repair them.
+/// Returns the cluster with only A running.
 fn damaged_and_healed(seed: u64) -> Town {
     let mut town = Town::new(seed);
     town.on_disk = true;
@@ -298,7 +301,7 @@ fn damaged_and_healed(seed: u64) -> Town {
     town.stop(A);
     town.boot(A);
     town.until(A, "\"status\":\"ok\"");
-    // Scans meet the damage, and unlike gets they repair no other replica.
+    // Scans detect the corruption and, unlike gets, do not repair other replicas.
     for _ in 0..4 {
         town.ask(A, &get("/scan?r=1"));
         town.world.run_for(SOON);
@@ -308,7 +311,7 @@ fn damaged_and_healed(seed: u64) -> Town {
     town
 }
 
-/// How many keys A, which is alone, reads wrongly or not at all.
+/// Returns the number of keys that A, running alone, reads wrongly or cannot read.
 fn misread(town: &Town) -> usize {
     let is_wrong = |at: &usize| {
         let got = town.ask(A, &get(&format!("/get?r=1&key=key{at:03}")));

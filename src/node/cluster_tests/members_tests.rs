@@ -1,5 +1,5 @@
-//! Members come and go: the rows follow, flags count no more, and nobody serves from a directory that has been left
-//! behind.
+//! Tests of membership changes. Rows move to their new replicas, the stored epoch overrides the flags, and no node
+//! serves from an outdated data directory.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
 
 pub(super) type Files = Vec<(PathBuf, Vec<u8>)>;
 
-/// A and B are members with so many copies of each key, and C waits.
+/// Starts a cluster in which A and B are members with this replication factor, and C waits to be added.
 pub(super) fn pair(seed: u64, copies: usize) -> Town {
     let mut town = Town::new(seed);
     (town.members, town.copies, town.quorum) = (2, copies, copies.min(2) as u16);
@@ -24,6 +24,7 @@ pub(super) fn pair(seed: u64, copies: usize) -> Town {
 }
 
 impl Town {
+    /// Submits a membership change, and asserts that it is accepted.
     pub(super) fn order(&self, node: u16, order: &str) {
         let answer = self.ask(node, &post("/cluster", order));
         assert!(
@@ -33,7 +34,7 @@ impl Town {
         );
     }
 
-    /// Has the order carried out to its end.
+    /// Submits a membership change, and waits until it has completed.
     pub(super) fn change(&self, node: u16, order: &str) {
         let before = self.metric(node, "epoch");
         self.order(node, order);
@@ -46,6 +47,7 @@ impl Town {
         );
     }
 
+    /// Asserts that a scan through `node`, with the consistency parameter `level`, returns all `KEYS` keys.
     pub(super) fn has_all(&self, node: u16, level: &str) {
         let scan = self.ask(node, &get(&format!("/scan?prefix=k&{level}")));
         assert_eq!(
@@ -56,6 +58,7 @@ impl Town {
         );
     }
 
+    /// Asserts that `node` is not ready, and rejects reads and writes with a 503 that contains `words`.
     pub(super) fn refuses(&self, node: u16, words: &str) {
         for request in [get("/get?key=k1&r=1"), get("/scan?r=1"), put("k1", "new")] {
             let answer = self.ask(node, &request);
@@ -73,7 +76,7 @@ impl Town {
         self.snapshot(node)
     }
 
-    /// What a loss of power would leave at this moment.
+    /// Returns the node's files as a power loss at this moment would leave them.
     pub(super) fn snapshot(&self, node: u16) -> Files {
         let disk = self.world.disk(ip_of(node));
         let files = disk
@@ -83,6 +86,7 @@ impl Town {
         files.collect()
     }
 
+    /// Kills the node, and replaces its data directory with `files`.
     pub(super) fn put_back(&self, node: u16, files: &Files) {
         self.wipe(node, self.setup(node).uuid.get());
         files
@@ -119,7 +123,7 @@ fn rows_move_to_who_comes_and_from_who_goes_and_are_removed_where_they_were() {
         (A..=C).for_each(|node| town.has_all(node, "r=1"));
         town.change(A, r#"{"remove":["b:1"]}"#);
         town.refuses(B, "is no member");
-        // The flags name the first list, or nobody at all.
+        // The flags list the original members, or no peers at all.
         for members in [2, 1] {
             town.members = members;
             [A, C].into_iter().for_each(|node| town.boot(node));
@@ -132,7 +136,8 @@ fn rows_move_to_who_comes_and_from_who_goes_and_are_removed_where_they_were() {
     }
 }
 
-/// One core sorts a batch by replicas, and another writes the parts. They hear of a new epoch one after the other.
+/// One core splits a batch by replica set, and another writes the parts. The two cores learn of a new epoch at
+/// different times.
 #[test]
 fn batches_that_are_under_way_when_an_epoch_begins_are_written_whole() {
     const BATCHES: usize = 200;
@@ -210,7 +215,8 @@ fn a_directory_from_before_a_change_serves_nobody() {
     }
 }
 
-/// A write that fails after its file has got its name is on the disk, and the node does not know.
+/// If the write of the epoch file fails after the rename, the new file is on the disk although the node does not know
+/// that.
 #[test]
 fn an_order_that_failing_disks_have_dropped_does_not_come_back_with_a_restart() {
     let mut dropped = 0;
@@ -242,7 +248,7 @@ fn a_node_with_another_list_than_the_others_serves_nobody() {
         let mut town = pair(seed, 1);
         fill(&town, A, "w=1", KEYS);
         town.world.kill(ip_of(C));
-        // B alone is told of a third member, twice.
+        // Only B is started with a third member in its flags, twice.
         town.members = 3;
         for _ in 0..2 {
             town.boot(B);
@@ -298,7 +304,7 @@ fn those_that_are_left_go_on_after_a_reform_and_the_others_stay_out() {
     town.wipe(B, 201);
     town.boot(B);
     town.change(A, r#"{"add":["b:1"]}"#);
-    // A flag that was left in place does no harm.
+    // A `-reform` flag that was left in place does no harm.
     town.reforms = true;
     town.boot(A);
     assert!(town.logged(A, "-reform is ignored"));

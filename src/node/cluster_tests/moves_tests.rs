@@ -1,5 +1,5 @@
-//! Copies on their way: to a member with a new disk, and to new owners after the list of members has changed. No node
-//! says "not found" of keys that others have.
+//! Tests of rows in transit: to a member with a new disk, and to new replicas after the member list in the flags has
+//! changed. No node may report "not found" for a key that others have.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::{A, B, C, NAMES, SOON, Town, fill, ip_of, uuid};
 
 const KEYS: usize = 1200;
 
-/// Asks a node for keys, and for some by a scan. Each answer must be the value or a 503, or a reset while the node
-/// starts. Returns how many keys were found.
+/// Reads some keys from a node, individually and by a scan. Each response must be the value, a 503, or a reset while
+/// the node starts. Returns the number of keys that were found.
 fn never_says_not_found(town: &Town, node: u16, round: usize) -> usize {
     let mut found = 0;
     for n in (round % 7..KEYS).step_by(KEYS / 20) {
@@ -52,7 +52,8 @@ fn a_member_that_is_sent_everything_lets_others_answer() {
             filling += u32::from(town.metric(A, "dirty_slices") > 0);
             if crashes && waits(&town) {
                 crashes = false;
-                // It still knows after a restart what it waits for, although the members that could tell it are gone.
+                // After a restart B must still know which rows it lacks, although the members that could inform it are
+                // down.
                 town.world.crash(ip_of(B));
                 town.world.kill(ip_of(A));
                 town.world.kill(ip_of(C));
@@ -62,7 +63,7 @@ fn a_member_that_is_sent_everything_lets_others_answer() {
                 for node in [A, C] {
                     match town.file(node, "MEMBERS").contains(&uuid(201)) {
                         true => town.boot(node),
-                        // The flag stays until the new disk is known.
+                        // The `-accept-member` flag stays until the new disk's identity is stored.
                         false => town.boot_accepting(node, B),
                     }
                 }
@@ -80,8 +81,8 @@ fn a_member_that_is_sent_everything_lets_others_answer() {
     assert!(filling > 20 && alone > 0, "{filling} {alone}");
 }
 
-/// All nodes are restarted with a longer list of members, then with a shorter one: those that had the rows send them to
-/// the new owners, even when no earlier owner remains one. No comparison of replicas is involved.
+/// All nodes are restarted with a longer member list, and then with a shorter one. The old replicas send their rows to
+/// the new ones, even if no old replica remains a replica. Anti-entropy is not involved.
 #[test]
 fn another_list_of_members_moves_the_rows() {
     for seed in 0..8 {
@@ -95,10 +96,10 @@ fn another_list_of_members_moves_the_rows() {
             (A..=C).for_each(|node| town.stop(node));
             town.members = members;
             if gone.is_some() && copies == 1 {
-                // The rows that only C has would go with it.
+                // With N=1, the rows that only C holds would be lost with it.
                 continue;
             }
-            // The old members first: a new one that starts alone cannot know that there are any rows.
+            // Start the old members first, because a new member that starts alone cannot know that any rows exist.
             for node in A..members {
                 town.launch(node);
                 town.world.run_for(Duration::from_millis(500 * (seed / 4)));

@@ -1,4 +1,4 @@
-//! The order of writes to one key, conditions and ends.
+//! Tests of the order of writes to one key, of conditional writes, and of expiry.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn an_ended_value_is_shown_by_no_replica_and_brings_no_older_one_back() {
         assert_eq!(town.ask(A, &put_with(query, "k", &value)), "200 OK");
         assert_eq!(town.ask(B, &get("/kv/k")), format!("200 {value}"));
         town.world.run_for(2 * SOON);
-        // It gets the value only now, and its own clock says that there is time left.
+        // C receives the value only now, and by its own clock the value has not expired yet.
         town.world.set_skew_ms(ip_of(C), -3_600_000);
         town.boot(C);
         town.world.run_for(SOON);
@@ -73,7 +73,7 @@ fn a_member_that_is_away_holds_up_no_condition() {
     town.boot(B);
     town.until(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
     town.until(B, "{\"name\":\"a:1\",\"state\":\"up\"}");
-    // Nobody has ever heard C.
+    // No node has ever been in contact with C.
     assert_eq!(town.ask(A, &put_with("if=absent", "k", "1")), "200 OK");
     assert!(
         town.ask(A, &put_with("if=any&w=1", "k", "2"))
@@ -86,7 +86,7 @@ fn a_member_that_is_away_holds_up_no_condition() {
     town.boot(C);
     town.until(A, "\"status\":\"ok\"");
     town.stop(C);
-    // What C speaks is remembered.
+    // A must remember C's protocol version across a restart.
     town.boot(A);
     town.world.run_for(SOON);
     assert!(

@@ -1,4 +1,5 @@
-//! A member on an old copy of its directory serves nobody, although members have not changed since it was made.
+//! Tests of rollback detection: a member that starts on an old snapshot of its data directory serves no requests, even
+//! if the membership has not changed since the snapshot.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,10 +10,11 @@ use super::{A, B, C, SOON, Town, fill, ip_of, put_with};
 use crate::base::planted::{self, Bug};
 use crate::rt::sim::disk::Fault;
 
-/// A copy that lacks this much of the member's time is noticed.
+/// A rollback is detected if it undoes at least this much of the member's running time.
 const NOTICED_AFTER: Duration = Duration::from_secs(2);
 
-/// Returns a copy of C's directory, of the running node or the stopped one, that lacks the key `late`. C is dead.
+/// Takes a snapshot of C's directory, while C is running or stopped, and then writes the key `late` and kills C.
+/// Returns the snapshot, which lacks that key.
 fn outrun(town: &Town, is_running: bool) -> Files {
     let all = format!("w={}", town.copies);
     fill(town, A, &all, KEYS);
@@ -31,7 +33,8 @@ fn outrun(town: &Town, is_running: bool) -> Files {
     old
 }
 
-/// Asks C from the moment that its port is open, on any core.
+/// Starts C on the snapshot, and reads from it as soon as its port is open. It reads six times, because any core may
+/// respond.
 fn first_answers(town: &Town, old: &Files) -> [String; 6] {
     town.put_back(C, old);
     town.launch(C);
@@ -53,7 +56,7 @@ fn an_old_copy_serves_nobody_until_it_is_replaced() {
         town.world.run_for(SOON);
         town.refuses(C, "old copy");
         assert!(town.ask(A, &get("/get?key=late&r=3")).starts_with("503 "));
-        // Nobody remembers anything, but for the directory itself.
+        // After this restart no peer remembers the rollback, and only the directory itself records it.
         (A..=C).for_each(|node| town.boot(node));
         town.refuses(C, "old copy");
         town.wipe(C, 201);
@@ -151,7 +154,7 @@ fn copies_of_different_moments_are_put_back_together() {
     town.has_all(A, "r=3");
 }
 
-/// A beat that was told before it was on the disk would make the member's own directory look old.
+/// If a generation were sent to peers before it was durable, the member's own directory could appear rolled back.
 #[test]
 fn a_disk_that_refuses_writes_does_not_make_a_directory_old() {
     for seed in 0..4 {
@@ -167,7 +170,7 @@ fn a_disk_that_refuses_writes_does_not_make_a_directory_old() {
     }
 }
 
-/// A process may end between the rename of `CLOCK` and the sync of its directory.
+/// A process may exit between the rename of `CLOCK` and the sync of its directory.
 #[test]
 fn a_file_that_was_replaced_but_not_synced_does_not_make_a_directory_old() {
     for seed in 0..8 {
@@ -178,7 +181,7 @@ fn a_file_that_was_replaced_but_not_synced_does_not_make_a_directory_old() {
             town.world.run_for(Duration::from_micros(50));
         }
         town.world.kill(ip_of(C));
-        // While the next process waits for B, it answers the pings of A and writes no newer file.
+        // While the new process waits for B, it responds to A's pings and writes no newer file.
         town.world.pause(ip_of(B));
         town.launch(C);
         town.ask_early(C, &get("/health"));

@@ -1,4 +1,5 @@
-//! Tombstones are purged only when every replica has them, and a directory that has missed purged ones does not serve.
+//! Tests that tombstones are purged only when every replica has them, and that a data directory which has missed purged
+//! tombstones does not serve.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +16,8 @@ const GRACE: Duration = Duration::from_secs(60);
 const DELETED_KEYS: usize = 20;
 const NOT_FOUND: &str = "404 Not Found\n";
 
-/// Three members with a short `GC_GRACE` and frequent anti-entropy, which all hold the keys `gone0` and following.
+/// Starts three members with a short `GC_GRACE` and frequent anti-entropy. All of them hold the keys `gone0`, `gone1`
+/// and so on.
 fn cluster(seed: u64) -> Town {
     let mut town = Town::new(seed);
     (town.on_disk, town.gc_grace) = (true, Some(GRACE));
@@ -38,7 +40,7 @@ fn delete_keys(town: &Town) {
     }
 }
 
-/// Waits for longer than `GC_GRACE`, and then writes until compactions have met every tombstone.
+/// Waits for longer than `GC_GRACE`, and then writes until compactions have processed every tombstone.
 fn outlast_grace(town: &Town) {
     town.world.run_for(GRACE + SOON);
     compact(town);
@@ -67,7 +69,7 @@ fn warning(town: &Town, node: u16) -> Value {
     health["purge_warning"].clone()
 }
 
-/// Deletes the keys while C is away for longer than `GC_GRACE`, and brings C back.
+/// Deletes the keys while C is down for longer than `GC_GRACE`, and then restarts C.
 fn delete_in_absence(town: &Town) {
     town.world.kill(ip_of(C));
     sees(town, A, C, "down");
@@ -145,7 +147,7 @@ fn a_member_that_is_down_is_named_until_it_is_removed() {
     assert_eq!(town.metric(A, "tombstones"), 0);
 }
 
-/// Whether A's watermarks advance while C can read none of its tables.
+/// Returns true if A's purge watermarks advance while C can read none of its tables.
 fn advances_without_readable_tables() -> bool {
     let town = cluster(0);
     fill(&town, A, "w=3", 100);
@@ -169,7 +171,7 @@ fn a_pass_that_skips_unreadable_rows_does_not_count() {
     assert!(advances);
 }
 
-/// Stops all members, so that none remembers a later state of C, and starts C on the copy.
+/// Restarts A and B, so that neither remembers a later state of C, and then starts C on the snapshot.
 fn restore_c(town: &Town, copy: &Files) {
     (A..=C).for_each(|node| town.stop(node));
     (A..=B).for_each(|node| town.boot(node));
@@ -177,7 +179,8 @@ fn restore_c(town: &Town, copy: &Files) {
     town.world.run_for(SOON);
 }
 
-/// Returns a copy of C's directory that has the keys, whose tombstones all members have since purged.
+/// Returns a snapshot of C's directory that still has the keys. All members have since deleted them and purged the
+/// tombstones.
 fn outdated_copy(town: &Town) -> Files {
     town.world.run_for(SOON);
     let copy = town.snapshot(C);
@@ -192,7 +195,7 @@ fn a_copy_from_before_the_purge_neither_serves_nor_sends_until_it_is_replaced() 
         let town = cluster(seed);
         let mut copy = outdated_copy(&town);
         if seed == 1 {
-            // An earlier version has written the copy.
+            // Simulate a snapshot from an earlier release, which has no `PURGE` file.
             copy.retain(|(path, _)| !path.ends_with("PURGE"));
         }
         restore_c(&town, &copy);

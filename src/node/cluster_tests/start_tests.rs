@@ -1,4 +1,4 @@
-//! Clients that ask while the members of a cluster are still starting: they wait, and are answered.
+//! Tests of requests that arrive while the members of a cluster are still starting. They wait, and then succeed.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::town::*;
 use crate::node::tests::{Client, get, post, put};
 
-/// Somebody starts all nodes with one command and writes at once.
+/// An operator starts all nodes with one command, and writes immediately.
 #[test]
 fn a_client_of_a_cluster_that_was_just_started_waits_and_is_answered() {
     for seed in 0..60 {
@@ -28,7 +28,7 @@ fn a_client_of_a_cluster_that_was_just_started_waits_and_is_answered() {
     }
 }
 
-/// W and R are met before the last member is back, and a request that needs it as well waits for it.
+/// W and R can be met before the last member is back. A request that needs that member too waits for it.
 #[test]
 fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
     for seed in 0..12 {
@@ -65,7 +65,7 @@ fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
     }
 }
 
-/// What has not appeared after three seconds is not waited for.
+/// Requests stop waiting for a member that has not appeared within three seconds.
 #[test]
 fn a_request_that_needs_a_lost_member_is_refused_in_the_end() {
     let town = Town::whole(1);

@@ -1,4 +1,4 @@
-//! A node that is stopped in order, or that has no room for more: the others lose nothing by it.
+//! Tests that a node which shuts down, restarts, hangs or is overloaded does not make requests to the other nodes fail.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::store::format::Owner;
 use crate::store::rescue::reshard::{NewShard, OldShards};
 use crate::store::rescue::{Layout, Tree};
 
-/// A core that has no clients left still sends to other members what the last client of another core asks for.
+/// During shutdown, a core without clients must still forward to peers the last request of another core's client.
 #[test]
 fn the_last_request_reaches_all_members_from_every_core() {
     for seed in [1, 3, 5, 7, 9, 11] {
@@ -32,7 +32,7 @@ fn the_last_request_reaches_all_members_from_every_core() {
         let (rt, most) = (town.client.clone(), most.to_owned());
         let mut client = town.world.run(&town.client, async move {
             let mut client = Client::connect(&rt, address(A), seed);
-            // After an answer the connection is known to be accepted.
+            // A response proves that the connection has been accepted.
             client.ask(&get("/health")).await;
             client.send(most.as_bytes()).await;
             client
@@ -59,7 +59,7 @@ fn the_last_request_reaches_all_members_from_every_core() {
     }
 }
 
-/// The marks of slices are written now and then, and once more at the end.
+/// Dirty slices are persisted periodically, and once more at shutdown.
 #[test]
 fn what_was_noted_just_before_a_stop_is_known_after_it() {
     for seed in 0..6 {
@@ -75,7 +75,8 @@ fn what_was_noted_just_before_a_stop_is_known_after_it() {
     }
 }
 
-/// It could stamp a write like one of an earlier run: the bound of its clocks is written when the others are heard.
+/// The clock bound is persisted only after the peers have responded. A write before that could get the same version as
+/// one of an earlier run.
 #[test]
 fn a_node_that_stops_before_it_has_heard_the_others_writes_nothing() {
     let town = with_majorities(1);
@@ -91,7 +92,7 @@ fn a_node_that_stops_before_it_has_heard_the_others_writes_nothing() {
     assert_eq!(answer, "503 close the node is stopping; nothing was done\n");
 }
 
-/// Answers each request with what an overloaded node says, and counts them.
+/// Responds to each request as an overloaded node does, and counts the requests.
 async fn refuse_all(rt: Rt, mut net: Net, refused: Rc<Cell<usize>>) {
     const ANSWER: &[u8] =
         b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 11\r\n\r\noverloaded\n";
@@ -118,7 +119,8 @@ async fn refuse_all(rt: Rt, mut net: Net, refused: Rc<Cell<usize>>) {
     }
 }
 
-/// It has not judged anybody: what it misses is kept as hints, and `/health` does not speak of wrong settings.
+/// An overloaded member has not validated the handshake. The writes that it misses are stored as hints, and `/health`
+/// reports no mismatch of settings.
 #[test]
 fn a_member_that_is_overloaded_is_down_and_nothing_else() {
     for seed in 0..4 {
@@ -139,8 +141,8 @@ fn a_member_that_is_overloaded_is_down_and_nothing_else() {
     }
 }
 
-/// Kubernetes restarts the next node as soon as the one before is ready. With W = R = 2 of three, the nodes that stay
-/// need each other and one more.
+/// Kubernetes restarts the next node as soon as the previous one is ready. With W = R = 2 of three nodes, both running
+/// nodes are needed, so a node must be usable once it reports that it is ready.
 #[test]
 fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
     for seed in 0..8 {
@@ -174,7 +176,7 @@ fn a_rolling_restart_by_ready_loses_no_request_to_the_nodes_that_stay() {
     }
 }
 
-/// The others take longer to trust a member that falls again and again.
+/// The failure detectors of the other nodes take longer to trust a member that fails repeatedly.
 #[test]
 fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
     for seed in 0..4 {
@@ -193,7 +195,7 @@ fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
     }
 }
 
-/// B passes them on to the first replica of each key, which ends while some are on their way.
+/// B forwards the conditional writes to the first replica of each key. A shuts down while some of them are in flight.
 #[test]
 fn conditional_writes_through_other_nodes_do_not_notice_a_stop() {
     for seed in 0..60 {
@@ -230,7 +232,7 @@ fn a_member_that_hangs_holds_up_a_stop_only_briefly() {
     assert_eq!(town.setup(A).ended.borrow().len(), town.setup(A).cores);
 }
 
-/// Rows of 2 KB, enough for many pages of each shard, on all three nodes.
+/// Writes rows of 2 KB to all replicas, enough for many scan pages in each shard.
 fn fill(town: &Town, rows: usize) {
     let value = "v".repeat(2_000);
     for first in (0..rows).step_by(50) {
@@ -243,13 +245,14 @@ fn fill(town: &Town, rows: usize) {
     }
 }
 
-/// Begins to read all rows, and takes the rest only when told to.
+/// Sends a scan of all rows, without reading the response.
 async fn begin_scan(town: &Town) -> Client {
     let mut client = Client::connect(&town.client, address(A), town.world.seed());
     client.send(get("/scan").as_bytes()).await;
     client
 }
 
+/// Reads the response to a scan, and asserts that it has `rows` rows.
 fn end_scan(town: &Town, mut client: Client, rows: usize) {
     let answer = town.world.run(
         &town.client,
@@ -260,12 +263,12 @@ fn end_scan(town: &Town, mut client: Client, rows: usize) {
         let start = answer.chars().take(100).collect::<String>();
         panic!("{seed}: {start}")
     });
-    let got: BTreeMap<String, String> = serde_json::from_str(body).expect("whole JSON");
+    let got: BTreeMap<String, String> = serde_json::from_str(body).expect("complete JSON");
     assert_eq!(got.len(), rows, "{seed}");
 }
 
-/// A client that reads slowly keeps a scan under way while both other nodes are restarted, one after the other. With
-/// R = 2, they take over from each other.
+/// A slow client keeps a scan open while the two other nodes are restarted in turn. With R = 2, the scan fails over
+/// from one to the other.
 #[test]
 fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
     const ROWS: usize = 3_000;
@@ -335,7 +338,7 @@ fn double_shards(town: &Town, node: u16) {
     }
 }
 
-/// The client reads nothing meanwhile, so no request of the scan notices that a member is away.
+/// The client reads nothing meanwhile, so the scan sends no request that would reveal that a member was down.
 #[test]
 fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
     const ROWS: usize = 3_000;
@@ -356,7 +359,7 @@ fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
     end_scan(&town, client, ROWS);
 }
 
-/// A replica that hangs keeps its links: the scan goes on without it when NETWORK_TIMEOUT has passed.
+/// A hung replica keeps its links open. The scan continues without it after `NETWORK_TIMEOUT`.
 #[test]
 fn a_scan_goes_on_without_a_replica_that_hangs() {
     for seed in 0..4 {

@@ -1,4 +1,4 @@
-//! Three nodes in a simulated world and a client, as the tests of clusters need them.
+//! The fixture of the cluster tests: three nodes and a client host in a simulated world.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -19,38 +19,41 @@ use crate::store::format::newborn;
 use crate::wire::proof::Secret;
 
 pub(super) const NODES: u16 = 3;
-/// The machine of the clients, which is not a node.
+/// The number of the simulated host on which clients run. It is not a node.
 pub(super) const CLIENTS: u16 = 9;
 pub(super) const NAMES: [&str; NODES as usize] = ["a:1", "b:1", "c:1"];
-/// The nodes by their index.
+/// The indexes of the three nodes.
 pub(super) const A: u16 = 0;
 pub(super) const B: u16 = 1;
 pub(super) const C: u16 = 2;
 pub(super) const SHARDS: u16 = 3;
-/// Long enough for everything that works: handshakes, failure detection, hinted handoff.
+/// A wait that is long enough for handshakes, failure detection and hinted handoff to finish.
 pub(super) const SOON: Duration = Duration::from_secs(20);
 
-/// Three nodes, and a machine for their clients.
+/// A simulated cluster of three nodes, and a host for their clients.
 pub(super) struct Town {
     pub(super) world: World,
     pub(super) client: Rt,
-    /// How many of the nodes are members by their flags, counted from the first; the others wait.
+    /// The number of nodes, counted from the first, that the flags list as members. The others wait to be added.
     pub(super) members: u16,
+    /// True if nodes start with `-reform`.
     pub(super) reforms: bool,
-    /// N.
+    /// The replication factor N.
     pub(super) copies: usize,
-    /// W and R.
+    /// The default write and read quorums, W and R.
     pub(super) quorum: u16,
-    /// Rows soon move to tables, whose blocks are read from the disk each time.
+    /// If true, memtables are tiny and there is no block cache, so rows are soon flushed and every read goes to the
+    /// disk.
     pub(super) on_disk: bool,
+    /// The anti-entropy interval, or `None` to disable anti-entropy.
     pub(super) repair_every: Option<Duration>,
-    /// In place of one hour.
+    /// Overrides the default `GC_GRACE` of one hour.
     pub(super) gc_grace: Option<Duration>,
     pub(super) secret: Option<Secret>,
     pub(super) nodes: Vec<Setup>,
 }
 
-/// What one node is started with, and what it has told its operator.
+/// The settings with which one node is started, together with its log and the results of its cores.
 pub(super) struct Setup {
     pub(super) uuid: Cell<u128>,
     pub(super) shards: Cell<u16>,
@@ -62,7 +65,7 @@ pub(super) struct Setup {
 }
 
 impl Town {
-    /// Prepares the disks; no node is running yet.
+    /// Creates the cluster and initializes its disks, without starting any node.
     pub(super) fn new(seed: u64) -> Town {
         let world = World::new(seed);
         let client = world.boot(CLIENTS, 1).remove(0);
@@ -94,11 +97,12 @@ impl Town {
         town
     }
 
-    /// Starts all nodes, and waits until they have found each other.
+    /// Creates a cluster, starts all nodes, and waits until they have connected to each other.
     pub(super) fn whole(seed: u64) -> Town {
         Town::new(seed).started()
     }
 
+    /// Starts all nodes, and waits until each reports that it is healthy.
     pub(super) fn started(self) -> Town {
         let town = self;
         for node in 0..NODES {
@@ -114,7 +118,7 @@ impl Town {
         &self.nodes[usize::from(node)]
     }
 
-    /// Ends the node and gives it a new disk with this identity.
+    /// Kills the node, and gives it an empty data directory with this identity.
     pub(super) fn wipe(&self, node: u16, uuid: u128) {
         self.world.kill(ip_of(node));
         let disk = self.world.disk(ip_of(node));
@@ -178,12 +182,12 @@ impl Town {
         config
     }
 
-    /// Starts a node, or restarts it if it is running, and waits until it has announced itself.
+    /// Starts or restarts a node, and waits until it announces that it has started.
     pub(super) fn boot(&self, node: u16) {
         until_announced(&self.world, &self.launch(node));
     }
 
-    /// Starts a node, or restarts it if it is running; the flag tells whether it has announced itself.
+    /// Starts or restarts a node without waiting. The returned flag is set when the node announces that it has started.
     pub(super) fn launch(&self, node: u16) -> Rc<Cell<bool>> {
         let setup = self.setup(node);
         setup.log.borrow_mut().clear();
@@ -191,7 +195,7 @@ impl Town {
         start(cores, || self.config(node), &setup.log, &setup.ended)
     }
 
-    /// As [`Town::boot`], but the node accepts `member` with whatever data directory it comes.
+    /// Like [`Town::boot`], but the node accepts `member` with any data directory, as with `-accept-member`.
     pub(super) fn boot_accepting(&self, node: u16, member: u16) {
         self.setup(node).accept.replace(vec![NodeId(member)]);
         self.boot(node);
@@ -205,14 +209,14 @@ impl Town {
         self.world.kill(ip_of(node));
     }
 
-    /// Ends a node for so long that the other two have forgotten its clock: if theirs differ, nobody can tell now whose
-    /// is wrong, and both take writes.
+    /// Kills a node, and waits until the other two have forgotten its clock. If their own clocks then differ, neither
+    /// can determine which one is wrong, and both accept writes.
     pub(super) fn hide(&self, node: u16) {
         self.world.kill(ip_of(node));
         self.world.run_for(Duration::from_secs(61));
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection, and returns the response.
     pub(super) fn ask(&self, node: u16, request: &str) -> String {
         let (rt, seed) = (self.client.clone(), self.world.seed());
         self.world.run(&self.client, async move {
@@ -220,7 +224,7 @@ impl Town {
         })
     }
 
-    /// As [`Town::ask`], of a node whose port may not be open yet.
+    /// Like [`Town::ask`], but retries while the node's port is not open yet.
     pub(super) fn ask_early(&self, node: u16, request: &str) -> String {
         loop {
             let answer = self.ask(node, request);
@@ -231,7 +235,8 @@ impl Town {
         }
     }
 
-    /// Asks for the health of a node until it contains `wanted`, six times in a row because any core may answer.
+    /// Polls a node's `/health` until the response contains `wanted`. It must do so six times in a row, because any
+    /// core may respond.
     pub(super) fn until(&self, node: u16, wanted: &str) {
         let mut health = String::new();
         for _ in 0..300 {
@@ -259,7 +264,7 @@ impl Town {
         digits.parse().expect("a number")
     }
 
-    /// Deletes all hints that a node keeps for others. It must not be running.
+    /// Deletes all hints that a node stores for its peers. The node must not be running.
     pub(super) fn lose_hints(&self, node: u16) {
         let disk = self.world.disk(ip_of(node));
         let files = disk.files().into_iter().map(|(path, _)| path);
@@ -277,6 +282,7 @@ impl Town {
         log.iter().any(|line| line.contains(part))
     }
 
+    /// Returns the durable content of a file in the node's data directory, or an empty string if there is none.
     pub(super) fn file(&self, node: u16, name: &str) -> String {
         let bytes = self
             .world
@@ -294,13 +300,14 @@ pub(super) fn put_with(query: &str, key: &str, value: &str) -> String {
     put(key, value).replace("/put ", &format!("/put?{query} "))
 }
 
+/// Creates a cluster with W = R = 2, without starting it.
 pub(super) fn with_majorities(seed: u64) -> Town {
     let mut town = Town::new(seed);
     town.quorum = 2;
     town
 }
 
-/// Nodes of a world count from 1.
+/// Returns the simulated host number of a node. Hosts are numbered from 1.
 pub(super) fn ip_of(node: u16) -> u16 {
     node + 1
 }

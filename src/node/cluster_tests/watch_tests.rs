@@ -1,4 +1,4 @@
-//! Streams of changes, and reads that wait.
+//! Tests of watches, and of reads that wait for a change (long polls).
 
 mod expiry_tests;
 
@@ -13,7 +13,7 @@ use crate::rt::room::Room;
 
 const MOMENT: Duration = Duration::from_millis(400);
 
-/// A request whose answer is looked at later.
+/// An open request whose response is read later.
 struct Open<'t> {
     town: &'t Town,
     client: Client,
@@ -23,7 +23,7 @@ struct Open<'t> {
 }
 
 impl Town {
-    /// By HTTP/1.0, so that lines come without chunks.
+    /// Sends a GET with the extra header lines `fields`. It uses HTTP/1.0, so that the response is not chunked.
     fn open(&self, node: u16, target: &str, fields: &str) -> Open<'_> {
         let mut client = Client::connect(&self.client, address(node), self.world.seed());
         let request = format!("GET {target} HTTP/1.0\r\n{fields}\r\n");
@@ -45,7 +45,7 @@ impl Town {
 }
 
 impl Open<'_> {
-    /// The lines that come within this time, in short, without those that only say `next`.
+    /// Returns a summary of each line that arrives within `span`. Lines that carry only a resume token are omitted.
     fn told(&mut self, span: Duration) -> Vec<String> {
         let town = self.town;
         self.input
@@ -58,6 +58,7 @@ impl Open<'_> {
             .collect()
     }
 
+    /// Records the line's resume token and version, and summarizes it as `key=value`, `-key`, its state or its error.
     fn short(&mut self, line: &Value) -> Option<String> {
         let field = |name: &str| line[name].as_str().map(str::to_owned);
         self.next = field("next").unwrap_or(self.next.clone());
@@ -118,7 +119,7 @@ fn a_stream_has_the_state_then_the_changes_and_goes_on_where_it_was() {
         assert_eq!(
             town.setup(B).ended.borrow().len(),
             town.setup(B).cores,
-            "followers hold up no stop"
+            "watches do not delay a shutdown"
         );
         town.boot(B);
         town.world.run_for(10 * MOMENT);
@@ -202,7 +203,8 @@ fn a_read_waits_until_the_key_holds_something_else() {
     }
 }
 
-/// The answer to a read that waits for 5 s with the `ETag` of this version, and the whole seconds that it has taken.
+/// Sends a read that waits for up to 5 s with the `ETag` of this version. Returns the response, and its duration in
+/// whole seconds.
 fn poll(town: &Town, node: u16, key: &str, version: &str) -> (String, u64) {
     let (field, since) = (
         format!("If-None-Match: \"{version}\"\r\n"),
@@ -215,7 +217,7 @@ fn poll(town: &Town, node: u16, key: &str, version: &str) -> (String, u64) {
     (answer.replace(" close", "").trim().to_owned(), seconds)
 }
 
-/// The client knows a version from after the backup, which no replica has any more.
+/// The client knows a version that is newer than the restored backup, and that no replica has any more.
 #[test]
 fn a_read_that_waits_after_a_restore_answers_at_once() {
     for (town, node) in [(single(), A), (Town::whole(0), B), (with_copies(1, 1), C)] {
@@ -258,10 +260,10 @@ fn a_read_that_waits_at_a_replica_that_is_behind_goes_on_waiting() {
     assert_eq!(poll(&town, B, "k", &key.version), ("304".to_owned(), 5));
 }
 
-/// A majority has the older value, but the client's version is not lost.
+/// A majority has the older value, but the client's version still exists on one replica.
 #[test]
 fn a_write_that_one_replica_has_is_not_taken_for_a_restore() {
-    // A quorum read leaves out one replica, which for one of these three is the replica with the write.
+    // A quorum read skips one replica. In one of these three cases, it skips the replica that has the write.
     for [holder, near, far] in [[A, B, C], [B, C, A], [C, A, B]] {
         let town = Town::whole(0);
         town.set("k?w=3", "old");
@@ -277,12 +279,12 @@ fn a_write_that_one_replica_has_is_not_taken_for_a_restore() {
     }
 }
 
-/// A node that is alone, with one core and one shard.
+/// Starts a standalone node with one core and one shard.
 fn single() -> Town {
     single_with(Room::default().size())
 }
 
-/// The same, with this much memory for requests.
+/// Starts a standalone node with one core, one shard and a request memory budget of `request_bytes`.
 fn single_with(request_bytes: u64) -> Town {
     let town = Town::new(0);
     town.setup(A).shards.set(1);

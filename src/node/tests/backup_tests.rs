@@ -1,4 +1,4 @@
-//! A backup under writes, flushes and compactions, with a fault at each of its disk operations.
+//! Tests of backups during writes, flushes and compactions, with a fault injected at each disk operation.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ const SHARDS: u16 = 2;
 const COPY: &str = "/data/backups/b";
 const REMOVE: &str = "DELETE /backup?name=b HTTP/1.1\r\nHost: node\r\n\r\n";
 
-/// Starts the server anew on this directory. Each flush is followed by a compaction.
+/// Crashes the node, and restarts it on this directory with settings by which each flush triggers a compaction.
 fn restart(town: &Town, dir: &str, node_uuid: u128) {
     town.world.crash(SERVER);
     town.world.disk(SERVER).heal();
@@ -31,7 +31,7 @@ fn ask(town: &Town, request: &str) -> String {
     town.client(async |client: &mut Client| client.ask(request).await)
 }
 
-/// A node with rows in tables and in memory, and what it says they are.
+/// Returns a node with rows in tables and in memory, and its response to a scan of those rows.
 fn filled(seed: u64) -> (Town, String) {
     let town = Town::new(seed, 2, SHARDS);
     let identity = sealed::encode(&serde_json::json!({"format": 1, "node_uuid": "7"}));
@@ -48,7 +48,7 @@ fn filled(seed: u64) -> (Town, String) {
     (town, rows)
 }
 
-/// Sends a request while another client writes. The answer is empty if none comes.
+/// Sends a request while another client writes. Returns the response, or an empty string if none arrives.
 fn amid_writes(town: &Town, request: String) -> String {
     let answer = Rc::new(RefCell::new(String::new()));
     let connect = || Client::connect(&town.client, town.server(), town.world.seed());
@@ -64,7 +64,8 @@ fn amid_writes(town: &Town, request: String) -> String {
     answer.take()
 }
 
-/// Cuts the power and looks at the node and its copy. Returns whether a node would start on the copy.
+/// Cuts the power, and asserts that the node still has `rows`. If the backup has an identity file, so that a node can
+/// start on it, asserts the same of the backup and returns true.
 fn is_copied(town: &Town, rows: &str, case: &str) -> bool {
     restart(town, "/data", 7);
     assert!(
@@ -81,12 +82,12 @@ fn is_copied(town: &Town, rows: &str, case: &str) -> bool {
     restart(town, COPY, node_uuid);
     assert!(
         ask(town, &get("/scan?prefix=k")) == rows,
-        "the copy, {case}"
+        "the backup, {case}"
     );
     true
 }
 
-/// Each operation has a seed of its own, so that the backup meets compactions in ever other places.
+/// Each operation uses a different seed, so that the backup interleaves with compactions in many ways.
 #[test]
 fn power_lost_at_any_operation_leaves_the_node_whole_and_the_copy_whole_or_refused() {
     let (mut op, mut made) = (0, 0);
@@ -134,7 +135,7 @@ fn on_a_full_disk_what_was_begun_is_removed() {
         let disk = town.world.disk(SERVER);
         disk.fail_from(disk.ops() + op, Fault::Full);
         let answer = amid_writes(&town, post("/backup?name=b", ""));
-        // A manifest that cannot be written ends the node.
+        // A failed write to the manifest stops the node.
         if town.ended.borrow().is_empty() {
             assert!(answer.starts_with("507 "), "{op}: {answer}");
             assert_eq!(ask(&town, &get("/backup")), "200 []\n", "{op}");
@@ -142,7 +143,7 @@ fn on_a_full_disk_what_was_begun_is_removed() {
     }
 }
 
-/// The lines of `kvstore export -dir`, after a loss of power.
+/// Cuts the power, and returns the lines that `kvstore export -dir` would print.
 fn exported(town: &Town) -> String {
     town.world.crash(SERVER);
     town.world.disk(SERVER).heal();

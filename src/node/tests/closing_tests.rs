@@ -1,4 +1,4 @@
-//! How connections end, and what a node that stops still does.
+//! Tests of how client connections end: closes, timeouts, resets and graceful shutdown.
 
 use super::*;
 
@@ -26,13 +26,13 @@ fn connections_close_when_asked_and_half_closed_ones_get_their_answers() {
             client.send(both.as_bytes()).await;
             client.net.shutdown_write(client.token);
             assert_eq!(client.answer(Method::Get).await, "200 OK", "SEED={seed}");
-            // It says `close`, unless the client's FIN came after this answer had left.
+            // The response says `close`, unless the client's FIN arrived after the response was sent.
             let answer = client.answer(Method::Get).await;
             last.set(last.get() + u32::from(answer == "200 close 1"));
             assert_eq!(answer.replace(" close", ""), "200 1", "SEED={seed}");
             assert!(!client.until_closed().await, "SEED={seed}");
         });
-        // A body that never becomes whole is not stored.
+        // A request with an incomplete body stores nothing.
         town.client(async |client: &mut Client| {
             let half = put("half", "1");
             client.send(&half.as_bytes()[..half.len() - 1]).await;
@@ -57,7 +57,7 @@ fn clients_that_hold_back_their_body_are_told_to_go_on() {
                 "POST /put HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n",
                 body.len()
             );
-            // A write in front: its answer comes before the 100.
+            // The response to an earlier pipelined write must precede the 100.
             client.send(put("b", "2").as_bytes()).await;
             client.send(head.as_bytes()).await;
             assert_eq!(client.answer(Method::Get).await, "200 OK", "SEED={seed}");
@@ -105,7 +105,7 @@ fn deadlines_are_kept() {
     }
 }
 
-/// A slow sender that makes no progress is cut, one that does is not.
+/// A slow sender is disconnected if it makes too little progress, and served otherwise.
 #[test]
 fn slow_bodies_are_judged_by_their_progress() {
     let town = Town::new(2, 1, 1);
@@ -169,7 +169,7 @@ fn a_stopping_node_finishes_what_has_begun() {
     }
 }
 
-/// The last answer says that it is the last, so nobody sends a request into a closed connection.
+/// The last response says `Connection: close`, so no client sends a request on a closed connection.
 #[test]
 fn clients_that_keep_their_connections_lose_nothing_when_the_node_stops() {
     for seed in 0..20 {

@@ -1,4 +1,4 @@
-//! A node without other replicas whose disk has a wrong bit.
+//! Tests of a standalone node that has a flipped bit on its disk.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn a_damaged_block_is_told_and_the_rest_is_served() {
     let ready = town.client(async |client| client.ask(&get("/ready")).await);
     assert!(ready.starts_with("200 "), "{ready}");
     assert!(read(lost[0]).starts_with("500 "));
-    // What is written again can be read.
+    // A lost key becomes readable when it is written again.
     town.client(async |client| client.ask(&put(&format!("k{}", lost[0]), "new")).await);
     assert!(read(lost[0]).ends_with("new"));
     assert!((0..KEYS).all(|at| read(at).starts_with("200 ")));

@@ -1,11 +1,11 @@
-//! Requests for many keys at once.
+//! Tests of requests for many keys: batches, multi-gets and scans.
 
 use super::*;
 
 const ITEMS: &str = r#"{"items":[{"key":"a","value":"1"},{"key":"b","base64":"/wA="},{"key":"c","base64":"Mw=="},
     {"key":"d","value":"4"},{"key":"d","delete":true},{"key":"old","delete":true}]}"#;
 
-/// All requests are sent at once: each must see the writes before it, and none after it.
+/// All requests are pipelined. Each must see the writes before it, and none after it.
 #[test]
 fn batches_delete_and_reads_show_rows_in_every_form() {
     let story = [

@@ -1,4 +1,4 @@
-//! Clients that ask for more than they read.
+//! Tests of backpressure: clients that read slowly or not at all, and requests that exceed the memory or disk space.
 
 use super::*;
 use crate::base::planted::{self, Bug};
@@ -13,7 +13,7 @@ fn a_client_that_does_not_read_is_held_back_and_then_gets_everything_in_order() 
             let count = 100;
             let mut sent = 0;
             let request = get("/get?key=big");
-            // Writes without reading until the server stops taking, for as long as half the write deadline.
+            // Send without reading, for at most half of the write timeout, even if the server stops accepting bytes.
             let all = request.repeat(count);
             let until = client.rt.now() + WRITE_TIMEOUT / 2;
             while client.rt.now() < until && sent < all.len() {
@@ -31,7 +31,8 @@ fn a_client_that_does_not_read_is_held_back_and_then_gets_everything_in_order() 
     }
 }
 
-/// A client that asks without reading makes the node hold a bounded amount, wherever the values are.
+/// A client that sends requests without reading makes the node hold a bounded amount of memory, whichever core owns the
+/// values.
 #[test]
 fn pipelined_reads_of_large_values_hold_a_bounded_amount() {
     let value = "v".repeat(OUTPUT_BYTES_HIGH);
@@ -51,7 +52,8 @@ fn pipelined_reads_of_large_values_hold_a_bounded_amount() {
             let (held, _) = held.split_once(',').expect("more gauges");
             held.parse::<usize>().expect("a number")
         });
-        // Unsent output, and the reads that were let through before the first answer told how long the values are.
+        // The bound covers unsent output, and the reads that were admitted before the first response revealed the size
+        // of the values.
         let bound = (2 + OUTPUT_BYTES_HIGH / READ_BYTES_GUESS) * value.len();
         assert!(
             held > value.len() / 2 && held <= bound,
@@ -107,11 +109,11 @@ fn large_scans_stream_and_survive_slow_readers() {
             let answer = client.answer(Method::Get).await;
             let body = answer.strip_prefix("200 ").expect("200");
             let rows: std::collections::BTreeMap<String, String> =
-                serde_json::from_str(body).expect("whole JSON");
+                serde_json::from_str(body).expect("complete JSON");
             assert_eq!(rows.len(), 300, "SEED={seed}");
             assert!(rows.values().all(|got| *got == value), "SEED={seed}");
             assert_eq!(client.answer(Method::Get).await, "404 Not Found\n");
-            // Pages of a scan with a limit end at about a megabyte, and each names the start of the next.
+            // The pages of a scan with a limit end at about 1 MB, and each gives the start key of the next.
             let (mut start, mut rows) = (String::new(), Vec::new());
             loop {
                 let page = client
@@ -120,7 +122,7 @@ fn large_scans_stream_and_survive_slow_readers() {
                 assert!(page.len() < 1_100_000, "SEED={seed}: {} bytes", page.len());
                 let page = page.strip_prefix("200 ").expect("200");
                 let page: std::collections::BTreeMap<String, String> =
-                    serde_json::from_str(page).expect("whole JSON");
+                    serde_json::from_str(page).expect("complete JSON");
                 rows.extend(page.into_keys());
                 match client.next.take() {
                     Some(next) => start = next,
@@ -137,7 +139,7 @@ fn large_scans_stream_and_survive_slow_readers() {
     }
 }
 
-/// Puts twelve values of a megabyte at once into a node with little memory; returns how many it refuses.
+/// Sends twelve concurrent puts of 1 MiB to a node with little memory. Returns how many are rejected.
 fn refused_of_a_crowd(seed: u64) -> usize {
     let town = Town::new(seed, 1, 1);
     town.world.widen_sockets();

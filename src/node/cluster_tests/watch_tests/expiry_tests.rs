@@ -1,4 +1,4 @@
-//! Expiries in streams: which are reported, how late, and what a resume sends. All times are virtual.
+//! Tests of expiries in watches: which are reported, how late, and what a resumed watch sends. All times are simulated.
 
 use std::collections::BTreeMap;
 
@@ -78,8 +78,8 @@ fn a_resume_sends_only_what_has_changed_or_expired() {
     }
 }
 
-/// The node has the smallest `MEMORY_LIMIT`, in which a sixth of the expiries fit. Each key is renewed every 4 s, but
-/// one in a hundred is not. Halfway, the client reconnects.
+/// The node has the smallest `MEMORY_LIMIT`, in which only a sixth of the expiries fit. Each key is renewed every 4 s,
+/// except for one in a hundred. The client reconnects halfway through.
 #[test]
 fn a_registry_of_100_000_keys_is_watched_with_expiries_at_most_a_second_late() {
     const BATCH: usize = 2500;
@@ -146,7 +146,7 @@ fn more_keys_than_a_feed_holds_expire_together_without_the_state() {
     town.set_all(count / 2..count, 60 * SECOND);
     let mut stream = town.open(A, "/watch?state=no", "");
     assert_eq!(stream.told(SECOND), [""; 0]);
-    // The jump makes both batches expire in the same instant.
+    // The clock jump makes both batches expire in the same instant.
     town.world.set_skew_ms(ip_of(A), 60_000);
     let told = stream.told(4 * SECOND);
     assert!(told.iter().all(|line| line.starts_with('-')));
@@ -170,7 +170,7 @@ fn a_resume_after_its_subscription_has_ended_gets_the_state() {
     assert_eq!(other.told(MOMENT), ["begin", "end"]);
 }
 
-/// A shard without memory for another subscription answers as a member before 0.9.0 does.
+/// A shard without memory for another subscription responds as a member before 0.9.0 does.
 #[test]
 fn expiries_are_reported_although_the_shard_refuses_the_subscription() {
     let town = single_with(1 << 20);
@@ -187,8 +187,8 @@ fn expiries_are_reported_although_the_shard_refuses_the_subscription() {
     drop(crowd);
 }
 
-/// With one replica, some of the keys lie on C. A stream that begins after C has reported their expiry, but before
-/// they expire by the clock of A, would never hear of it again.
+/// With N=1, some of the keys are stored on C. A watch may begin after C has reported their expiry, but before they
+/// expire by A's clock. It must not keep those values without ever receiving their expiry.
 #[test]
 fn a_replica_whose_clock_is_ahead_leaves_no_expired_value_behind() {
     let town = with_copies(0, 1);
