@@ -1,20 +1,20 @@
-//! Wakes the one task that waits for something.
+//! A notification that wakes a single waiting task on the same core.
 //!
-//! The waiter checks its condition, then registers, in one poll; the code that changes the condition rings. On one
-//! core nothing can happen in between, so no ring is lost. A ring with nobody waiting is forgotten: the condition,
-//! not the bell, holds the state.
+//! The task checks its condition and registers within one poll, and the code that changes the condition notifies it.
+//! Nothing else runs on the core between the check and the registration, so no wake-up is lost. A notification without
+//! a waiting task is not remembered: the state is in the condition, not in the [`Bell`].
 
 use std::cell::Cell;
 use std::task::{Context, Waker};
 
-/// A waiting place for one task.
+/// Holds the waker of at most one waiting task.
 #[derive(Default)]
 pub(crate) struct Bell {
     waiting: Cell<Option<Waker>>,
 }
 
 impl Bell {
-    /// Has the next ring wake the task of `cx`, in place of any task that waited before.
+    /// Makes the next notification wake the task of `cx`. Replaces any task that was registered before.
     pub(crate) fn register(&self, cx: &Context<'_>) {
         let waker = match self.waiting.take() {
             Some(waker) if waker.will_wake(cx.waker()) => waker,
@@ -52,7 +52,7 @@ mod tests {
         bell.ring();
         bell.register(&Context::from_waker(&waker));
         bell.register(&Context::from_waker(&waker));
-        // The test, its waker and the bell's one copy.
+        // The references belong to the test, its waker, and the single registered clone.
         assert_eq!(Arc::strong_count(&sleeper), 3);
         bell.ring();
         assert_eq!(Arc::strong_count(&sleeper), 2);

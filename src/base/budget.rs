@@ -1,43 +1,45 @@
-//! Pure. How a node divides the memory that it may take, and who waits when the part for requests is used up.
+//! Pure. The division of a node's memory limit, and the queue in which large requests wait when the share for requests
+//! is used up.
 //!
 //! ```text
-//!  MEMORY_LIMIT ─┬─ 2/5  writing: memtables of the shards and of their hints
-//!                ├─ 3/10 requests: bodies, answers, scans, reads, queues to members
-//!                └─ rest: indexes and filters of tables, which take what they need; then the block cache
+//!  MEMORY_LIMIT ─┬─ 2/5  writes: the memtables of the shards and of their hint stores
+//!                ├─ 3/10 requests: bodies, responses, scans, reads, queues to peers
+//!                └─ rest: table indexes and filters, which take what they need; then the block cache
 //! ```
 //!
-//! The shares are for the worst case, in which all parts are used up at once. Settings of single parts are upper bounds
-//! within them.
+//! The shares assume the worst case, in which all of them are used up at once. Settings for individual parts are upper
+//! bounds within these shares.
 //!
-//! Large requests take room for all they will need before they are read, in the order in which they came. What small
-//! ones take is only added up, and a quarter is left to them.
+//! Before a large request is read, it reserves all the memory that it will need. Reservations are granted in order of
+//! arrival. The memory of small requests is only counted, and a quarter of the share is left for them.
 
 use std::collections::VecDeque;
 
 use super::limits::{CACHE_BYTES_PER_CORE, MEMORY_BYTES_MIN};
 
-/// A flushed memtable is replaced by the next one, and up to three wait for their flush meanwhile. A shard's hints have
-/// as many of a quarter of the size.
+/// The memory that a shard needs for writes, as a multiple of the memtable size. A shard has one active memtable and up
+/// to three that wait for their flush. Its hint store has as many, each a quarter of the size.
 const MEMTABLES: u64 = 5;
-/// Sizes are cut to a multiple of this, so that they are easy to read.
+/// Sizes are rounded down to a multiple of this, so that they are easy to read.
 const ROUND_BYTES: u64 = 64 << 10;
-/// See [`Budget::is_small`].
+/// The limit below which [`Budget::is_small`] is true.
 const SMALL_BYTES: u64 = 1 << 30;
-/// The least a core and a shard need to work at all.
+/// The minimum memory that each core needs.
 const CORE_BYTES_MIN: u64 = 8 << 20;
+/// The minimum memory that each shard needs.
 const SHARD_BYTES_MIN: u64 = 4 << 20;
 
-/// The memory of one node, and what shares it.
+/// The memory limit of a node, with the number of cores and shards that share it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Bytes the whole process should stay within.
+    /// The number of bytes that the process should stay within.
     pub limit: u64,
     pub cores: usize,
     pub shards: u16,
 }
 
 impl Budget {
-    /// The smallest limit that so many cores and shards work with.
+    /// Returns the smallest memory limit that works with this many cores and shards.
     #[must_use]
     pub fn least(cores: usize, shards: u16) -> u64 {
         let cores = cores as u64 * CORE_BYTES_MIN;
@@ -45,32 +47,34 @@ impl Budget {
         MEMORY_BYTES_MIN.max(cores).max(shards)
     }
 
-    /// Whether memory is worth more than the time it takes to give it back at once.
+    /// Returns true if memory is so scarce that returning freed memory to the system at once is worth the time it
+    /// takes.
     #[must_use]
     pub fn is_small(self) -> bool {
         self.limit < SMALL_BYTES
     }
 
-    /// The largest memtable of a shard.
+    /// Returns the maximum size of a shard's memtable.
     #[must_use]
     pub fn memtable_bytes(self) -> u64 {
         let each = self.limit * 2 / 5 / u64::from(self.shards.max(1)) / MEMTABLES;
         each / ROUND_BYTES * ROUND_BYTES
     }
 
-    /// For all requests together.
+    /// Returns the memory for all requests together.
     #[must_use]
     pub fn request_bytes(self) -> u64 {
         self.limit * 3 / 10
     }
 
-    /// For the block cache, indexes and filters of one core.
+    /// Returns the memory for the block cache, table indexes and filters of one core.
     #[must_use]
     pub fn table_bytes(self) -> u64 {
         self.limit * 3 / 10 / self.cores.max(1) as u64
     }
 
-    /// For the block cache of one core, as long as there are no tables. `wanted`: `CACHE_SIZE`, if it is set.
+    /// Returns the size of one core's block cache before table indexes and filters are subtracted. `wanted` is
+    /// `CACHE_SIZE`, if that is set.
     #[must_use]
     pub fn cache_bytes(self, wanted: Option<u64>) -> u64 {
         let shared = wanted.map(|all| all / self.cores.max(1) as u64);
@@ -80,16 +84,16 @@ impl Budget {
     }
 }
 
-/// Who may take room for a large request, and who waits for it.
+/// Accounts for the memory of requests, and queues the large requests that wait for a reservation.
 #[derive(Debug)]
 pub struct Turns {
-    /// Bytes for all requests together.
+    /// The bytes available to all requests together.
     size: u64,
-    /// Bytes taken for large requests.
+    /// The bytes reserved by large requests.
     taken: u64,
-    /// Bytes that others hold: answers that were not sent yet, scans, small requests.
+    /// The bytes in use without a reservation: unsent responses, scans and small requests.
     others: u64,
-    /// Ticket and bytes, in the order they came.
+    /// The ticket and the requested bytes of each waiting request, in order of arrival.
     waiting: VecDeque<(u64, u64)>,
     last_ticket: u64,
 }
@@ -110,48 +114,51 @@ impl Turns {
         self.size = size;
     }
 
-    /// All that requests hold.
+    /// Returns all bytes that requests hold, with or without a reservation.
     #[must_use]
     pub fn held(&self) -> u64 {
         self.taken + self.others
     }
 
-    /// Takes room at once, unless others wait for it.
+    /// Reserves `bytes` immediately, and returns true. Returns false if they do not fit or if other requests are
+    /// waiting.
     pub fn take(&mut self, bytes: u64) -> bool {
         let takes = self.waiting.is_empty() && self.fits(bytes);
         self.taken += if takes { bytes } else { 0 };
         takes
     }
 
-    /// Takes more for a request that has some room already, and must not wait for others that may wait for it.
+    /// Grows an existing reservation if the bytes fit, and returns whether they did. It bypasses the queue, because the
+    /// queued requests may be waiting for this reservation to be released.
     pub fn extend(&mut self, bytes: u64) -> bool {
         let fits = self.taken + self.others + bytes <= self.size;
         self.taken += if fits { bytes } else { 0 };
         fits
     }
 
-    /// Joins the queue; [`Turns::call`] returns the ticket when its turn has come.
+    /// Joins the queue and returns a ticket. [`Turns::call`] returns the same ticket once the bytes have been reserved.
     pub fn wait(&mut self, bytes: u64) -> u64 {
         self.last_ticket += 1;
         self.waiting.push_back((self.last_ticket, bytes));
         self.last_ticket
     }
 
-    /// Leaves the queue.
+    /// Removes a waiting request from the queue.
     pub fn leave(&mut self, ticket: u64) {
         self.waiting.retain(|(waiting, _)| *waiting != ticket);
     }
 
+    /// Releases reserved bytes.
     pub fn give_back(&mut self, bytes: u64) {
         self.taken -= bytes;
     }
 
-    /// Others hold so much more, or less.
+    /// Adds `more`, which may be negative, to the bytes that are in use without a reservation.
     pub fn count_others(&mut self, more: i64) {
         self.others = self.others.saturating_add_signed(more);
     }
 
-    /// Takes room for the first in the queue, if there is enough.
+    /// Reserves memory for the first request in the queue if it fits, and returns the request's ticket.
     pub fn call(&mut self) -> Option<u64> {
         let (ticket, bytes) = *self.waiting.front()?;
         if !self.fits(bytes) {
@@ -162,7 +169,8 @@ impl Turns {
         Some(ticket)
     }
 
-    /// One request always has room, whatever it takes and others hold: so the queue moves on.
+    /// Returns true if `bytes` can be reserved. The first reservation always fits, regardless of its size and of
+    /// unreserved memory, so that the queue always makes progress.
     fn fits(&self, bytes: u64) -> bool {
         self.taken == 0 || self.held() + bytes <= self.size / 4 * 3
     }

@@ -1,10 +1,11 @@
-//! Encoding shared by the formats on disk and on the wire: little-endian integers, varints, a checked cursor.
+//! Encoding primitives that the disk and wire formats share: little-endian integers, varints and a bounds-checked
+//! cursor.
 //!
-//! Decoding never panics and never indexes unchecked: every read returns `Err(Short)` when the bytes end.
+//! Decoding never panics and never indexes without a check. Every read returns `Err(Short)` when the input ends.
 
 use super::version::Version;
 
-/// The bytes ended before the value did, or a varint ran past 64 bits.
+/// The decoding error: the input ended before the value did, or a varint exceeded 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Short;
 
@@ -20,7 +21,7 @@ impl<'a> Cursor<'a> {
         Cursor { rest: bytes }
     }
 
-    /// The bytes not read yet.
+    /// Returns the bytes that have not been read yet.
     #[must_use]
     pub fn rest(&self) -> &'a [u8] {
         self.rest
@@ -59,7 +60,7 @@ impl<'a> Cursor<'a> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// What [`put_version`] appends.
+    /// Reads a version that [`put_version`] wrote.
     #[inline]
     pub fn version(&mut self) -> Result<Version, Short> {
         Ok(Version {
@@ -68,7 +69,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// LEB128, at most ten bytes.
+    /// Reads a LEB128 varint of at most ten bytes.
     #[inline(always)]
     pub fn varint(&mut self) -> Result<u64, Short> {
         match self.rest {
@@ -113,8 +114,8 @@ impl<'a> Cursor<'a> {
         self.long_varint().map(|_| ())
     }
 
-    /// Returns the bytes of the varint as one word, first byte lowest, and their number. `None`: fewer than eight
-    /// bytes are left, or the varint is longer than that.
+    /// Returns the bytes of the next varint as one little-endian word, and their number. Returns `None` if fewer than
+    /// eight bytes are left, or if the varint is longer than eight bytes.
     #[inline]
     fn varint_in_a_word(&self) -> Option<(u64, usize)> {
         let word = u64::from_le_bytes(*self.rest.first_chunk::<8>()?);
@@ -123,7 +124,7 @@ impl<'a> Cursor<'a> {
         Some((word & (u64::MAX >> (64 - bits)), bits as usize / 8))
     }
 
-    /// A varint length followed by that many bytes.
+    /// Reads a varint length, and then that many bytes.
     pub fn prefixed(&mut self) -> Result<&'a [u8], Short> {
         let len = usize::try_from(self.varint()?).map_err(|_| Short)?;
         self.bytes(len)

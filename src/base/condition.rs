@@ -1,37 +1,41 @@
-//! Pure. Writes that depend on what their key holds.
+//! Pure. Conditional writes (compare-and-set): the condition, and the write that depends on it.
 
 use std::fmt;
 
 use super::record::OwnedEntry;
 use super::version::Version;
 
-/// What a key must hold for a write to be done.
+/// The state that a key must be in for a conditional write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
+    /// Always true. The write is still ordered like any other conditional write.
     Any,
-    /// No value: it was never written, is deleted or has ended.
+    /// The key has no value: it was never written, was deleted or has expired.
     Absent,
+    /// The key has a value.
     Present,
-    /// The value or the deletion of this version.
+    /// The key's current value or tombstone has this version.
     Is(Version),
-    /// Conditional writes have passed over the plain write of this version. Only nodes ask this.
+    /// True if a Paxos round has skipped the plain write with this version, which must then be written again. Only
+    /// nodes use this condition, not clients.
     Missed(Version),
-    /// Only to learn what the key holds. Only nodes ask this.
+    /// Never true, so the request only reads the key. Only nodes use this condition, not clients.
     Never,
 }
 
-/// One such write.
+/// A conditional write of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
     pub condition: Condition,
-    /// Replicas that must have it: a majority at least.
+    /// The number of replicas that must store the write. It is at least a majority.
     pub needed: u16,
-    /// What is to be written, with its end and mark as fields. Its version says only whether there are any.
+    /// The entry to write, with its expiry time and idempotency hash as row metadata. Its version only indicates
+    /// whether there is any metadata.
     pub change: OwnedEntry,
 }
 
 impl Condition {
-    /// Reads a value of `if=`.
+    /// Parses the value of the `if` parameter.
     #[must_use]
     pub fn of_word(word: &[u8]) -> Option<Condition> {
         match word {

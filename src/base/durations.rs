@@ -1,20 +1,21 @@
-//! Durations counted in fixed buckets: the histograms of `/metrics`.
+//! The latency histograms of `/metrics`.
 //!
-//! The buckets are fixed, so that the histograms of all shards, cores and nodes can be added up, and few, so that
-//! they fit among a core's counters. The load generator needs a resolution of 1 % and uses hdrhistogram.
+//! The buckets are fixed, so that the histograms of all shards, cores and nodes can be added up. There are few of them,
+//! so that they fit among a core's counters. The load generator needs a resolution of 1 %, and uses hdrhistogram
+//! instead.
 
 use std::time::Duration;
 
 use super::time::nanos;
 
-/// Upper bounds of the buckets, in microseconds: from a write on a fast disk to a request that ran into a timeout.
-/// Longer durations go into one extra bucket.
+/// The inclusive upper bounds of the buckets, in microseconds. They range from a write on a fast disk to a request that
+/// timed out. Longer durations go into one extra bucket.
 const ENDS_US: [u64; 15] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000,
 ];
 
-/// How many durations fell into each bucket, and their sum.
+/// A histogram of durations: the count for each bucket, and the sum of all durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
     counts: [u64; ENDS_US.len() + 1],
@@ -22,7 +23,7 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// Counts one duration: a few comparisons, no allocation, no clock.
+    /// Records one duration. This takes a few comparisons, and neither allocates nor reads a clock.
     pub fn add(&mut self, duration: Duration) {
         let ns = nanos(duration);
         self.counts[ENDS_US.partition_point(|end| end * 1000 < ns)] += 1;

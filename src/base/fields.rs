@@ -1,15 +1,17 @@
-//! Pure. What some rows carry besides their value: an end, who wrote them, and what they were built on.
+//! Pure. Row metadata, which some rows store in front of their value: an expiry time, the hash of an idempotency key,
+//! and the lineage of a Paxos round.
 //!
 //! ```text
-//! stored value = flags u8, [ends_ms u64], [mark u64], [first version, base version], the client's value
-//! flags        = 1 ENDS, 2 MARK, 4 LINEAGE, 8 TEXT, 64 PROMISE, 128 DELETED
+//! stored value = flags u8, [expiry ms u64], [idempotency hash u64], [first version, base version], the client's value
+//! flags        = 1 expiry, 2 idempotency hash, 4 lineage, 8 text, 64 promise, 128 deleted
 //! ```
 //!
-//! A bit of the version says that the value begins like this ([`Version::has_fields`]). So logs, tables, messages,
-//! hints and repairs carry such rows as they carry any other, and a row without fields pays one test of a bit when it
-//! is shown. Whoever shows a row to a client calls [`Entry::shown`] first.
+//! A bit of the version indicates that the value begins with metadata ([`Version::has_fields`]). The WAL, tables,
+//! messages, hints and repairs therefore carry such rows like any other, and reading a row without metadata costs only
+//! one bit test. Code that returns a row to a client must call [`Entry::shown`] first.
 //!
-//! `DELETED` is the highest flag, so that of two copies of one version the one that has ended wins ([`Entry::order`]).
+//! `DELETED` is the highest flag, so that the tombstone of an expired row wins over the value with the same version
+//! ([`Entry::order`]).
 
 use std::time::Duration;
 
@@ -28,27 +30,29 @@ const DELETED: u8 = 128;
 const FIELDS_BYTES_MAX: usize = 1 + 8 + 8 + 2 * 12;
 const _: () = assert!(VALUE_BYTES_MAX + FIELDS_BYTES_MAX <= STORED_VALUE_BYTES_MAX);
 
-/// The fields of one row; the default has none.
+/// The metadata of one row. The default value means that the row has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fields {
-    /// From this time on, in milliseconds since 1970, the row is a deletion.
+    /// The expiry time in milliseconds since 1970. From then on, the row counts as deleted.
     pub ends_ms: Option<u64>,
-    /// Hash of the writer's `Idempotency-Key`.
+    /// A hash of the request's `Idempotency-Key` and content, by which a retry is recognised.
     pub mark: Option<u64>,
+    /// Present if a Paxos round wrote the row.
     pub lineage: Option<Lineage>,
 }
 
-/// Where a row comes from that replicas have voted on (`cluster::decide`).
+/// The two versions by which a row of a Paxos round (`cluster::decide`) shows which earlier writes took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// The version under which it was first written, which is the one that clients know.
+    /// The version under which the value was first written. Clients see this version.
     pub first: Version,
-    /// The last plain write before it.
+    /// The version of the last plain write that preceded the row.
     pub base: Version,
 }
 
 impl Fields {
-    /// Of a row that is written now with this time to live. A deletion has no end.
+    /// Returns the metadata of a row that is written at `now_ms` with the time to live `ttl`. A tombstone never
+    /// expires.
     #[must_use]
     pub fn ending(ttl: Option<Duration>, state: State<'_>, now_ms: u64) -> Fields {
         let ttl = ttl.filter(|_| state != State::Deleted);
@@ -58,7 +62,7 @@ impl Fields {
         }
     }
 
-    /// The entry that stores `state` with these fields.
+    /// Returns the entry that stores `state` with this metadata in front of it.
     #[must_use]
     pub fn wrap(&self, version: Version, state: State<'_>) -> OwnedEntry {
         let version = version.with_fields(*self != Fields::default());
@@ -88,6 +92,7 @@ impl Fields {
         OwnedEntry { version, state }
     }
 
+    /// Splits a stored value into its metadata and the client's value or tombstone.
     fn read(stored: &[u8]) -> Result<(Fields, State<'_>), Short> {
         let mut cursor = Cursor::new(stored);
         let flags = cursor.u8()?;
@@ -123,7 +128,7 @@ impl Fields {
 }
 
 impl<'a> Entry<'a> {
-    /// The record of a promise in the log (`store::promises`). It never becomes a row.
+    /// Returns the entry that records a Paxos promise in the WAL (`store::promises`). It never becomes a row.
     #[must_use]
     pub fn promise(ballot: Version) -> Entry<'static> {
         Entry {
@@ -135,13 +140,14 @@ impl<'a> Entry<'a> {
         }
     }
 
+    /// Returns true if this entry was made by [`Entry::promise`].
     #[must_use]
     #[inline]
     pub fn is_promise(&self) -> bool {
         self.version.has_fields() && *self == Entry::promise(self.version)
     }
 
-    /// Its fields, and what the client has written.
+    /// Returns the entry's metadata, and the value or tombstone that the client wrote.
     #[must_use]
     #[inline]
     pub fn unwrapped(&self) -> (Fields, State<'a>) {
@@ -150,14 +156,15 @@ impl<'a> Entry<'a> {
         read.unwrap_or((Fields::default(), self.state))
     }
 
-    /// Whether it is a tombstone, with fields or without.
+    /// Returns true if the entry is a tombstone, with or without metadata.
     #[must_use]
     #[inline]
     pub fn is_deletion(&self) -> bool {
         matches!(self.unwrapped().1, State::Deleted)
     }
 
-    /// What clients see of it at this time, and when that ends. The result is not to be stored or shown again.
+    /// Returns the entry as clients see it at `now_ms`, and its expiry time. The result has no metadata, so it must not
+    /// be stored or passed to this function again.
     #[must_use]
     #[inline]
     pub fn shown(&self, now_ms: u64) -> (Entry<'a>, Option<u64>) {
@@ -178,15 +185,15 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Whether clients see a value at this time.
+    /// Returns true if clients see a value at `now_ms`.
     #[must_use]
     #[inline]
     pub fn is_live(&self, now_ms: u64) -> bool {
         self.shown(now_ms).0.value().is_some()
     }
 
-    /// The tombstone that takes its place, if it has ended by this time. That has the same version, so it still hides
-    /// whatever the value hid.
+    /// Returns the tombstone that replaces this entry if it has expired by `now_ms`. The tombstone has the same
+    /// version, so it still hides every older row that the value hid.
     #[must_use]
     #[inline]
     pub fn remains(&self, now_ms: u64) -> Option<OwnedEntry> {
@@ -201,7 +208,8 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// Whether it may be stored on a full disk: it frees space, or holds nothing that is not stored already.
+    /// Returns true if the entry may be stored on a full disk. That is the case for a tombstone, which frees space, and
+    /// for a value that a Paxos round writes again, which is already stored.
     #[must_use]
     pub fn adds_no_data(&self) -> bool {
         let lineage = self.unwrapped().0.lineage;
@@ -227,7 +235,7 @@ mod tests {
         })
     }
 
-    /// The file is written by `fields.py` beside it.
+    /// The golden file is generated by `fields.py` in the same folder.
     #[test]
     fn golden_bytes_are_written_and_read() {
         let mut text = String::new();

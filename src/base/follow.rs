@@ -1,8 +1,10 @@
-//! Pure. How a shard is asked for its changes, and what it answers: the same words between cores and between nodes.
+//! Pure. The request and the response with which a shard's change feed is read. The same types are used between cores
+//! and between nodes.
 //!
-//! A request can also *subscribe* to expiries, which the shard then reports like changes. Feed ids are odd, and such a
-//! request names its feed with the lowest bit cleared. The shard confirms by ending each answer with a row that carries
-//! its clock. To a member before 0.9.0 the request names an unknown feed, so that member answers `lost` without any row.
+//! A request can also *subscribe* to expiries, which the shard then reports like changes. Feed ids are odd, and a
+//! subscribing request names its feed with the lowest bit cleared. The shard confirms the subscription by ending each
+//! response with a row that carries its clock. A member before 0.9.0 takes such an id for an unknown feed, and responds
+//! with `lost` and no rows.
 
 use super::hash::KeyHash;
 use super::record::{Entry, Row, State};
@@ -10,44 +12,46 @@ use super::rows::Rows;
 use super::slices::{Slice, Slices};
 use super::version::Version;
 
-/// The keys that somebody watches.
+/// The keys that a watch covers: all keys with a prefix, or a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
     pub prefix: Box<[u8]>,
-    /// Only the key that equals the prefix.
+    /// True if only the key that equals `prefix` is watched.
     pub exact: bool,
 }
 
-/// A place in the changes of one shard. The default is in no feed.
+/// A position in the change feed of one shard. The default value belongs to no feed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Random and odd, and new whenever the shard begins to remember its changes.
+    /// The id of the feed. It is random and odd, and a new one is chosen whenever the shard starts recording changes.
     pub feed: u64,
-    /// Of the next change.
+    /// The sequence number of the next change.
     pub number: u64,
 }
 
-/// Which of these keys have changed, and what do they hold now?
+/// A request for the watched keys of one shard that have changed since a position, with their current rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follow {
     pub shard: u16,
     pub keys: Keys,
-    /// Only keys of these slices; `None`: all.
+    /// Restricts the request to keys in these slices. `None` means all slices.
     pub slices: Option<Box<Slices>>,
     pub from: Position,
-    /// If none has, wait up to `FOLLOW_WAIT`. Thousands may, so the answer has at most `FOLLOW_SMALL_BYTES`.
+    /// If true and no key has changed, the shard waits up to `FOLLOW_WAIT` for a change. Thousands of requests may be
+    /// waiting, so the response is limited to `FOLLOW_SMALL_BYTES`.
     pub waits: bool,
 }
 
-/// The answer to a [`Follow`].
+/// The response to a [`Follow`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Followed {
-    /// With tombstones. One that has been purged has version zero.
+    /// The current rows of the changed keys, including tombstones. A purged tombstone has version zero.
     pub rows: Rows,
+    /// The position at which the next request continues.
     pub next: Position,
-    /// Further changes did not fit.
+    /// True if there are further changes that did not fit into this response.
     pub more: bool,
-    /// The position is unknown or forgotten; `next` is the present.
+    /// True if the requested position is unknown or no longer in the feed. `next` is then the current end of the feed.
     pub lost: bool,
 }
 
@@ -58,14 +62,15 @@ impl Keys {
 
     /// The inclusive upper bound of these keys.
     pub(crate) fn last(&self) -> Box<[u8]> {
-        // Keys are UTF-8, in which this byte never occurs.
+        // Keys are UTF-8, in which the byte 0xff never occurs.
         let above: &[u8] = if self.exact { b"" } else { b"\xff" };
         [&self.prefix, above].concat().into()
     }
 }
 
 impl Position {
-    /// The same position in a request that subscribes to expiries. A position in no feed stays in none.
+    /// Encodes this position for a request that subscribes to expiries. A position that belongs to no feed still
+    /// belongs to none.
     pub(crate) fn subscribing(self) -> Position {
         Position {
             feed: (self.feed & !1).max(2),
@@ -82,6 +87,7 @@ impl Position {
 }
 
 impl Follow {
+    /// Returns true if `key` is among the requested keys and slices.
     #[must_use]
     pub fn wants(&self, key: &[u8]) -> bool {
         let is_in = |slices: &Slices| slices.contains(Slice::of(KeyHash::of(key).token()));
@@ -90,7 +96,8 @@ impl Follow {
 }
 
 impl Followed {
-    /// Appends the row that confirms a subscription. Its version is the time by which the shard has judged expiries.
+    /// Appends the row that confirms a subscription. Its version is the time against which the shard has checked
+    /// expiries.
     pub(crate) fn push_clock(&mut self, clock_ms: u64) {
         let entry = Entry {
             version: Version::at_ms(clock_ms),
@@ -99,7 +106,7 @@ impl Followed {
         self.rows.push(Row { key: b"-", entry });
     }
 
-    /// Removes that confirmation from the answer to a request that subscribes, and returns the shard's time. `None`
+    /// Removes the confirmation row from the response to a subscribing request, and returns the shard's time. `None`
     /// means that the shard does not report expiries.
     pub(crate) fn pop_clock(&mut self) -> Option<u64> {
         self.rows.pop().map(Version::wall_ms)

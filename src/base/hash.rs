@@ -1,12 +1,12 @@
-//! The hash whose values are stored on disk, and the in-memory maps.
+//! The key hash, which determines where data is stored, and the hasher of in-memory maps.
 //!
-//! `xxh3_128(key)` is computed once per request. Its halves are independent: the high half places the key on
-//! the ring, the low half picks the shard. Both outlive the process (the shard decides the folder a key lies
-//! in), so the function is frozen and pinned by golden vectors below.
+//! `xxh3_128(key)` is computed once per request. Its halves are independent: the high half is the key's token on the
+//! ring, and the low half selects the shard. Both determine where a key is stored on disk, so the function must never
+//! change, and golden vectors pin it.
 
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Hash of one key.
+/// The 128-bit hash of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHash(u128);
 
@@ -16,22 +16,22 @@ impl KeyHash {
         KeyHash(xxh3_128(key))
     }
 
-    /// Place on the ring.
+    /// Returns the key's token, which is its position on the consistent-hash ring.
     #[must_use]
     pub fn token(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
-    /// Shard of this key among `shards`: a multiplicative range reduction (Lemire), never a modulo, so that
-    /// neighbouring hashes stay in one shard and every bit of the low half counts.
+    /// Returns the key's shard, out of `shards`. It uses Lemire's multiplicative range reduction instead of a modulo,
+    /// so that neighbouring hashes stay in one shard and every bit of the low half counts.
     #[must_use]
     pub fn shard(self, shards: u16) -> u16 {
         let low = u128::from(self.0 as u64);
         ((low * u128::from(shards)) >> 64) as u16
     }
 
-    /// Bits for a bloom filter. Inside one shard the top bits of the low half are constant, so they are
-    /// mixed again; the ring half must not be reused either (a node owns only some tokens).
+    /// Returns the hash for Bloom filters. Within one shard the top bits of the low half are constant, so the low half
+    /// is mixed again. The token is unsuitable too, because a node owns only some tokens.
     #[must_use]
     pub fn bloom(self) -> u64 {
         (self.0 as u64)
@@ -40,7 +40,8 @@ impl KeyHash {
     }
 }
 
-/// ahash with fixed keys: fast, and the same order in every run so that a simulated seed replays.
+/// ahash with fixed seeds. It is fast, and gives the same iteration order in every run, so that a simulation is
+/// reproducible.
 #[derive(Clone, Default)]
 pub struct FixedState;
 
@@ -63,7 +64,7 @@ pub type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
 mod tests {
     use super::*;
 
-    /// These values are on disks: they may never change.
+    /// Stored data depends on these values, so they must never change.
     #[test]
     fn golden_vectors() {
         let rows: [(&[u8], u64, u16, u16); 4] = GOLDEN;

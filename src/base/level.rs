@@ -1,9 +1,9 @@
-//! How many replicas a request waits for, as clients say it.
+//! The consistency level of a request: how many replicas it waits for.
 
-/// How many replicas one request asks for with `?consistency=`, `?w=` or `?r=`.
+/// The consistency level that a request chooses with `?consistency=`, `?w=` or `?r=`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Level {
-    /// As configured.
+    /// The W or R that is configured for the node.
     #[default]
     Default,
     One,
@@ -13,7 +13,8 @@ pub enum Level {
 }
 
 impl Level {
-    /// The number of replicas that this means out of `copies`; `None` when it is not between 1 and `copies`.
+    /// Returns the number of replicas that this level requires with the replication factor `copies`, or `None` if that
+    /// number is not between 1 and `copies`.
     #[must_use]
     pub fn needed(self, default: u16, copies: u16) -> Option<u16> {
         let needed = match self {
@@ -26,7 +27,7 @@ impl Level {
         (1..=copies).contains(&needed).then_some(needed)
     }
 
-    /// Reads a value of `?consistency=`.
+    /// Parses the value of `?consistency=`.
     #[must_use]
     pub fn of_word(word: &[u8]) -> Option<Level> {
         match word {

@@ -1,252 +1,298 @@
-//! Every limit of the system: a name with its unit last, the reason, and what happens when it is hit.
-//! Derived limits are proven below at compile time.
+//! The limits of the system. Each name ends with its unit or bound, and each comment gives the reason and what happens
+//! when the limit is reached. Relations between limits are checked at compile time at the end of the file.
 
 use std::time::Duration;
 
-/// Longest key. Longer: 400.
+/// The maximum length of a key. A longer key gets 400.
 pub const KEY_BYTES_MAX: usize = 4096;
-/// Longest key in a store: a client's key, perhaps with a prefix of our own (the hint log adds one). Longer: the file
-/// is corrupt.
+/// The maximum length of a key in a store: a client's key, possibly with an internal prefix such as the one that the
+/// hint store adds. A longer key means that the file is corrupt.
 pub const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
-/// Longest value. Longer: 413.
+/// The maximum length of a value. A longer value gets 413.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
-/// Longest value in a store: a client's value behind its fields (`base::fields`). Longer: the file is corrupt.
+/// The maximum length of a value in a store: a client's value and its row metadata (`base::fields`). A longer value
+/// means that the file is corrupt.
 pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
-/// Shortest and longest time to live of a value. Otherwise: 400.
+/// The minimum time to live of a value. A shorter one gets 400.
 pub const TTL_MIN: Duration = Duration::from_secs(1);
+/// The maximum time to live of a value. A longer one gets 400.
 pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
-/// How far ahead `ends` may lie: the longest time to live, and a day for clocks that differ. Otherwise: 400.
+/// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
+/// time gets 400.
 pub(crate) const ENDS_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
-/// Longest `Idempotency-Key`. Longer: 400.
+/// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
-/// Conditional writes that wait for one key. More: 503.
+/// The maximum number of conditional writes that are queued for one key. Further ones get 503.
 pub const WAITING_PER_KEY_MAX: usize = 256;
-/// Keys of one shard with a conditional write under way. More: that replica counts as busy.
+/// The maximum number of keys of one shard that have an open Paxos promise. Beyond it, the replica counts as busy.
 pub const PROMISES_OPEN_MAX: usize = 4096;
-/// Longest payload of a table's block that is compressed: about a slice of work. Longer ones are stored plain.
+/// The maximum payload of a table block that is compressed, which takes about one time quantum. Longer payloads are
+/// stored uncompressed.
 pub const COMPRESSED_PAYLOAD_BYTES_MAX: usize = 256 << 10;
-/// Longest body of `POST /batch`. Longer: 413.
+/// The maximum length of the body of `POST /batch`. A longer body gets 413.
 pub const BATCH_BODY_BYTES_MAX: usize = 64 << 20;
-/// Items of one `POST /batch`: as many as one core parses, logs and applies in one go. More: 413.
+/// The maximum number of items in one `POST /batch`, which one core parses, logs and applies without yielding. A larger
+/// batch gets 413.
 pub const BATCH_ITEMS_MAX: usize = 65_536;
-/// Longest body of `POST /put`: JSON may spell one byte as six (`\u00xx`), plus the key and the frame around it.
+/// The maximum length of the body of `POST /put`. It allows for the value, the key and the surrounding JSON, in which
+/// an escape (`\u00xx`) turns one byte into six.
 pub const PUT_BODY_BYTES_MAX: usize = 6 * (VALUE_BYTES_MAX + KEY_BYTES_MAX) + 4096;
 
-/// Longest request line and header fields together. Longer: 431.
+/// The maximum length of the request line and the header fields together. A longer head gets 431.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
-/// Longest request target: a 4 KiB key with every byte percent-encoded and its `/get?key=`. Longer: 414.
+/// The maximum length of a request target, which fits `/get?key=` and a 4 KiB key with every byte percent-encoded. A
+/// longer target gets 414.
 pub const TARGET_BYTES_MAX: usize = 16 << 10;
-/// Most header fields of one request. More: 431.
+/// The maximum number of header fields in one request. A request with more gets 431.
 pub const HEADER_FIELDS_MAX: usize = 100;
-/// Chunk extensions and trailers of one request together. More: 400 / 431.
+/// The maximum length of all chunk extensions and trailers of one request. A request with more gets 400 or 431.
 pub const CHUNK_OVERHEAD_BYTES_MAX: usize = 4096;
 
-/// Length of a client token: too long to guess, short enough for a header field. Otherwise the node does not start.
+/// The minimum length of a client token, which makes it too long to guess. With a shorter token, the node does not
+/// start.
 pub const CLIENT_TOKEN_BYTES_MIN: usize = 16;
+/// The maximum length of a client token, which must fit a header field. With a longer token, the node does not start.
 pub const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
-/// Pause between two looks at the files of tokens and certificates. A change counts at the second look.
+/// The interval at which token and certificate files are polled. A change takes effect at the second poll that sees it.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// From so long before its end, a certificate is warned of.
+/// How long before a certificate expires the node starts to warn about it.
 pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
-/// Tokens of one kind: each request is compared with all of them. More: the node does not start.
+/// The maximum number of tokens of one kind, because each request is compared with all of them. With more, the node
+/// does not start.
 pub const CLIENT_TOKENS_MAX: usize = 64;
 
-/// Requests of one connection being worked on at once; parsing stops until answers leave.
+/// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
+/// sent.
 pub const PIPELINE_REQUESTS_MAX: usize = 128;
-/// A connection with this many unsent answer bytes is not read from.
+/// The number of unsent response bytes at which a connection is no longer read.
 pub const OUTPUT_BYTES_HIGH: usize = 1 << 20;
-/// Assumed size of the answer to a read that waits for the disk or another core, until the connection has read a
-/// value; from then on the size of its last value is assumed. Parsing stops when these add up to `OUTPUT_BYTES_HIGH`.
+/// The assumed response size of a read that waits for the disk or another core. Once a connection has read a value, the
+/// size of its last value is assumed instead. Parsing stops when these estimates add up to `OUTPUT_BYTES_HIGH`.
 pub const READ_BYTES_GUESS: usize = 64 << 10;
-/// Reads of one core that wait for the disk or another core. More: 503.
+/// The maximum number of reads on one core that wait for the disk or another core. Further reads get 503.
 pub const READS_WAITING_MAX: usize = 1024;
-/// A request up to this size never waits for memory, and a connection that holds no more is not made to pay for what
-/// others hold, unless they hold far too much.
+/// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
+/// for the memory that others hold, unless they are far over the budget.
 pub const HELD_BYTES_FREE: usize = 256 << 10;
-/// How often the body of a request is in memory at once, on its way to the log: so much room is taken before it is
-/// read.
+/// The number of copies of a request body that are in memory at once on its way to the WAL. This multiple of the body's
+/// size is reserved before the body is read.
 pub const BODY_COPIES: usize = 2;
-/// How long a large request waits for memory while nobody gets any. Longer: 503.
+/// How long a large request waits for memory while no reservation is granted to any request. After that, it gets 503.
 pub const ROOM_PATIENCE: Duration = Duration::from_secs(10);
-/// One turn serves sockets for about this long before the rest of the core gets its turn.
+/// The approximate time for which one iteration of the event loop serves sockets before the core's other tasks run.
 pub const TURN_BUDGET: Duration = Duration::from_millis(1);
-/// Connections of one core. More: answered 503 and closed.
+/// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
-/// Read buffer of a core, shared by its connections.
+/// The size of a core's read buffer, which all its connections share.
 pub const READ_BUFFER_BYTES: usize = 64 << 10;
 
-/// A request head must be complete this long after its first byte. Later: 408 and close.
+/// The time from the first byte of a request head within which the head must be complete. A slower request gets 408,
+/// and its connection is closed.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body must grow by `BODY_PROGRESS_BYTES_MIN` (or end) within each such window. Slower: 408 and close.
+/// The interval within which a body must end or grow by `BODY_PROGRESS_BYTES_MIN`. A slower request gets 408, and its
+/// connection is closed.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum progress of a body in each `BODY_TIMEOUT` or `LINGER_TIMEOUT`.
 pub const BODY_PROGRESS_BYTES_MIN: usize = 4096;
-/// An answer the client does not read is given up after this long; the connection is cut.
+/// The time after which a connection is closed if the client does not read its response.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Idle keep-alive. Longer than the 90 s of Go's client, so that the client closes first.
+/// The keep-alive timeout of an idle connection. It is longer than the 90 s of Go's client, so that the client closes
+/// first.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// After an early error answer, unread body is drained up to here so that the client sees the answer (RFC 9112 9.6):
-/// most clients look for it only when they have sent everything. Twice the longest body that is ever allowed.
+/// The maximum number of unread body bytes that are discarded after an early error response (RFC 9112 9.6). Most
+/// clients read the response only after they have sent the entire body. The limit is twice the longest valid body.
 pub const LINGER_BYTES_MAX: usize = 2 * BATCH_BODY_BYTES_MAX;
-/// Within each such window it must grow by `BODY_PROGRESS_BYTES_MIN`, or the connection is closed.
+/// The interval within which a discarded body must grow by `BODY_PROGRESS_BYTES_MIN`. Otherwise the connection is
+/// closed.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a node that was told to stop goes on accepting connections, while each answer says that it is the last one:
-/// clients that keep connections open find another node instead of a closed socket.
+/// How long a node keeps accepting connections after it was asked to shut down. Meanwhile each response closes its
+/// connection, so that keep-alive clients move to another node instead of finding a closed socket.
 pub const STOP_NOTICE: Duration = Duration::from_secs(1);
 
-/// During shutdown, requests in flight get this long; then their connections are cut.
+/// The time that requests in flight get during a shutdown, after which their connections are closed.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// How long accepting pauses when the process has run out of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
-/// While that lasts, the operator is warned once per this interval.
+/// The minimum interval between warnings that the process has run out of file descriptors.
 pub const ACCEPT_WARN_INTERVAL: Duration = Duration::from_secs(60);
-/// Connection deadlines are checked no more often than this.
+/// The minimum interval between checks of the connection deadlines.
 pub const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests one core may have waiting at another core. More: 503.
+/// The maximum number of requests that one core may have in flight at another core. Further requests get 503.
 pub const MESH_IN_FLIGHT_MAX: usize = 4096;
-/// Level-0 tables of a shard at which its writers wait for a compaction: five times MAX_L0_FILES, but at least this.
-/// Every read that memory cannot answer has to check each of them.
+/// The writers of a shard stall until a compaction when it has five times `MAX_L0_FILES` level-0 tables, but at least
+/// this many. Every read that is not served from memory must check each of these tables.
 pub const L0_FILES_WAIT_MIN: usize = 20;
-/// Bytes of hints that wait for the log of a shard's hints. More: only their slices are remembered.
+/// The maximum bytes of hints that are queued for the WAL of a shard's hint store. Further hints only mark their slices
+/// as dirty.
 pub const WAL_QUEUE_BYTES_MAX: usize = 96 << 20;
-/// Smallest `MEMORY_LIMIT`, with which a value of the greatest length can still be stored. Less: the node does not
+/// The minimum `MEMORY_LIMIT`, at which a value of the maximum length can still be stored. With less, the node does not
 /// start.
 pub const MEMORY_BYTES_MIN: u64 = 96 << 20;
-/// Block cache of a core, unless `CACHE_SIZE` says how much all cores together have.
+/// The default size of a core's block cache. `CACHE_SIZE` overrides it with a total for all cores.
 pub const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
-/// What is left to the cache of a core, however much memory indexes and filters take.
+/// The minimum size of a core's block cache, however much memory table indexes and filters take.
 pub const CACHE_BYTES_MIN: u64 = 2 << 20;
-/// When a memtable at least this large has been flushed, what the allocator has kept goes back to the system.
+/// The memtable size from which a flush is followed by returning the allocator's free memory to the system.
 pub const MEMTABLE_BYTES_LARGE: u64 = 4 << 20;
-/// Unit of every write to disk; also the O_DIRECT alignment we assume everywhere.
+/// The unit of every disk write, and the alignment that is assumed for `O_DIRECT`.
 pub const DISK_PAGE_BYTES: usize = 4096;
 
-/// Scan answers up to this size carry a Content-Length; larger ones are chunked.
+/// The maximum size of a scan response that is sent with a `Content-Length`. Larger responses are chunked.
 pub const SCAN_BUFFER_BYTES: usize = 1 << 20;
-/// Rows and bytes of one page a shard hands to the merging core.
+/// The row limit of one scan page that a shard sends to the core that merges the pages.
 pub const SCAN_PAGE_ROWS: usize = 256;
+/// The byte limit of one scan page. A page always has at least one row.
 pub const SCAN_PAGE_BYTES: usize = 64 << 10;
-/// Bytes of rows that all scans of a core may hold together: a page has at least one row, and a row may be 8 MiB.
-/// More: the scan that asked for it fails with 503 or, if part of its answer has been sent, with a cut connection.
+/// The maximum bytes of rows that all scans of a core hold together. It is needed because a page has at least one row,
+/// and a row may have 8 MiB. A scan that exceeds it gets 503, or its connection is closed if part of its response has
+/// been sent.
 pub const SCAN_BYTES_PER_CORE_MAX: usize = 512 << 20;
-/// Scans one core merges at once. More: 503.
+/// The maximum number of concurrent scans on one core. Further scans get 503.
 pub const SCANS_PER_CORE_MAX: usize = 256;
 
-/// Pages of scans that one core reads from disk at once; more wait for their turn. Each holds a block of every table it
-/// reads, and a block with a long value has 8 MiB.
+/// The maximum number of scan pages that one core reads from disk at once. Further pages are queued. Each page holds a
+/// block of every table that it reads, and a block with a long value has 8 MiB.
 pub const SCAN_PAGES_READING_MAX: usize = 16;
 
-/// Longest body of a frame between nodes: room for the longest value with its key and everything around them.
+/// The maximum body length of a frame between nodes. It fits the longest value with its key and all overhead.
 pub const FRAME_BODY_BYTES_MAX: usize = 16 << 20;
-/// Requests waiting for an answer on one link to a peer. More: that replica counts as busy.
+/// The maximum number of requests in flight on one link to a peer. Beyond it, that replica counts as busy.
 pub const PEER_REQUESTS_MAX: usize = 4096;
-/// Bytes of answers that a peer may leave unread. More: its further requests wait, and reads that have come already are
-/// refused as busy.
+/// The maximum bytes of responses that a peer may leave unread. Beyond it, the peer's further requests wait, and the
+/// reads that have already arrived are refused as busy.
 pub const PEER_UNSENT_BYTES_MAX: usize = 32 << 20;
-/// Rows and bytes of one page of a comparison of replicas: a millisecond or so of a core on each side.
+/// The row limit of one anti-entropy page, which takes about a millisecond of a core on each side.
 pub const COMPARE_ROWS: usize = 512;
+/// The byte limit of one anti-entropy page.
 pub const COMPARE_BYTES_MAX: usize = 256 << 10;
-/// The number of rows (and up to one page more) whose versions an answer to a comparison lists, and of pages it scans
-/// for them. The rest is asked for again.
+/// The number of rows whose versions one anti-entropy response lists. The response may exceed it by up to one page, and
+/// the remaining rows are requested again.
 pub const COMPARE_HEADS_MAX: usize = 4096;
+/// The maximum number of pages that are scanned for one anti-entropy response.
 pub const COMPARE_PAGES_MAX: usize = 16;
-/// Rows younger than this, or than `GC_GRACE` if that is less, are not compared: they may still be in flight.
+/// Anti-entropy skips rows that are younger than this, or than `GC_GRACE` if that is less, because they may still be in
+/// flight.
 pub const COMPARE_AGE_MIN: Duration = Duration::from_secs(60);
-/// A warning about the purging of tombstones names this many members. Further ones are only counted.
+/// The maximum number of members that a warning about tombstone purging names. Further members are only counted.
 pub(crate) const PURGE_MEMBERS_NAMED_MAX: usize = 8;
-/// Hints one node keeps for one other member. More: only their slices are remembered, and repaired when it is back.
+/// The maximum bytes of hints that a node keeps for one peer. Further hints only mark their slices as dirty, and those
+/// slices are repaired when the peer is back.
 pub const HINT_BYTES_PER_MEMBER_MAX: u64 = 2 << 30;
-/// Our clock follows a version of another node only if that is at most this far ahead of our wall clock. Clients'
-/// writes are refused when our clock is further than this from most members' clocks.
+/// The maximum tolerated clock skew. The HLC advances to a version from another node only if the version is at most
+/// this far ahead of the local wall clock. Client writes are refused while the local clock differs by more than this
+/// from the clocks of most members.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
-/// A member's clock that is further than this from ours is reported in the log.
+/// The clock skew to a peer above which a message is logged.
 pub const CLOCK_SKEW_TOLD: Duration = Duration::from_millis(100);
-/// What a member says of itself for `GET /cluster`. Longer: the message is malformed.
+/// The maximum length of the status that a member reports for `GET /cluster`. A longer message is malformed.
 pub const VITALS_BYTES_MAX: usize = 16 << 10;
-/// Longest body of `POST /cluster`: it may name the most members several times. Longer: 413.
+/// The maximum length of the body of `POST /cluster`, which may name the maximum number of members several times. A
+/// longer body gets 413.
 pub const ORDER_BYTES_MAX: usize = 256 << 10;
-/// Longest question about epochs, or answer: two epochs of two lists of the most members fit.
+/// The maximum length of a membership RPC request or response. It fits two epochs, each with two configurations of the
+/// maximum size.
 pub const QUESTION_BYTES_MAX: usize = 2 << 20;
-/// Members of one cluster.
+/// The maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 256;
-/// Longest ring name: a host name of 253 bytes, a colon and a port. Longer: the node does not start.
+/// The maximum length of a ring name: a host name of 253 bytes, a colon and a port. With a longer name, the node does
+/// not start.
 pub const RING_NAME_BYTES_MAX: usize = 259;
-/// Longest text of a topology, which travels as one header field. Longer: the node does not start.
+/// The maximum length of the text form of a topology, which is sent as one header field. With a longer one, the node
+/// does not start.
 pub const TOPOLOGY_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
-/// Rows of one message: as many as one core applies in one go, as for a batch. More: the message is malformed.
+/// The maximum number of rows in one message, which one core applies without yielding, like a batch. A message with
+/// more is malformed.
 pub const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
-/// Longest bound of a range in a message: as long as a client can send one, which is longer than a key.
+/// The maximum length of a range bound in a message. It fits any bound that a client can send, which may be longer than
+/// a key.
 pub const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
 
-/// Keys of one `GET /mget`, and the length of their values together. More: 400.
+/// The maximum number of keys in one `GET /mget`. A request with more gets 400.
 pub const MGET_KEYS_MAX: usize = 100;
+/// The maximum total length of the values of one `GET /mget`. A request for more gets 400.
 pub const MGET_BYTES_MAX: usize = 16 << 20;
 
-/// Streams of `/watch` and reads that wait, of one core. More: 503.
+/// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.
 pub const WATCHES_PER_CORE_MAX: usize = 1024;
-/// A stream says so often where it stands: longer silence means a broken connection.
+/// The interval at which a watch stream sends its resume token as a heartbeat. A longer silence means that the
+/// connection is broken.
 pub const WATCH_BEAT: Duration = Duration::from_secs(15);
-/// A stream also says where it stands after this many changes in its shards, so that a resume finds them remembered.
+/// The number of changes in its shards after which a watch stream sends its resume token early, so that the token's
+/// positions are still in the change feeds when the client resumes.
 pub(crate) const WATCH_BEAT_CHANGES: u64 = 1024;
-/// Expiries that one stream remembers for shards that do not report them. More: it sends the state again when one has
-/// passed, after at least this pause.
+/// The maximum number of expiry times that one watch stream tracks for shards that do not report expiries. Beyond it,
+/// the stream sends the current state again when an untracked expiry has passed.
 pub const WATCH_ENDS_MAX: usize = 65_536;
+/// The minimum delay before a watch stream that has exceeded `WATCH_ENDS_MAX` sends the current state again.
 pub const WATCH_RESTATE_PAUSE: Duration = Duration::from_secs(60);
-/// Longest `wait` of a read. Longer: 400.
+/// The maximum `wait` of a long poll. A longer one gets 400.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(600);
-/// Changed keys that a shard remembers, and their memory on one core. A stream that is further behind sends the state.
+/// The maximum number of changed keys in a shard's change feed. A watch stream that is further behind sends the current
+/// state instead.
 pub const FEED_KEYS_MAX: usize = 65_536;
+/// The maximum memory of all change feeds of one core.
 pub const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
-/// A shard that was not asked for its changes for so long stops remembering them.
+/// The time without a change feed request after which a shard stops recording its changes.
 pub const FEED_LINGER: Duration = Duration::from_secs(600);
-/// While half of a shard's memory for subscriptions to expiries is in use, an idle subscription ends after this time.
+/// The time after which an idle subscription to expiries ends while half of the shard's memory for subscriptions is in
+/// use.
 pub(crate) const FEED_LINGER_CROWDED: Duration = Duration::from_secs(40);
-/// A request for changes waits at most so long, and gets at most so many bytes of rows. More must be asked for.
+/// The maximum time for which a change feed request waits for a change.
 pub const FOLLOW_WAIT: Duration = Duration::from_secs(5);
+/// The maximum bytes of rows in the response to a change feed request that waits. Further rows need another request.
 pub const FOLLOW_SMALL_BYTES: usize = 4096;
-/// Memory of such requests that wait at one core. More: they are refused as busy, and come again in a moment.
+/// The maximum memory of the change feed requests that wait on one core. Further requests are refused as busy, and are
+/// retried shortly.
 pub const FOLLOWERS_BYTES_MAX: usize = 16 << 20;
 
-/// Longest name of a backup. Longer: 400.
+/// The maximum length of a backup's name. A longer name gets 400.
 pub const BACKUP_NAME_BYTES_MAX: usize = 64;
-/// Backups in one data directory: all are looked at when the node starts. More: 409.
+/// The maximum number of backups in one data directory, because all are examined at startup. A request for another gets
+/// 409.
 pub const BACKUPS_MAX: usize = 256;
-/// Longest `BACKUP` file that commands read: it lists millions of files. Longer: the backup counts as damaged.
+/// The maximum length of a `BACKUP` file that commands read, which is enough to list millions of files. With a longer
+/// file, the backup counts as damaged.
 pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
-/// So much of a backup is read and sent at a time.
+/// The number of bytes of a backup that are read and sent at a time.
 pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 
-/// Rows and bytes at which `kvstore import` ends a batch, and the number of batches it sends at once.
+/// The number of rows at which `kvstore import` ends a batch.
 pub const IMPORT_BATCH_ROWS: usize = 1000;
+/// The number of bytes at which `kvstore import` ends a batch.
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
+/// The number of batches that `kvstore import` has in flight at once.
 pub const IMPORT_BATCHES: usize = 4;
-/// Longest line that it reads: one row, spelt as in the body of a put. Longer: it ends there.
+/// The maximum length of a line that `kvstore import` reads: one row, encoded as in the body of a put. The import stops
+/// at a longer line.
 pub const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;
 
-/// Shards of one data directory.
+/// The maximum number of shards in one data directory.
 pub const SHARDS_MAX: u16 = 1024;
 
-/// Observations of one `kvstore verify`, about 100 bytes each, all kept until they are judged. More: it ends early,
-/// and says so.
+/// The maximum number of observations of one `kvstore verify`. Each takes about 100 bytes, and all are kept until they
+/// are checked. At the limit, the run ends early and reports that.
 pub const VERIFY_RECORDS_MAX: usize = 2_000_000;
 
-/// Background work runs in slices of about this length, each followed by a pause as long (only a yield when writers
-/// wait), so that the core goes idle and the reactor runs (docs/decisions/0002-yields.md).
+/// The time quantum of background work. Each quantum is followed by a pause of the same length, or only by a yield when
+/// writers are waiting, so that the core goes idle and the reactor runs (docs/decisions/0002-yields.md).
 pub const SLICE: Duration = Duration::from_micros(200);
-/// A busy core that leaves a ping unanswered for this long is wedged: the process aborts.
+/// The time for which a busy core may leave the watchdog's ping unanswered. After that, the core counts as stuck and
+/// the process aborts.
 pub const WATCHDOG_PATIENCE: Duration = Duration::from_secs(2);
 
-// The heads in an answer to a comparison fit one message.
+// The key versions of an anti-entropy response fit one message.
 const _: () = assert!(COMPARE_HEADS_MAX + COMPARE_ROWS <= MESSAGE_ROWS_MAX);
-// A WAL record must fit its queue, and a batch body (values only shrink on the way from JSON) too.
+// The largest WAL record fits its queue. That includes a batch, because values only shrink when they are decoded from
+// JSON.
 const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));
 // A key percent-encoded byte by byte fits the target.
 const _: () =
     assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
-// A handshake fits a head: the topology, the names in three places, and about 500 bytes for the rest.
+// A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
-// A record of the greatest length fits a frame.
+// A row of the maximum length fits a frame.
 const _: () = assert!(VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);
 // The body of the largest put stays below 64 MiB.
 const _: () = assert!(PUT_BODY_BYTES_MAX < 64 << 20);

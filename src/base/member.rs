@@ -1,14 +1,15 @@
-//! Pure. The name of a member inside one process.
+//! Pure. The id by which one process refers to a member of the cluster.
 
 use std::fmt;
 
-/// A member of the cluster: its index in the sorted list of the flags or, if it came later, behind those. It means
-/// nothing outside this process; anything stored for longer names members by their ring name.
+/// The process-local id of a member. It is the member's index in the sorted member list from the flags, and members
+/// that joined later get the following numbers. It has no meaning outside this process, so persistent data identifies
+/// members by their ring name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u16);
 
 impl NodeId {
-    /// As an index into tables with one entry per member.
+    /// Returns the index of this member in tables with one entry per member.
     #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0)

@@ -1,6 +1,6 @@
-//! Types and functions that layers share. Something belongs here when several layers use it and it needs no I/O.
+//! Types and functions that several layers share and that need no I/O.
 //!
-//! What does not belong here: anything that waits, reads a clock, or knows HTTP or the disk layout.
+//! Code that waits, reads a clock, or depends on HTTP or the disk layout does not belong here.
 
 pub(crate) mod bell;
 pub mod budget;
@@ -25,10 +25,11 @@ pub mod time;
 pub mod units;
 pub mod version;
 
-/// What tests expect, as text that people read, in `tests/golden`. UPDATE=1 rewrites it.
+/// Golden files: the expected output of tests, kept as readable text in `tests/golden`. `UPDATE=1` rewrites them.
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "golden files are read by tests")]
 pub(crate) mod golden {
+    /// Asserts that `actual` equals the content of the golden file `file`.
     pub(crate) fn check(file: &str, actual: &str) {
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(path(file), actual).expect("golden file is writable");
@@ -37,7 +38,8 @@ pub(crate) mod golden {
         }
     }
 
-    /// Checks a file of stories separated by blank lines: a title, input, `----`, and the answer to the input.
+    /// Checks a golden file of test cases that are separated by blank lines. Each case has a title line, its input, a
+    /// `----` line and the expected output, which `answer` computes from the input.
     pub(crate) fn check_stories(folder: &str, answer: impl Fn(&[&str]) -> String) {
         let file = format!("{folder}/stories.txt");
         let text = read(&file);

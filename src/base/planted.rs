@@ -1,118 +1,127 @@
-//! Pure. Deliberate bugs, so that tests can show that they would be noticed.
+//! Pure. Bugs that tests inject on purpose, to show that the tests would detect them.
 //!
-//! A debug build carries every one of them, switched off; [`plant`] switches one on for the calling thread. In
-//! a release build [`is`] is `false` before the optimiser even looks. Rejected: a Cargo feature or a `cfg` per
-//! bug, which need one more build each and therefore would not be run.
+//! A debug build contains all of the bugs, switched off, and [`plant`] switches one on for the calling thread. In a
+//! release build, [`is`] is the constant `false`. A Cargo feature or a `cfg` for each bug would need a separate build
+//! for each, and those builds would not be run.
 
 use std::cell::Cell;
 
-/// One deliberate mistake.
+/// A bug that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A write is answered before its group is on stable storage.
+    /// A write is acknowledged before its WAL group is durable.
     AckBeforeSync,
-    /// The body of a WAL group is believed whatever its checksum says.
+    /// The body of a WAL group is accepted even if its checksum is wrong.
     GroupUnchecked,
-    /// A block of a table is believed whatever its checksum says.
+    /// A table block is accepted even if its checksum is wrong.
     BlockUnchecked,
-    /// Replay forgets one op.
+    /// WAL replay skips one operation.
     ReplaySkips,
-    /// A merge takes the entry of the first source instead of the greatest.
+    /// A merge takes the entry of the first source instead of the newest entry.
     FirstHitWins,
-    /// A replica stamps a peer's write with a version of its own: replicas disagree about which of two writes is
-    /// newer, and an old value that a repair stamps anew hides an acknowledged one.
+    /// A replica assigns its own version to a peer's write. Replicas then disagree about which of two writes is newer,
+    /// and an old value that gets a new version in a repair hides an acknowledged write.
     ReplicaStamps,
-    /// A hint is replayed with a new version: the old value it carries replaces a newer one.
+    /// A hint is replayed with a new version, so its old value replaces a newer one.
     HintStamped,
-    /// Whatever arrives last replaces what is there, regardless of versions: a peer's write, hint or repair that
-    /// comes late undoes an acknowledged write.
+    /// The row that arrives last replaces the stored row regardless of versions, so a late write, hint or repair from a
+    /// peer undoes an acknowledged write.
     LastArrivalWins,
-    /// A replica that is owed a hint counts as one that has the write: a quorum read can miss an acknowledged write.
+    /// A replica for which a hint was stored counts as having acknowledged the write, so a quorum read can miss an
+    /// acknowledged write.
     HintAcknowledges,
-    /// Read repair leaves out tombstones: a key that was reported as deleted is found again.
+    /// Read repair skips tombstones, so a key that was reported as deleted is found again.
     GraveUnrepaired,
-    /// Replicas leave their tombstones out of pages: a scan shows a deleted key that one replica still holds.
+    /// Replicas omit tombstones from scan pages, so a scan returns a deleted key that one replica still holds.
     GravesStripped,
-    /// A hint is dropped although the replica has not received it: that replica stays behind for good.
+    /// A hint is dropped although the replica has not received it, so that replica stays stale permanently.
     HintForgotten,
-    /// A slice that is marked while a pass over it is under way counts as clean when that pass ends.
+    /// A slice that becomes dirty again while it is being sent counts as clean when that pass ends.
     MarkOverlooked,
-    /// The slices of a pass count as clean from its first page on.
+    /// Dirty slices count as clean as soon as the first page of their pass has been sent.
     MarkClearedEarly,
-    /// A node with a new, empty disk answers reads before it has been sent all its data: it misses acknowledged writes.
+    /// A bootstrapping node with an empty disk serves reads before it has all its data, and so misses acknowledged
+    /// writes.
     PartialAnswers,
-    /// Puts take the room that is kept for deletions: a full disk stays full.
+    /// Puts use the disk space that is reserved for deletions, so a full disk cannot be freed.
     ReserveSpent,
-    /// A comparison sends rows that the other replica lacks, but not those it has in an older version.
+    /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.
     OldCopyOverlooked,
-    /// A block of a table that cannot be read is passed over without a word.
+    /// An unreadable table block is skipped without being reported.
     LossUnnamed,
-    /// A large body is read without taking room for it: a crowd of them exceeds the memory limit.
+    /// A large request body is read without reserving memory, so many such bodies exceed the memory limit.
     BodyUncounted,
-    /// Bytes count as sent once they are encrypted: the end of an answer stays behind.
+    /// Bytes count as sent once they are encrypted, so the end of a response is never sent.
     EncryptedCountsAsSent,
-    /// Decrypted bytes for which the reader had no room are not reported, and the socket is silent.
+    /// Decrypted bytes that did not fit into the reader's buffer are not reported as readable, so the socket appears
+    /// idle.
     DecryptedUnreported,
-    /// A gap counts as filled once one other replica has sent something for it.
+    /// A gap counts as filled as soon as one other replica has sent something for it.
     GapClosedEarly,
-    /// Reads take no notice of gaps: what was lost to damage is "not found".
+    /// Reads ignore gaps, so keys that were lost to corruption are reported as not found.
     GapForgotten,
-    /// A damaged shard is emptied although others are damaged too.
+    /// A corrupt shard is wiped although other replicas are corrupt too.
     EmptiedUnasked,
-    /// A write to a majority is stamped by the clock alone: it may lose to one that was answered before it began.
+    /// A write to a majority takes its version from the local clock alone, so it may lose to a write that was
+    /// acknowledged before it began.
     StampedUnasked,
-    /// A row counts as taken although a higher ballot was promised: a conditional write passes over it unnoticed.
+    /// A row counts as accepted although a higher ballot was promised, so a conditional write can skip it unnoticed.
     PromiseIgnored,
-    /// A read shows a row although a higher ballot was promised.
+    /// A read returns a row although a higher ballot was promised.
     ShownUnderPromise,
-    /// A start forgets all promises.
+    /// A restart forgets all Paxos promises.
     PromiseInMemory,
-    /// A row that is written again changes the version that clients see.
+    /// A Paxos round that writes a value again changes the version that clients see.
     FirstLost,
-    /// A plain write that has met a promise is written again although it is in effect.
+    /// A plain write that was preempted by a promise is written again although it has already taken effect.
     BaseIgnored,
-    /// A conditional write that was overtaken is judged again although it may have taken effect.
+    /// The condition of a preempted conditional write is evaluated again although the write may have taken effect.
     OvertakenAgain,
-    /// A condition is called false by a row that no majority holds.
+    /// A condition is reported as false on the basis of a row that no majority holds.
     FalseUnheld,
-    /// A node alone judges a condition while earlier writes are still on their way into its log.
+    /// A node without a cluster evaluates a condition while earlier writes are still on their way into its WAL.
     LogNotDrained,
-    /// Watchers are sent the row that came last, not the one that the key holds.
+    /// Watchers are sent the row that arrived last instead of the key's current row.
     LateRowShown,
-    /// A stream that goes on leaves out the first change after its bookmark.
+    /// A resumed watch omits the first change after its resume token.
     ResumedLate,
-    /// A stream drops the changes of one shard.
+    /// A watch drops the changes of one shard.
     ShardUnwatched,
-    /// A row that has ended is dropped without a tombstone: an older value comes back.
+    /// An expired row is dropped without leaving a tombstone, so an older value reappears.
     EndedDropped,
-    /// Requests that were planned in an earlier epoch are served for ever.
+    /// The epoch fence is never raised, so requests that were routed by an older epoch are served indefinitely.
     DoorOpen,
-    /// A leaver begins to hand over while it still takes writes that only the old list gets.
+    /// A replica that gives up a slice starts streaming it before the fence, while it still accepts writes that only
+    /// the old configuration receives.
     PassBeforeDoor,
-    /// While rows move, a write counts in the old list alone; a read does; what a read shows is held there alone.
+    /// In a joint epoch, a write needs a quorum of the old configuration only.
     OneListWrites,
+    /// In a joint epoch, a read needs a quorum of the old configuration only.
     OneListReads,
+    /// In a joint epoch, the row that a read returns needs to be held by replicas of the old configuration only.
     OneListHolds,
-    /// A quorum is counted among the replicas of both lists together.
+    /// In a joint epoch, one quorum is counted over the union of both configurations.
     UnionQuorum,
-    /// A comer is filled by some replica, not by the one whose place it takes; a lost one's comer by only one.
+    /// A new replica is filled from an arbitrary replica instead of the one that it replaces.
     AnySource,
+    /// The successor of a lost replica is filled from only one of the remaining replicas.
     LostOneSource,
-    /// A member removes the rows that it has given up while it still answers for them.
+    /// A member cleans up the slices that it has given up while it still serves reads for them.
     EmptyAnswers,
-    /// A vote on the next epoch is not on the disk.
+    /// A vote on the next epoch is not persisted.
     VoteForgotten,
-    /// A start takes the list in the flags, whatever was decided since.
+    /// A restart uses the member list from the flags, ignoring later membership changes.
     FlagsWin,
-    /// A new member stamps versions with the number of another.
+    /// A new member assigns versions with the node number of another member.
     NumberReused,
-    /// A leaver hands over although it has promised more than it holds.
+    /// A replica that gives up a slice streams it although it still has open Paxos promises.
     PromisesLeft,
-    /// A member on an old copy of its directory serves, unless members have changed since it was made.
+    /// A member with a rolled-back data directory serves requests, unless the membership has changed since the
+    /// directory was copied.
     OldCopyServes,
 }
 
-/// Bugs that show on a single node.
+/// The bugs that can be observed on a single node.
 pub const BUGS: [Bug; 5] = [
     Bug::AckBeforeSync,
     Bug::GroupUnchecked,
@@ -121,7 +130,7 @@ pub const BUGS: [Bug; 5] = [
     Bug::FirstHitWins,
 ];
 
-/// Bugs that show only in a cluster: all but the last two come from the program that this one replaces.
+/// The bugs that can be observed only in a cluster. All but the last two existed in the program that kvstore replaces.
 pub const CLUSTER_BUGS: [Bug; 9] = [
     Bug::ReplicaStamps,
     Bug::HintStamped,
@@ -134,10 +143,10 @@ pub const CLUSTER_BUGS: [Bug; 9] = [
     Bug::OldCopyOverlooked,
 ];
 
-/// Bugs in keeping track of what a member that was away must still be sent.
+/// The bugs in tracking the dirty slices of a member that was unavailable.
 pub const HANDOFF_BUGS: [Bug; 2] = [Bug::MarkOverlooked, Bug::MarkClearedEarly];
 
-/// Bugs that show where clients write under conditions.
+/// The bugs that can be observed when clients use conditional writes.
 pub const ORDER_BUGS: [Bug; 8] = [
     Bug::StampedUnasked,
     Bug::PromiseIgnored,
@@ -149,20 +158,21 @@ pub const ORDER_BUGS: [Bug; 8] = [
     Bug::LogNotDrained,
 ];
 
-/// Bugs that only watchers see.
+/// The bugs that only watchers can observe.
 pub const WATCH_BUGS: [Bug; 3] = [Bug::LateRowShown, Bug::ResumedLate, Bug::ShardUnwatched];
 
-/// Bugs that show on a disk that fills up.
+/// The bugs that can be observed when a disk fills up.
 pub const ROOM_BUGS: [Bug; 1] = [Bug::ReserveSpent];
 
-/// Deliberate mistakes in the purging of tombstones. They are not in [`Bug`], whose variants are released.
+/// Injectable bugs in the purging of tombstones. They are not part of [`Bug`], because its list of variants is
+/// released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PurgeBug {
     /// A tombstone is purged after `GC_GRACE`, whether or not all replicas have it.
     ByAgeAlone,
     /// An anti-entropy pass counts although it has skipped rows that could not be read.
     PartialPassCounts,
-    /// A directory serves although a peer has purged tombstones that it lacks.
+    /// A node serves requests although a peer has purged tombstones that the node lacks.
     OutdatedServes,
 }
 
@@ -171,23 +181,23 @@ thread_local! {
     static PLANTED_PURGE_BUG: Cell<Option<PurgeBug>> = const { Cell::new(None) };
 }
 
-/// As [`plant`], for a [`PurgeBug`].
+/// Like [`plant`], but for a [`PurgeBug`].
 #[cfg(test)]
 pub(crate) fn plant_purge_bug(bug: Option<PurgeBug>) {
     PLANTED_PURGE_BUG.set(bug);
 }
 
-/// As [`is`], for a [`PurgeBug`].
+/// Like [`is`], but for a [`PurgeBug`].
 pub(crate) fn is_purge_bug(bug: PurgeBug) -> bool {
     cfg!(test) && PLANTED_PURGE_BUG.get() == Some(bug)
 }
 
-/// Switches one bug on for this thread, or all of them off. Without effect in a release build.
+/// Switches one bug on for this thread, or all bugs off with `None`. It has no effect in a release build.
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether the calling code should make this mistake.
+/// Returns true if `bug` is switched on for this thread, in which case the caller must exhibit it.
 #[must_use]
 pub fn is(bug: Bug) -> bool {
     cfg!(debug_assertions) && PLANTED.get() == Some(bug)

@@ -1,4 +1,4 @@
-//! Asks the processor for memory before it is needed, so that it waits for many cache lines at once.
+//! CPU cache prefetching. Requesting memory before it is needed lets the processor wait for many cache lines at once.
 
 #![cfg_attr(
     target_arch = "x86_64",
@@ -7,7 +7,7 @@
 
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Prefetches the beginning of `bytes`, `most` of them. Does nothing except on x86-64.
+/// Prefetches at most the first `most` bytes of `bytes`. Does nothing except on x86-64.
 #[inline]
 pub(crate) fn prefetch(bytes: &[u8], most: usize) {
     for at in (0..bytes.len().min(most)).step_by(CACHE_LINE_BYTES) {
@@ -19,7 +19,7 @@ pub(crate) fn prefetch(bytes: &[u8], most: usize) {
 #[inline]
 fn line(byte: &u8) {
     use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-    // SAFETY: a prefetch only hints, whatever the address, and every x86-64 has the instruction.
+    // SAFETY: a prefetch is only a hint and is valid for any address, and every x86-64 processor has the instruction.
     unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(byte).cast()) };
 }
 

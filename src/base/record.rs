@@ -1,26 +1,27 @@
-//! One version of one key: the unit that is stored, sent and compared.
+//! Entries and rows: one version of one key, which is the unit that is stored, sent and compared.
 
 use std::cmp::Ordering;
 
 use super::version::Version;
 
-/// One version of a key, borrowed from wherever its bytes are (arena, block, request).
+/// A version with its value or tombstone. The value is borrowed from an arena, a block or a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     pub version: Version,
     pub state: State<'a>,
 }
 
-/// A value, or a typed tombstone. No value is special: deletion is never a magic string.
+/// A value or a tombstone. A deletion has its own variant, so no value has a special meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State<'a> {
     /// The key is deleted as of this version.
     Deleted,
-    /// `text` says that the bytes are valid UTF-8, checked once on arrival so that reads need not.
+    /// A value. `text` is true if the bytes are valid UTF-8, which is checked once on arrival so that reads need not
+    /// check it.
     Live { value: &'a [u8], text: bool },
 }
 
-/// A key and one version of it, borrowed; tombstones are rows too.
+/// A borrowed key with one entry. A tombstone is a row too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
     pub key: &'a [u8],
@@ -37,8 +38,9 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Which of two versions of one key wins: the larger version; on a tie (which honest clocks never
-    /// produce) a tombstone over a value, then the greater bytes, so that every replica decides alike.
+    /// Orders two entries of one key for last-write-wins: the greater entry wins. The higher version is greater. On a
+    /// tie, which correct clocks never produce, a tombstone beats a value and then the greater bytes win, so that all
+    /// replicas reach the same result.
     #[must_use]
     pub fn order(&self, other: &Entry<'_>) -> Ordering {
         self.version
@@ -51,7 +53,7 @@ impl<'a> Entry<'a> {
             })
     }
 
-    /// A copy that owns its bytes.
+    /// Returns a copy that owns its bytes.
     #[must_use]
     pub fn to_owned(&self) -> OwnedEntry {
         OwnedEntry {
@@ -74,14 +76,14 @@ pub struct OwnedEntry {
     pub state: OwnedState,
 }
 
-/// The owning twin of [`Row`], for batches and for messages between cores.
+/// A [`Row`] that owns its bytes, for batches and for messages between cores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRow {
     pub key: Box<[u8]>,
     pub entry: OwnedEntry,
 }
 
-/// The owning twin of [`State`].
+/// A [`State`] that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnedState {
     Deleted,
@@ -89,7 +91,7 @@ pub enum OwnedState {
 }
 
 impl State<'_> {
-    /// A value that is text.
+    /// Returns the state for a UTF-8 value.
     #[must_use]
     pub fn text(value: &str) -> State<'_> {
         State::Live {
@@ -100,7 +102,7 @@ impl State<'_> {
 }
 
 impl OwnedRow {
-    /// A copy that owns its bytes.
+    /// Copies a borrowed row.
     #[must_use]
     pub fn of(row: &Row<'_>) -> OwnedRow {
         OwnedRow {
@@ -109,7 +111,7 @@ impl OwnedRow {
         }
     }
 
-    /// The borrowed view.
+    /// Borrows this row.
     #[must_use]
     pub fn as_row(&self) -> Row<'_> {
         Row {
@@ -120,7 +122,7 @@ impl OwnedRow {
 }
 
 impl OwnedEntry {
-    /// The borrowed view.
+    /// Borrows this entry.
     #[must_use]
     pub fn as_entry(&self) -> Entry<'_> {
         Entry {

@@ -1,22 +1,24 @@
-//! Pure. Rows end to end in one buffer: the form in which a scan's page travels between tasks, cores and nodes.
+//! Pure. A list of rows that is packed into one buffer. Scan pages are passed in this form between tasks, cores and
+//! nodes.
 //!
 //! ```text
-//! bytes  = key value | key value | ..
-//! places = per row: where it starts, two lengths, version, kind
+//! bytes = key value | key value | ..
+//! index = for each row: its offset, the two lengths, its version and its kind
 //! ```
 //!
-//! A page of a hundred rows is two allocations, not two hundred, and dropping it is two frees.
+//! A page of a hundred rows thus takes two allocations instead of two hundred.
 
 use super::record::{Entry, Row, State};
 use super::version::Version;
 
-/// A list of rows that owns its bytes. It imposes no order: that is up to the code that fills it.
+/// A list of rows that owns its bytes. It keeps the rows in the order in which they were added, and does not sort them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
     bytes: Vec<u8>,
     places: Vec<Place>,
 }
 
+/// The location of one row in the buffer, with its version and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     start: usize,
@@ -33,13 +35,13 @@ enum Kind {
 }
 
 impl Rows {
-    /// Reserves room for `rows` more rows whose keys and values have `bytes` bytes in all.
+    /// Reserves capacity for `rows` more rows whose keys and values have `bytes` bytes in total.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
         self.places.reserve(rows);
         self.bytes.reserve(bytes);
     }
 
-    /// Frees reserved memory that was not used, if that is most of it.
+    /// Frees the unused capacity if less than half of the capacity for rows is in use.
     pub fn trim(&mut self) {
         if self.places.len() < self.places.capacity() / 2 {
             self.places.shrink_to_fit();
@@ -47,13 +49,13 @@ impl Rows {
         }
     }
 
-    /// Bytes of memory allocated, used or not.
+    /// Returns the bytes of memory that are allocated, including unused capacity.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + self.places.capacity() * size_of::<Place>()
     }
 
-    /// Copies a row to the end.
+    /// Appends a copy of `row`.
     #[inline]
     pub fn push(&mut self, row: Row<'_>) {
         let (kind, value) = match row.entry.state {
@@ -79,7 +81,7 @@ impl Rows {
         Some(place.version)
     }
 
-    /// Row number `at`, from 0.
+    /// Returns the row at index `at`.
     #[must_use]
     #[inline]
     pub fn get(&self, at: usize) -> Option<Row<'_>> {
@@ -101,13 +103,13 @@ impl Rows {
         self.places.is_empty()
     }
 
-    /// Length of all keys and values.
+    /// Returns the total length of all keys and values.
     #[must_use]
     pub fn byte_len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// First row to last.
+    /// Iterates over the rows from first to last.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_>> + ExactSizeIterator {
         self.places.iter().map(|place| self.show(place))
     }

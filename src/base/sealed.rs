@@ -1,49 +1,49 @@
-//! Pure. A line of text with its checksum: how the small files of a data directory are written.
+//! Pure. The format of the small files in a data directory: one line of JSON, followed by its checksum.
 //!
 //! ```text
 //! {"format":1,...}\n
 //! crc32:1a2b3c4d\n          of the first line, its line break included
 //! ```
 //!
-//! People can read it, and a flipped bit or a file cut short is noticed. The line is a JSON object with the number of
-//! its format; its other fields are up to the caller.
+//! The file is human-readable, and a flipped bit or a truncation is detected. The line is a JSON object whose `format`
+//! field is the format version. The caller defines the other fields.
 
 use std::fmt;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The newest format of `NODE`: that of a directory which must have an `EPOCH`.
+/// The newest format version of the `NODE` file. It marks a directory that must also have an `EPOCH` file.
 pub(crate) const NODE_FORMAT: u32 = 2;
 
-/// Why such a file cannot be used.
+/// The reason why a checksummed file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bad {
-    /// The bytes, or what the line says, make no sense.
+    /// The file is corrupt, or its content is invalid.
     Damaged(String),
-    /// A later program wrote it.
+    /// A later version of the program wrote the file in `format`, and this one reads only formats up to `known`.
     Newer { format: u32, known: u32 },
 }
 
-/// The field that the line has in every format.
+/// The one field that the JSON object has in every format version.
 #[derive(Deserialize)]
 struct Format {
     format: u32,
 }
 
-/// Returns the file that holds `line`, which must have a `format` field.
+/// Returns the file content for `line`, which must serialize to an object with a `format` field.
 ///
 /// # Panics
 /// If `line` cannot be written as JSON.
 #[must_use]
 pub fn encode<T: Serialize>(line: &T) -> Vec<u8> {
-    seal(&serde_json::to_string(line).expect("plain words and numbers are JSON"))
+    seal(&serde_json::to_string(line).expect("strings and numbers serialize to JSON"))
 }
 
-/// Reads a file of a format up to `known`.
+/// Verifies and parses a file whose format version is at most `known`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], known: u32) -> Result<T, Bad> {
     let line = unseal(bytes).map_err(Bad::damaged)?;
-    // `format` first: a later format may name the other fields differently.
+    // `format` is parsed first, because a later format may name the other fields differently.
     let Format { format } = serde_json::from_str(line).map_err(Bad::damaged)?;
     if format > known {
         return Err(Bad::Newer { format, known });
@@ -69,14 +69,14 @@ impl fmt::Display for Bad {
     }
 }
 
-/// Returns the file that holds `line`, which must not contain a line break.
+/// Returns `line` followed by its checksum line. `line` must not contain a line break.
 fn seal(line: &str) -> Vec<u8> {
     debug_assert!(!line.contains('\n'), "one line");
     let crc = crc32fast::hash(format!("{line}\n").as_bytes());
     format!("{line}\ncrc32:{crc:08x}\n").into_bytes()
 }
 
-/// The line of such a file; the error says what is wrong with the bytes.
+/// Verifies the checksum and returns the JSON line. The error says what is wrong with the bytes.
 fn unseal(bytes: &[u8]) -> Result<&str, &'static str> {
     let text = std::str::from_utf8(bytes).map_err(|_| "not UTF-8")?;
     let (line, _) = text.split_once('\n').ok_or("cut short")?;

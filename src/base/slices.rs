@@ -1,22 +1,23 @@
-//! Pure. Slices of the ring: the unit in which ownership, repair and damage are tracked.
+//! Pure. Slices: the 4,096 equal token ranges of the consistent-hash ring. They are the unit in which ownership, repair
+//! and data loss are tracked.
 //!
 //! ```text
-//! token (64 bits) = | slice: 12 | rest |          4096 slices, whatever the number of virtual nodes
-//! Slices          = one bit per slice, 512 bytes  what a bounded set of slices costs, for ever
+//! token (64 bits) = | slice: 12 | rest |          4096 slices, independent of the number of virtual nodes
+//! Slices          = one bit per slice, 512 bytes  a set of slices never grows beyond this size
 //! ```
 
 /// The number of slices of the ring.
 pub const SLICES: usize = 1 << SLICE_BITS;
 const SLICE_BITS: u32 = 12;
-/// Length of a [`Slices`] as bytes.
+/// The length of a serialized [`Slices`].
 pub const SLICES_BYTES: usize = SLICES / 8;
 
-/// One slice, below [`SLICES`] by construction.
+/// The number of one token range. It is always below [`SLICES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slice(u16);
 
 impl Slice {
-    /// The slice a token lies in.
+    /// Returns the slice that contains `token`.
     #[must_use]
     pub fn of(token: u64) -> Slice {
         Slice((token >> (64 - SLICE_BITS)) as u16)
@@ -33,7 +34,7 @@ impl Slice {
         u64::from(self.0) << (64 - SLICE_BITS)
     }
 
-    /// As an index into tables with one entry per slice.
+    /// Returns the index of this slice in tables with one entry per slice.
     #[must_use]
     pub fn index(self) -> usize {
         usize::from(self.0)
@@ -92,19 +93,19 @@ impl Slices {
         }
     }
 
-    /// Whether the two have a slice in common.
+    /// Returns true if the two sets have a slice in common.
     #[must_use]
     pub fn meets(&self, other: &Slices) -> bool {
         let mut words = self.0.iter().zip(other.0);
         words.any(|(mine, theirs)| mine & theirs != 0)
     }
 
-    /// Members of the set, in ring order.
+    /// Iterates over the slices of the set in ring order.
     pub fn iter(&self) -> impl Iterator<Item = Slice> {
         Slice::all().filter(|slice| self.contains(*slice))
     }
 
-    /// Little-endian words, slice 0 in the lowest bit of the first.
+    /// Serializes the set as little-endian words, with slice 0 in the lowest bit of the first word.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SLICES_BYTES] {
         let mut bytes = [0; SLICES_BYTES];
@@ -131,7 +132,7 @@ impl Default for Slices {
     }
 }
 
-/// In JSON: its bytes in hex, or an empty text for none.
+/// The JSON form is the serialized bytes in hex, or the empty string for the empty set.
 impl serde::Serialize for Slices {
     fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let bytes = self.to_bytes().into_iter().filter(|_| !self.is_empty());
@@ -147,7 +148,7 @@ impl<'de> serde::Deserialize<'de> for Slices {
         match bytes.and_then(|bytes| bytes.try_into().ok()) {
             _ if text.is_empty() => Ok(Slices::NONE),
             Some(bytes) if text.len() == 2 * SLICES_BYTES => Ok(Slices::from_bytes(&bytes)),
-            _ => Err(serde::de::Error::custom("no set of slices")),
+            _ => Err(serde::de::Error::custom("invalid set of slices")),
         }
     }
 }

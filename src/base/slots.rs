@@ -1,15 +1,17 @@
-//! Things found again by a ticket that may safely arrive too late: work that waits for an answer, sockets.
+//! A generational slab. It holds entries such as sockets or requests that await a reply, and identifies each by a
+//! ticket that is safe to use after the entry has been removed.
 //!
 //! ```text
 //! ticket: u64 = | generation 32 | index 32 |
 //! ```
 //!
-//! A ticket travels to the log, to another core or to the kernel and back. The generation of an entry grows each time
-//! it is freed, so a ticket that outlived its entry finds nothing instead of somebody else's work.
+//! A ticket is sent to the WAL, to another core or to the kernel, and comes back later. The generation of an entry is
+//! incremented each time the entry is freed, so a stale ticket finds nothing instead of an unrelated new value.
 
-/// Entries of type `T`, each named by the ticket that [`Slots::insert`] gave out.
+/// A collection of values of type `T`, each identified by the ticket that [`Slots::insert`] returned.
 pub(crate) struct Slots<T> {
     entries: Vec<Entry<T>>,
+    /// The indexes of the entries that can be reused.
     free: Vec<u32>,
 }
 
@@ -18,6 +20,7 @@ struct Entry<T> {
     value: Option<T>,
 }
 
+/// Splits a ticket into its generation and its index.
 fn split(ticket: u64) -> (u32, usize) {
     ((ticket >> 32) as u32, (ticket & 0xffff_ffff) as usize)
 }
@@ -40,7 +43,7 @@ impl<T> Slots<T> {
         ticket
     }
 
-    /// Reserves a place as if its value had been lent: [`Slots::give_back`] puts the value in.
+    /// Reserves an entry without a value, and returns its ticket. [`Slots::give_back`] stores the value later.
     pub(crate) fn reserve(&mut self) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.entries.push(Entry {
@@ -69,7 +72,7 @@ impl<T> Slots<T> {
             .flatten()
     }
 
-    /// The tickets of the entries for which `which` holds.
+    /// Returns the tickets of the entries for which `which` returns true.
     pub(crate) fn tickets(&self, which: impl Fn(&T) -> bool) -> Vec<u64> {
         let entries = (0..)
             .zip(&self.entries)
@@ -90,7 +93,7 @@ impl<T> Slots<T> {
         }
     }
 
-    /// Takes the value out and keeps its place, until [`Slots::give_back`] or [`Slots::free`].
+    /// Takes the value out, and keeps its entry reserved until [`Slots::give_back`] or [`Slots::free`] is called.
     pub(crate) fn lend(&mut self, ticket: u64) -> Option<T> {
         let (generation, index) = split(ticket);
         let entry = self.entries.get_mut(index)?;
@@ -100,30 +103,30 @@ impl<T> Slots<T> {
         entry.value.take()
     }
 
-    /// Puts a lent value back in its place.
+    /// Stores a value in an entry that [`Slots::lend`] or [`Slots::reserve`] has left reserved.
     pub(crate) fn give_back(&mut self, ticket: u64, value: T) {
         let (generation, index) = split(ticket);
         let entry = &mut self.entries[index];
         assert!(
             entry.generation == generation && entry.value.is_none(),
-            "the place was kept"
+            "the entry is reserved"
         );
         entry.value = Some(value);
     }
 
-    /// Frees the place of a lent value.
+    /// Frees an entry that [`Slots::lend`] or [`Slots::reserve`] has left reserved.
     pub(crate) fn free(&mut self, ticket: u64) {
         let (generation, index) = split(ticket);
         let entry = &mut self.entries[index];
         assert!(
             entry.generation == generation && entry.value.is_none(),
-            "the place was kept"
+            "the entry is reserved"
         );
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(index as u32);
     }
 
-    /// Frees the entry; the ticket and its copies are stale from now on.
+    /// Removes and returns the value, and frees its entry. The ticket is stale from then on.
     pub(crate) fn remove(&mut self, ticket: u64) -> Option<T> {
         let (generation, index) = split(ticket);
         let entry = self.entries.get_mut(index)?;
@@ -161,7 +164,7 @@ mod tests {
         let first = slots.insert('a');
         assert_eq!(slots.remove(first), Some('a'));
         let second = slots.insert('b');
-        assert_eq!(first & 0xffff_ffff, second & 0xffff_ffff, "place reused");
+        assert_eq!(first & 0xffff_ffff, second & 0xffff_ffff, "index reused");
         assert_eq!(slots.get_mut(first), None);
         assert_eq!(slots.remove(first), None);
         assert_eq!(slots.get_mut(second), Some(&mut 'b'));

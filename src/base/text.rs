@@ -1,18 +1,19 @@
-//! Pure. The text of a file as people's editors save it: UTF-8 or UTF-16, with a byte-order mark or without, and with
-//! the line ends of any system.
+//! Pure. Decodes text files in the forms that editors save: UTF-8 or UTF-16, with or without a byte-order mark, and
+//! with the line endings of any system.
 
 use std::borrow::Cow;
 
-/// What a file says.
+/// The decoded content of a text file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Text {
-    /// Without byte-order mark; every line ends with `\n` alone.
+    /// The text, without a byte-order mark and with all line endings converted to `\n`.
     pub text: String,
-    /// Some bytes are no text, and stand as U+FFFD.
+    /// True if some bytes could not be decoded and were replaced with U+FFFD.
     pub is_damaged: bool,
 }
 
-/// Reads UTF-8 and UTF-16. The latter is known by its mark or, as settings begin with ASCII, by its first zero byte.
+/// Decodes UTF-8 or UTF-16. UTF-16 is recognised by its byte-order mark or, because settings files begin with ASCII, by
+/// a zero among the first two bytes.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Text {
     let text = match bytes {
@@ -22,7 +23,7 @@ pub fn decode(bytes: &[u8]) -> Text {
         [0, second, ..] if *second != 0 => utf_16(bytes, u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes),
     };
-    // A text may contain the character itself; it is damage where decoding has put it.
+    // Valid UTF-8 may contain U+FFFD itself, so the character alone does not prove a decoding error.
     let is_damaged = text.contains('\u{fffd}') && std::str::from_utf8(bytes).is_err();
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     Text {
@@ -34,7 +35,7 @@ pub fn decode(bytes: &[u8]) -> Text {
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Cow<'static, str> {
     let (pairs, odd) = bytes.as_chunks::<2>();
     let mut units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    // Half a character is none.
+    // A trailing odd byte is an incomplete code unit.
     units.extend(odd.iter().map(|_| 0xfffd));
     String::from_utf16_lossy(&units).into()
 }

@@ -1,15 +1,15 @@
-//! Monotonic time as a plain value, so that pure code can speak of time without owning a clock.
+//! Monotonic time as a plain value, so that pure code can work with time without reading a clock.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A duration in nanoseconds, at most [`u64::MAX`].
+/// Converts a duration to nanoseconds, saturating at [`u64::MAX`].
 #[must_use]
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A duration in milliseconds, at most [`u64::MAX`].
+/// Converts a duration to milliseconds, saturating at [`u64::MAX`].
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -19,19 +19,19 @@ pub(crate) fn show_time(wall_ms: u64) -> String {
     format!("{:.0}", timestamp(wall_ms))
 }
 
-/// Converts milliseconds since 1970. A time beyond the year 9999 becomes 1970.
+/// Converts milliseconds since 1970 to a timestamp. A time beyond the year 9999 becomes 1970.
 pub(crate) fn timestamp(wall_ms: u64) -> jiff::Timestamp {
     let ms = i64::try_from(wall_ms).ok();
     let time = ms.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.unwrap_or_default()
 }
 
-/// Nanoseconds since the process (or the simulated world) started. Never goes back.
+/// A monotonic time, in nanoseconds since the start of the process or of the simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// The later-minus-earlier distance; zero when `earlier` is in fact later.
+    /// Returns the time that has passed since `earlier`, or zero if `earlier` is in fact later.
     #[must_use]
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -40,7 +40,7 @@ impl Instant {
 
 impl Add<Duration> for Instant {
     type Output = Instant;
-    /// Saturates: 584 years of nanoseconds stand for "never".
+    /// Saturates at about 584 years, which stands for "never".
     fn add(self, rest: Duration) -> Instant {
         Instant(self.0.saturating_add(nanos(rest)))
     }

@@ -1,23 +1,24 @@
-//! Pure. Durations and sizes as people type and read them.
+//! Pure. Parses and formats durations and sizes.
 //!
-//! Durations follow Go (`5ms`, `1m30s`, `1.5s`), because the original's settings do. Sizes are bytes, or a
-//! number with K, M, G, KB, MB, GB, KiB, MiB, GiB. All of them count in 1024s: the original calls 67108864
-//! bytes "64 MB", and one file must not mean two things by it.
+//! Durations use Go's syntax (`5ms`, `1m30s`, `1.5s`), because the settings of the original Go program do. A size is a
+//! number of bytes, or a number with a unit such as K, M, G, KB, MB, GB, KiB, MiB or GiB. All units are powers of 1024,
+//! because the original program calls 67108864 bytes "64 MB", and a settings file must mean the same to both.
 
 use std::time::Duration;
 
 const DURATION_UNITS: [(&str, u128); 8] = [
     ("ns", 1),
     ("us", 1_000),
-    ("µs", 1_000), // U+00B5, what a keyboard makes
-    ("μs", 1_000), // U+03BC, what Unicode normalisation makes of it
+    ("µs", 1_000), // U+00B5, which keyboards produce
+    ("μs", 1_000), // U+03BC, the result of Unicode normalisation
     ("ms", 1_000_000),
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
 ];
 
-/// Parses one or more `<decimal><unit>` in a row, or a bare `0`. `None`: not a duration (negative ones included).
+/// Parses a sequence of `<decimal><unit>` terms, or a bare `0`. Returns `None` for anything else, including negative
+/// durations.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     if text == "0" {
@@ -44,14 +45,14 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(u64::try_from(total).ok()?))
 }
 
-/// The same for command lines, where a bare number is seconds, as in `hey`.
+/// Like [`parse_duration`], but a bare number counts as seconds, as on the command line of `hey`.
 #[must_use]
 pub fn parse_seconds(text: &str) -> Option<Duration> {
     let seconds = || text.parse().ok().map(Duration::from_secs);
     parse_duration(text).or_else(seconds)
 }
 
-/// `number` ("1", "1.5", ".5") times `scale`, cut to whole units.
+/// Multiplies a decimal `number` ("1", "1.5", ".5") by `scale`, and truncates the result to an integer.
 fn decimal_times(number: &str, scale: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
@@ -69,8 +70,8 @@ fn decimal_times(number: &str, scale: u128) -> Option<u128> {
     Some(total)
 }
 
-/// Go's way of writing a duration, rounded to three significant digits below a minute: `123µs`, `1.5ms`,
-/// `2.3s`, `1m30s`.
+/// Formats a duration as Go does, rounded to three significant digits below a minute: `123µs`, `1.5ms`, `2.3s`,
+/// `1m30s`.
 #[must_use]
 pub fn show_duration(duration: Duration) -> String {
     let mut nanos = duration.as_nanos();
@@ -99,7 +100,7 @@ pub fn show_duration(duration: Duration) -> String {
     }
 }
 
-/// `nanos / unit` with its fraction, trailing zeros cut.
+/// Formats `nanos / unit` as a decimal without trailing zeros, followed by `name`.
 fn decimal(nanos: u128, unit: u128, name: &str) -> String {
     let digits = unit.ilog10() as usize;
     let fraction = format!("{:0digits$}", nanos % unit);
@@ -109,7 +110,7 @@ fn decimal(nanos: u128, unit: u128, name: &str) -> String {
     }
 }
 
-/// Parses a size. `None`: not a size, or more than 2^64 bytes.
+/// Parses a size in bytes. Returns `None` if the text is not a size, or if the size does not fit into 64 bits.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
     let digits = text
@@ -127,7 +128,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// The original's way of writing a size: the largest unit that divides it exactly, up to `MB` (`64 MB`).
+/// Formats a size as the original Go program does, in the largest unit up to `MB` that divides it exactly (`64 MB`).
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     if bytes > 0 && bytes.is_multiple_of(1 << 20) {
@@ -139,7 +140,7 @@ pub fn show_size(bytes: u64) -> String {
     }
 }
 
-/// A size for people, rounded: `13.8 GB`. The units are those of [`parse_size`].
+/// Formats a size for people, rounded to one decimal (`13.8 GB`). The units are those of [`parse_size`].
 #[must_use]
 pub fn show_bytes(bytes: u64) -> String {
     match (bytes.max(1).ilog2() / 10).min(4) as usize {

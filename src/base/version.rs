@@ -1,72 +1,75 @@
-//! Versions: the total order that decides which of two writes to a key wins.
+//! Versions and the hybrid logical clock (HLC) that assigns them. Versions are totally ordered, and decide which of two
+//! writes to a key wins (last-write-wins).
 //!
-//! A version is stamped once, by the core that coordinates the write, and travels with the record for ever:
-//! to the WAL, to SSTables, to replicas. The larger version wins everywhere; only a round of
-//! `cluster::decide` writes a value again under another one.
+//! A version is assigned once, by the core that coordinates the write, and stays with the row in the WAL, in SSTables
+//! and on all replicas. The higher version wins everywhere. Only a Paxos round (`cluster::decide`) writes an existing
+//! value again under a new version.
 //!
 //! ```text
 //!  hlc: u64                                   origin: u32
-//! | wall clock, ms since 1970: 48 | counter 16 | fields 1 | chance 11 | node 8 | core 12 |
+//! | wall clock, ms since 1970: 48 | counter 16 | metadata 1 | random 11 | node 8 | core 12 |
 //! ```
 //!
-//! `fields` says that the value begins with fields (`base::fields`). `chance` is zero unless the version was stamped
-//! beyond its clock ([`Clock::stamp_beyond`]).
+//! The metadata bit is set if the stored value begins with row metadata (`base::fields`). The random bits are zero
+//! unless the version was assigned ahead of the clock by [`Clock::stamp_beyond`].
 //!
-//! Hybrid logical clock after Kulkarni et al., "Logical Physical Clocks" (2014): it never goes back even when
-//! the wall clock does, and it stays within the skew of the wall clocks involved.
+//! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
+//! does, and it stays within the skew of the wall clocks involved.
 
 use std::fmt;
 
 use super::limits::{CLOCK_SKEW_MAX, MEMBERS_MAX};
 
-/// Stamp of one write. Ordered by `hlc`, then by `origin`; two writes never share one.
+/// The version of one write. Versions are ordered by `hlc` and then by `origin`, and two writes never share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// Wall milliseconds in the upper 48 bits, a counter in the lower 16.
+    /// The HLC timestamp: wall-clock milliseconds in the upper 48 bits, and a counter in the lower 16.
     pub hlc: u64,
-    /// Node and core which stamped it.
+    /// The node and the core that assigned the version, with the metadata bit and the random bits above them.
     pub origin: u32,
 }
 
-/// The last millisecond a wall clock can show: Linux counts nanoseconds in 63 bits, up to the year 2262.
+/// The latest wall-clock time, in milliseconds. Linux counts nanoseconds in 63 bits, which ends in the year 2262.
 pub const WALL_MS_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
-// Thousands of years of stamps are left above the greatest version that is accepted.
+// Thousands of years of timestamps remain above the highest version that is accepted.
 const _: () = assert!(WALL_MS_MAX < (u64::MAX >> COUNTER_BITS) / 4);
 
-/// Bits of the core in an origin.
+/// The number of bits of an origin that identify the core.
 pub const ORIGIN_CORE_BITS: u32 = 12;
-/// Bits of the counter below the milliseconds.
+/// The number of counter bits below the milliseconds of an HLC timestamp.
 const COUNTER_BITS: u32 = 16;
-/// Bits of node and core together.
+/// The number of bits of an origin that identify the node and the core together.
 const ORIGIN_PLACE_BITS: u32 = 20;
+/// The bit of an origin that is set if the stored value begins with row metadata.
 const ORIGIN_FIELDS: u32 = 1 << 31;
 const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_PLACE_BITS);
 
 impl Version {
-    /// Smaller than any stamp a clock gives out.
+    /// A version that is lower than any that a clock assigns.
     pub const ZERO: Version = Version { hlc: 0, origin: 0 };
 
-    /// Wall clock part, milliseconds since 1970.
+    /// Returns the wall-clock part, in milliseconds since 1970.
     #[must_use]
     pub fn wall_ms(self) -> u64 {
         self.hlc >> COUNTER_BITS
     }
 
-    /// Whether a clock can have stamped this version. One that no later stamp can exceed would keep its key for ever.
+    /// Returns true if a clock can have assigned this version. A version too high for any later one to exceed would
+    /// make its key impossible to overwrite.
     #[must_use]
     pub fn is_possible(self) -> bool {
         self.wall_ms() <= WALL_MS_MAX
     }
 
-    /// Whether the value of this version begins with fields.
+    /// Returns true if the value stored under this version begins with row metadata.
     #[must_use]
     #[inline]
     pub fn has_fields(self) -> bool {
         self.origin & ORIGIN_FIELDS != 0
     }
 
-    /// The same stamp, for a value with or without fields.
+    /// Returns the same version with the metadata bit set or cleared.
     #[must_use]
     pub fn with_fields(self, fields: bool) -> Version {
         let origin = self.origin & !ORIGIN_FIELDS | if fields { ORIGIN_FIELDS } else { 0 };
@@ -84,7 +87,7 @@ impl Version {
 }
 
 impl Version {
-    /// Reads what `Display` writes.
+    /// Parses the form that `Display` writes.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Version> {
         let text = std::str::from_utf8(text).ok()?;
@@ -108,9 +111,10 @@ impl fmt::Display for Version {
     }
 }
 
-/// Gives out versions, strictly increasing. One per core; no other core ever touches it.
+/// A hybrid logical clock, which assigns strictly increasing versions. Each core has its own, and never shares it.
 #[derive(Debug)]
 pub struct Clock {
+    /// The highest HLC timestamp that the clock has assigned or observed.
     last: u64,
     origin: u32,
 }
@@ -122,12 +126,13 @@ impl Clock {
         Clock { last: 0, origin }
     }
 
-    /// For a member that has been given another number.
+    /// Changes the origin of later versions, after this member has been given another node number.
     pub fn set_origin(&mut self, origin: u32) {
         self.origin = origin;
     }
 
-    /// The next version: the wall clock where it has advanced, else one more than the last stamp.
+    /// Returns the next version. Its timestamp is the wall clock if that has advanced, and otherwise the last timestamp
+    /// plus one.
     pub fn stamp(&mut self, wall_ms: u64) -> Version {
         self.last = (wall_ms << COUNTER_BITS).max(self.last + 1);
         Version {
@@ -136,8 +141,9 @@ impl Clock {
         }
     }
 
-    /// A version just above one that is too far ahead to be followed. The clock stays where it is and cannot remember
-    /// it, so 20 bits of `chance` keep two of them apart.
+    /// Returns a version just above `seen`, for the case that `seen` is too far ahead for the clock to advance to it.
+    /// The clock does not move and so cannot remember the result. Instead, 20 bits of `chance` make two such versions
+    /// differ.
     #[must_use]
     pub fn stamp_beyond(&self, seen: Version, chance: u64) -> Version {
         let in_origin = 1 + (chance >> 9) as u32 % ((ORIGIN_FIELDS >> ORIGIN_PLACE_BITS) - 1);
@@ -147,15 +153,15 @@ impl Clock {
         }
     }
 
-    /// Like [`Clock::observe`], for versions from other nodes: one too far ahead of the wall clock is ignored, or a
-    /// single runaway clock would take all the others along.
+    /// Like [`Clock::observe`], but for versions from other nodes. A version more than `CLOCK_SKEW_MAX` ahead of the
+    /// wall clock is ignored, because a single runaway clock would otherwise advance all the others.
     pub fn observe_within(&mut self, seen: Version, wall_ms: u64) {
         if seen.wall_ms() <= wall_ms + CLOCK_SKEW_MAX.as_millis() as u64 {
             self.observe(seen);
         }
     }
 
-    /// Returns a version that every later stamp exceeds.
+    /// Returns a version that is lower than every version that this clock assigns later.
     #[must_use]
     pub fn reached(&self) -> Version {
         Version {
@@ -164,7 +170,8 @@ impl Clock {
         }
     }
 
-    /// Makes every later stamp larger than `seen`: called for versions recovered from disk.
+    /// Advances the clock so that every later version is higher than `seen`. It is called for versions recovered from
+    /// disk.
     pub fn observe(&mut self, seen: Version) {
         self.last = self.last.max(seen.hlc);
     }
