@@ -1,15 +1,15 @@
-//! A new beginning for a shard that cannot be opened, where other replicas have its rows.
+//! Resets a shard that cannot be opened to an empty one, so that it can be rebuilt from the other replicas.
 //!
 //! ```text
 //!  shards/0003           a file is damaged       ─┐ exchange ┌─▶  shards/0003           nothing but a gap over all keys
 //!  shards/0003.damaged   the gap, and no rows yet ┘          └─▶  shards/0003.damaged   kept as it was
 //! ```
 //!
-//! The gap is in the manifest from the start, so no crash makes an empty shard pass for a whole one. It is filled and
-//! closed like any other (`mend`).
+//! The gap is in the new manifest from the start, so no crash can make the empty shard look complete. It is repaired
+//! and closed like any other gap.
 //!
-//! Nothing is given up for bytes that are wrong in another way each time, as with blocks of tables: [`Closed::sign`]
-//! tells. What it does not do: decide (`node/healing/renewal.rs`).
+//! As with the blocks of tables, data is not given up if it reads differently each time. [`Closed::sign`] lets the
+//! caller detect that. The decision to reset a shard is made in `node/healing/renewal.rs`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,11 +30,11 @@ use crate::rt::file::Mode;
 /// Bytes of a damaged file that are read at a time.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Why a shard is still closed.
+/// The reason why another attempt to open a shard has failed.
 #[derive(Debug)]
 pub struct Closed {
     pub why: String,
-    /// A sum of what was read of the damaged file; `None`: it could not be read, and its bytes may be fine.
+    /// A checksum of the corrupt file as it was read. `None` means an I/O error, so the file may be intact.
     pub sign: Option<u32>,
 }
 
@@ -59,13 +59,14 @@ impl Store {
     }
 }
 
-/// Puts an empty shard in the place of one that cannot be opened. Returns the folder in which the old one is kept, below
-/// the data directory. `lost`: a version that no row of it has exceeded.
+/// Replaces a shard that cannot be opened with an empty one. `lost` is an upper bound on the versions of its rows.
+/// Returns the directory in which the old shard is kept, relative to the data directory.
 pub async fn begin_anew(rt: &Rt, options: &Options, lost: Version) -> Result<PathBuf, OpenError> {
     let begun = exchange(rt, options, lost).await;
     begun.map_err(|error| OpenError::from(error.below(&options.dir)))
 }
 
+/// Prepares an empty shard in an unused directory, and exchanges that directory with the corrupt shard's.
 async fn exchange(rt: &Rt, options: &Options, lost: Version) -> Result<PathBuf, Unreadable> {
     let dir = options.dir.join(shard_dir(options.shard));
     let (aside, name) = free_folder(rt, options).await?;
@@ -79,7 +80,8 @@ async fn exchange(rt: &Rt, options: &Options, lost: Version) -> Result<PathBuf, 
     Ok(name)
 }
 
-/// The first folder for a damaged shard in which none is yet; also its name below the data directory.
+/// Returns the first directory for corrupt shards that does not hold one yet, as a full path and relative to the data
+/// directory.
 async fn free_folder(rt: &Rt, options: &Options) -> Result<(PathBuf, PathBuf), Unreadable> {
     for number in 1.. {
         let mut name = shard_dir(options.shard) + ASIDE_SUFFIX;
@@ -88,7 +90,8 @@ async fn free_folder(rt: &Rt, options: &Options) -> Result<(PathBuf, PathBuf), U
         }
         let folder = options.dir.join(&name);
         match rt.list(&folder).await {
-            // An attempt that was cut short has left no log.
+            // A directory with a WAL holds an old shard. An interrupted reset leaves no WAL, so its directory is
+            // reused.
             Ok(names) if names.iter().any(|name| name == "wal") => {}
             Ok(_) => return Ok((folder, name.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -100,7 +103,7 @@ async fn free_folder(rt: &Rt, options: &Options) -> Result<(PathBuf, PathBuf), U
     unreachable!("there are more numbers than folders")
 }
 
-/// Makes the folder of an empty shard that knows what it lacks.
+/// Creates the directory of an empty shard whose manifest has one gap over all keys.
 async fn prepare(rt: &Rt, dir: &Path, options: &Options, lost: Version) -> Result<(), Unreadable> {
     let failed = |error| Unreadable::io(dir)(error);
     let begun = async {
@@ -129,10 +132,10 @@ async fn prepare(rt: &Rt, dir: &Path, options: &Options, lost: Version) -> Resul
     })
 }
 
-/// A checksum of a file as the disk shows it now.
+/// Returns a checksum of the file's current content on disk.
 async fn sum_of(rt: &Rt, path: &Path) -> io::Result<u32> {
     let file = match rt.open(path, Mode::Read).await {
-        // Missing is a way of being damaged that does not change by itself.
+        // A missing file is corruption that does not change by itself, so it gets a fixed checksum.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         file => file?,
     };

@@ -1,8 +1,9 @@
-//! Background work of a shard: flush, compact, unlink. It runs in slices, flushes and compactions in separate lanes.
+//! Chooses and runs the background jobs of a shard: flushes, compactions and the unlinking of replaced tables. Jobs run
+//! in short time quanta, with flushes and compactions in separate lanes.
 //!
 //! A core runs at most one flush and one compaction at a time, for whichever of its shards needs it most. The lanes are
 //! separate because a compaction takes long, and writers wait for a flush. Running both at once is safe: the manifest
-//! takes edits one after the other, and each change to the set of tables is one step that starts from the latest set.
+//! serialises edits, and each change to the set of tables is one atomic step that starts from the latest set.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -33,22 +34,23 @@ use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::version::Version;
 use crate::rt::Rt;
 
-/// Most bytes of a data block with more than one entry. A cold read fetches a whole one.
+/// The maximum size of a data block with more than one entry. A read that misses the cache fetches a whole block.
 pub(super) const BLOCK_BYTES_MAX: usize = 4 << 10;
 
-/// Why a job did not finish. Except after `Manifest` and `Release` nothing changed and the job may be tried again.
+/// The reason why a background job did not finish. Except after `Manifest` and `Release`, nothing has changed and the
+/// job may be retried.
 #[derive(Debug)]
 pub(crate) enum JobError {
-    /// The disk is full or fails: try again later.
+    /// The disk is full or has failed. The job is retried later.
     Disk(io::Error),
-    /// The memtable is in its table, but WAL segments that are no longer needed could not be removed: the next flush
-    /// tries again.
+    /// The flush succeeded, but WAL segments that are no longer needed could not be removed. The next flush tries
+    /// again.
     Release(io::Error),
-    /// An input is damaged: try again later, other work goes on.
+    /// An input is corrupt. The job is retried later, and other work continues.
     Damaged(String),
-    /// The manifest could not be written: the shard must not go on.
+    /// The manifest could not be written, which is fatal for the shard.
     Manifest(String),
-    /// It found no room, and now there is more: try again at once.
+    /// The disk was full, and the reserve has been released. The job is retried at once.
     Again,
     /// The store is closing.
     Closing,
@@ -64,7 +66,7 @@ impl From<Unreadable> for JobError {
     }
 }
 
-/// Kinds of work that do not wait for each other.
+/// A sequence of background jobs on a core. Jobs in different lanes do not wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Flush,
@@ -82,7 +84,7 @@ impl Lane {
         }
     }
 
-    /// Longest pause after failures. A flush is retried soon, because writers may be waiting for it.
+    /// Returns the longest backoff after failures. A flush is retried soon, because writers may be waiting for it.
     pub(crate) fn rest_max(self) -> Duration {
         match self {
             Lane::Flush => Duration::from_secs(2),
@@ -91,33 +93,33 @@ impl Lane {
     }
 }
 
-/// The next thing to do.
+/// A background job.
 pub(crate) enum Work {
     Flush,
-    /// Remove the segments of the log up to this group.
+    /// Release the WAL segments up to this group.
     ReleaseLog(u64),
     Compact(Job),
-    /// Put right the table of this id.
+    /// Scrub the table with this id.
     Mend(u64),
 }
 
-/// The tables a job has begun, which are removed if it fails.
+/// The tables that a job has created, so that they can be removed if it fails.
 #[derive(Default)]
 pub(crate) struct Made {
     ids: RefCell<Vec<u64>>,
     ending: Rc<Ending>,
 }
 
-/// Tables that are being completed beside the job.
+/// Counts the tables that separate tasks are finishing while the job continues.
 #[derive(Default)]
 struct Ending {
     count: Cell<usize>,
-    /// Rung when it is less.
+    /// Notified when `count` decreases.
     less: Bell,
 }
 
 impl Made {
-    /// Waits until no file is written or renamed any more.
+    /// Waits until none of the job's files is being written or renamed.
     async fn rest(&self) {
         poll_fn(|cx| {
             if self.ending.count.get() == 0 {
@@ -130,15 +132,17 @@ impl Made {
     }
 }
 
-/// The first level with compressed tables. Those above are rewritten soon, and read most.
+/// The first level with compressed tables. Tables in the levels above are read most often, and are soon rewritten.
 pub(crate) const COMPRESSED_FROM: usize = 2;
-/// Age from which data is not expected to change soon. Then it is worth it to clean up what little is left.
+/// The age from which data is considered cold, that is, unlikely to change soon. Even a small gain then justifies
+/// rewriting it.
 const SETTLED_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// Pause between two attempts to unlink replaced tables that are still being read.
 const UNLINK_PAUSE: Duration = Duration::from_secs(1);
 
 impl Store {
-    /// Returns the next job of this lane and its urgency among the core's shards. `None`: nothing to do, or not now.
+    /// Returns the next job of this lane, with its urgency for comparison with the core's other shards. Returns `None`
+    /// if there is nothing to do, or if no job may run now.
     pub(crate) fn next_work(&self, lane: Lane) -> Option<(f64, Work)> {
         let state = self.state.borrow();
         let is_idle = self.closing.get() || !self.has_begun.get();
@@ -166,7 +170,7 @@ impl Store {
         pick::pick(&state.levels.metas(), &self.policy(state))
     }
 
-    /// What the choice of a compaction depends on besides the tables.
+    /// Returns the inputs of the compaction picker other than the tables.
     fn policy(&self, state: &State) -> Policy {
         let in_memory = state
             .memtables()
@@ -175,7 +179,7 @@ impl Store {
         Policy {
             // An older write that is still in memory may need the tombstones.
             purge_before: in_memory.fold(self.purge_before(), Version::min),
-            // On a full disk everything that frees a little is worth it.
+            // On a full disk, even a compaction that frees little is worthwhile.
             settled_before: match is_full {
                 true => Version::at_ms(u64::MAX),
                 false => self.before(self.options.gc_grace.max(SETTLED_AFTER)),
@@ -193,7 +197,7 @@ impl Store {
         }
     }
 
-    /// Tombstones below this version may be forgotten.
+    /// Returns the version below which tombstones may be purged.
     pub(crate) fn purge_before(&self) -> Version {
         let grace = self.options.gc_grace;
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
@@ -203,7 +207,7 @@ impl Store {
         }
     }
 
-    /// Values that have ended by this time may be dropped: no member whose clock is right shows them any more.
+    /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.
     pub(crate) fn ended_ms(&self) -> u64 {
         match self.shared.clock_is_right() {
             true => self
@@ -214,12 +218,12 @@ impl Store {
         }
     }
 
-    /// Versions below this one were stamped longer than `age` ago.
+    /// Returns the version below which all versions were assigned longer than `age` ago.
     pub(crate) fn before(&self, age: Duration) -> Version {
         Version::at_ms(self.rt.wall_ms().saturating_sub(age.as_millis() as u64))
     }
 
-    /// Freezes a memtable that has not filled up for long.
+    /// Freezes the active memtable if its oldest row is older than `SETTLED_AFTER`.
     pub(crate) fn freeze_settled(&self) {
         let since = self.state.borrow().active.borrow().min_version();
         if since.is_some_and(|since| since < self.before(SETTLED_AFTER)) {
@@ -227,8 +231,9 @@ impl Store {
         }
     }
 
-    /// Freezes a memtable that does not fill up if its tombstones keep much space: that of what they hide in tables, or
-    /// that of the log, where what they have replaced in memory still is.
+    /// Freezes a memtable that is not filling up if flushing its tombstones would free much space. That space is held
+    /// either by the values that they hide in tables, or by the WAL, which still contains the values that they have
+    /// replaced in memory.
     pub(crate) fn freeze_deletions(&self) {
         let is_due = {
             let state = self.state.borrow();
@@ -244,7 +249,7 @@ impl Store {
         }
     }
 
-    /// Whether the space that a flush of the active memtable brings back is worth one.
+    /// Returns true if a flush of the active memtable would free enough space to be worthwhile.
     fn gains_by_flush(&self, state: &State, active: &Memtable) -> bool {
         let Some(table) = active.as_table() else {
             return false;
@@ -269,9 +274,9 @@ impl Store {
             Err(_) => self.discard(&made).await,
         }
         if matches!(work, Work::Flush) {
-            // A flush reads only what it has just written: if that is damaged, the disk is at fault.
+            // A flush reads only the table that it has just written, so corruption means that the disk is at fault.
             let full = match &result {
-                // With too many files open, nobody has to make room.
+                // `ResourceBusy` means too many open files, which freeing disk space would not help.
                 Err(JobError::Disk(error)) => error.kind() != io::ErrorKind::ResourceBusy,
                 ended => matches!(ended, Err(JobError::Damaged(_))),
             };
@@ -332,7 +337,7 @@ impl Store {
         Rc::clone(&self.state.borrow().levels)
     }
 
-    /// Pauses when the slice is used up; ends the job when the store closes.
+    /// Yields if the job has used up its time quantum. Returns `Closing` if the store is closing.
     pub(crate) async fn breathe(&self, pace: &Pace) -> Result<(), JobError> {
         pace.breathe(|| self.shared.makes_writers_wait()).await;
         if self.closing.get() {
@@ -374,7 +379,8 @@ impl Store {
             .map_err(JobError::Disk)
     }
 
-    /// Completes a table and gives it its name, durably. It is in force once the manifest lists it.
+    /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the
+    /// tree when the manifest lists it.
     pub(crate) fn finish_table(
         &self,
         writer: TableWriter,
@@ -399,7 +405,7 @@ impl Store {
         Ok(Table::open(&self.rt, &path, self.options.shard, meta).await?)
     }
 
-    /// An edit that changes no table but records how far ids and versions have been given out.
+    /// Returns a manifest edit that changes no table, but records the next file id and the highest sealed version.
     pub(crate) fn empty_edit(&self) -> Edit {
         Edit {
             next_file_id: self.next_table_id.get(),
@@ -408,7 +414,7 @@ impl Store {
         }
     }
 
-    /// Appends to the manifest; only background jobs do.
+    /// Appends an edit to the manifest, and converts its error into that of a job.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
         self.manifest
             .append(&edit)
@@ -419,7 +425,8 @@ impl Store {
             })
     }
 
-    /// Replaces the set of tables that readers see; `also` runs in the same step, so no reader sees half a change.
+    /// Replaces the set of tables that readers see. `also` runs in the same atomic step, so no reader sees half a
+    /// change.
     pub(crate) fn install(
         &self,
         removed: &[u64],

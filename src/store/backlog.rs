@@ -1,12 +1,12 @@
-//! Replay of a log that is longer than memory.
+//! Replays a WAL that does not fit in the memtables, by flushing between chunks of it.
 //!
 //! ```text
-//!  read all of it, and judge it ─▶ memtables ──(full: the rest is only judged)──▶ the shard opens, but serves nobody
+//!  read and validate all of it ─▶ memtables ──(full: only validate the rest)──▶ the shard opens, but does not serve
 //!                                                                                      │
 //!                      read the rest again ─▶ memtable ─▶ flush ─▶ memtable .. ◀───────┘
 //! ```
 //!
-//! So nothing on disk changes before everything has been judged, and a log that fits is read once.
+//! Nothing on disk changes before the whole WAL has been validated, and a WAL that fits in memory is read only once.
 
 use std::path::{Path, PathBuf};
 
@@ -22,22 +22,22 @@ use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
 
-/// Other tasks get a turn after this many bytes of groups.
+/// Replay yields to other tasks after this many bytes of groups.
 const YIELD_EVERY_BYTES: usize = 256 << 10;
 
-/// The part of a log that was judged and not applied.
+/// The part of the WAL that has been validated, but not applied.
 pub(super) struct Backlog {
     owner: Owner,
     /// The last group that was applied.
     after: u64,
-    /// The greatest version in the part.
+    /// The highest version in the unapplied part.
     pub(super) max_version: Version,
-    /// Each file, and its last group.
+    /// The segments with unapplied groups, each with the number of its last group.
     files: Vec<(PathBuf, u64)>,
 }
 
 impl State {
-    /// Applies the WAL groups above `flushed_seq` until memory is full, and judges them all.
+    /// Validates all WAL groups after `flushed_seq`, and applies them until the memtables are full.
     pub(super) async fn replay(
         &mut self,
         rt: &Rt,
@@ -79,7 +79,7 @@ impl State {
         Ok((replayed, backlog))
     }
 
-    /// Whether the frozen memtables are as many, or as large, as may wait for their flush.
+    /// Returns true if the frozen memtables have reached their limit in number or in total size.
     pub(super) fn is_crammed(&self, memtable_bytes: u64) -> bool {
         // One large record can make a memtable much larger than it should be.
         let bytes: u64 = self.frozen.iter().map(|it| it.borrow().bytes()).sum();
@@ -88,7 +88,7 @@ impl State {
 }
 
 impl Store {
-    /// Applies the rest of the log. Before the commit loop has begun.
+    /// Applies the rest of the WAL. Must be called before the commit loop starts.
     pub(super) async fn catch_up(&self, backlog: &Backlog) -> Result<(), Unreadable> {
         for (path, last_seq) in &backlog.files {
             let bytes = self.rt.map(path).await;
@@ -121,8 +121,8 @@ impl Store {
         Ok(())
     }
 
-    /// Waits until there is memory for another group; but not for a flush that finds no room on the disk: a node that
-    /// takes more memory than it should is better than none.
+    /// Waits until there is memory for another group. It does not wait for a flush that fails for lack of disk space,
+    /// because a node that uses too much memory is better than one that does not start.
     async fn make_room(&self) {
         let memtable_bytes = self.options.memtable_bytes;
         if self.state.borrow().active.borrow().bytes() >= memtable_bytes {

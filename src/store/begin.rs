@@ -1,7 +1,7 @@
-//! From reading to writing: what an open shard needs before it takes writes.
+//! Makes a recovered shard writable, by starting a new manifest, a new WAL segment and the commit loop.
 //!
-//! A disk without any room, or a read-only one, is no reason not to read: such a shard serves, refuses writes as a full
-//! disk does, and tries again until it can begin.
+//! A disk that is completely full or read-only does not prevent reads. Such a shard serves reads, rejects writes as on
+//! a full disk, and retries until it can write.
 
 use std::io;
 use std::rc::Rc;
@@ -15,18 +15,18 @@ use super::replay::Resume;
 use super::reserve::is_full;
 use super::unreadable::Unreadable;
 
-/// Pause between two attempts.
+/// The interval between attempts to make the shard writable.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 impl Store {
-    /// Begins, now or as soon as the disk lets it, after applying what is left of the log. An error is not a matter of
-    /// room.
+    /// Applies the unapplied part of the WAL, and makes the shard writable now or as soon as the disk allows. A full or
+    /// read-only disk is not an error.
     pub(super) async fn begin_when_possible(
         self: &Rc<Self>,
         mut resume: Resume,
         backlog: Option<Backlog>,
     ) -> Result<(), Unreadable> {
-        // A limit on the length of files looks like a full disk, and goes away with a restart only.
+        // A limit on file sizes looks like a full disk, but only a restart lifts it, so retrying would be useless.
         let needed = first_bytes(self.options.wal_segment_bytes);
         if self.rt.file_bytes_max() < needed {
             let why = format!(
@@ -53,7 +53,7 @@ impl Store {
         };
         let (log, shard) = (self.shared.log(), self.options.shard);
         log(&format!(
-            "shard {shard}: opened for reading only, because its disk takes no writes: {refused}"
+            "shard {shard}: opened for reading only, because its disk rejects writes: {refused}"
         ));
         let store = Rc::clone(self);
         self.jobs.update(|jobs| jobs + 1);
@@ -79,12 +79,12 @@ impl Store {
         }
         self.take_writes();
         let shard = self.options.shard;
-        (self.shared.log())(&format!("shard {shard}: the disk takes writes again"));
+        (self.shared.log())(&format!("shard {shard}: the disk accepts writes again"));
         self.shared.wake();
     }
 
-    /// Starts a new manifest and a new segment of the log; jobs may run then. After an error that [`lets_read`] it may
-    /// be called again.
+    /// Starts a new manifest and a new WAL segment, after which background jobs may run. It may be called again after
+    /// an error for which [`lets_read`] is true.
     async fn begin(&self, resume: &mut Resume) -> Result<(), Unreadable> {
         let begun = self.begin_files(resume).await;
         let begun = match begun {
@@ -123,7 +123,7 @@ impl Store {
     }
 
     async fn begin_files(&self, resume: &mut Resume) -> Result<(), Unreadable> {
-        // Release space first: on a full disk the new files must fit where the unused ones were.
+        // Free space first, because on a full disk the new files must fit where the unused ones were.
         let wal = self.dir.join("wal");
         resume
             .clear(&self.rt, &wal)
@@ -134,14 +134,15 @@ impl Store {
         let sst = self.dir.join("sst");
         let made = self.rt.create_dir(&sst).await;
         made.map_err(Unreadable::io(&sst))?;
-        // The log must know how much room there is before it takes any.
+        // The WAL must know the free space before it allocates any.
         self.regulate();
         let log = self.wal.begin(resume).await;
         log.map_err(Unreadable::io(&wal))
     }
 
-    /// Unlinks files in `sst/` that no manifest names: leftovers of a job that did not finish, and damaged tables whose
-    /// gaps are closed. Only before the first job. A failure is harmless; the next open tries again.
+    /// Unlinks the files in `sst/` that the manifest does not list: leftovers of unfinished jobs, and corrupt tables
+    /// whose gaps are closed. It may run only before the first job. A failure is harmless, because the next open tries
+    /// again.
     async fn sweep_orphans(&self) {
         let sst = self.dir.join("sst");
         let Ok(names) = self.rt.list(&sst).await else {
@@ -166,7 +167,7 @@ impl Store {
     }
 }
 
-/// Whether a disk that refuses writes for this reason can be read all the same.
+/// Returns true if a disk that fails writes with this error can still be read.
 fn lets_read(kind: io::ErrorKind) -> bool {
     kind == io::ErrorKind::ReadOnlyFilesystem || is_full(&kind.into())
 }

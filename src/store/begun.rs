@@ -1,4 +1,4 @@
-//! Work that goes on while its result is not needed yet: the next read of a merge, its last write.
+//! A future that runs in its own task until its result is needed, such as the next read or the last write of a merge.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -8,17 +8,17 @@ use std::task::Poll;
 use crate::base::bell::Bell;
 use crate::rt::Rt;
 
-/// A task and its result. Dropped early, the task still comes to its end.
+/// A handle to a spawned task and its result. If the handle is dropped, the task still runs to completion.
 pub(crate) struct Begun<T>(Rc<Place<T>>);
 
 struct Place<T> {
     result: Cell<Option<T>>,
-    /// Rung when there is a result.
+    /// Notified when the result is available.
     done: Bell,
 }
 
 impl<T: 'static> Begun<T> {
-    /// It begins as soon as the caller waits for something.
+    /// Spawns `work`. It starts to run when the caller next awaits something.
     pub(crate) fn start(rt: &Rt, work: impl Future<Output = T> + 'static) -> Begun<T> {
         let place = Rc::new(Place {
             result: Cell::new(None),
@@ -32,7 +32,7 @@ impl<T: 'static> Begun<T> {
         Begun(place)
     }
 
-    /// Waits for the end of the work.
+    /// Waits for the task to finish, and returns its result.
     pub(crate) async fn end(self) -> T {
         poll_fn(|cx| match self.0.result.take() {
             Some(result) => Poll::Ready(result),

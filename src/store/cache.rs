@@ -1,10 +1,11 @@
 //! Pure. The block cache of one core, shared by its shards.
 //!
-//! Scan resistant (S3-FIFO): a block must be asked for twice before it can evict others that were. The hasher is
-//! seeded with constants, so that a simulated run evicts the same blocks every time.
+//! The policy is S3-FIFO, which is scan resistant: a block must be requested twice before it can evict others that
+//! were. The hasher has constant seeds, so that a simulated run evicts the same blocks every time.
 //!
-//! What it does not do: read (see `Table::load`), or notice that a table is gone: the code that deletes a table
-//! erases its blocks. A block in use stays alive through its `Rc`, whether or not it is still in the cache.
+//! The cache does not read blocks (see `Table::load`), and does not notice that a table is gone, so the code that
+//! deletes a table must erase its blocks. A block in use stays alive through its `Rc`, whether or not it is still in
+//! the cache.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,14 +24,14 @@ pub(crate) struct BlockId {
     pub offset: u64,
 }
 
-/// Blocks in memory, up to a number of bytes.
+/// A cache of parsed blocks, with a capacity in bytes.
 pub(crate) struct Cache {
     blocks: RefCell<unsync::Cache<BlockId, Rc<Block>, Bytes, FixedState>>,
     hits: Cell<u64>,
     misses: Cell<u64>,
 }
 
-/// Blocks are cut at this size, most are a little smaller.
+/// Blocks are cut at this size, so most are a little smaller.
 pub(super) const BLOCK_BYTES_TYPICAL: u64 = 4 << 10;
 
 #[derive(Clone)]
@@ -43,7 +44,7 @@ impl Weighter<BlockId, Rc<Block>> for Bytes {
 }
 
 impl Cache {
-    /// `capacity`: bytes of blocks kept. A block larger than that is not kept at all.
+    /// Creates a cache for `capacity` bytes of blocks. A block larger than that is not cached at all.
     pub(crate) fn new(capacity: u64) -> Cache {
         let items = capacity.div_ceil(BLOCK_BYTES_TYPICAL);
         Cache {
@@ -59,7 +60,7 @@ impl Cache {
         }
     }
 
-    /// The block, if it is here. Counts a hit or a miss.
+    /// Returns the block if it is cached, and counts a hit or a miss.
     pub(crate) fn get(&self, id: BlockId) -> Option<Rc<Block>> {
         let block = self.blocks.borrow().get(&id).cloned();
         let counter = match block {
@@ -86,12 +87,12 @@ impl Cache {
         }
     }
 
-    /// Bytes of the blocks that are here.
+    /// Returns the total size of the cached blocks.
     pub(crate) fn bytes(&self) -> u64 {
         self.blocks.borrow().weight()
     }
 
-    /// (hits, misses) so far.
+    /// Returns the numbers of hits and misses so far.
     pub(crate) fn stats(&self) -> (u64, u64) {
         (self.hits.get(), self.misses.get())
     }

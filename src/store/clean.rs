@@ -1,8 +1,8 @@
-//! Removes the rows of slices that this node has given up: every compaction leaves them out, and each table that is
-//! older than that is written again once.
+//! Cleanup: removes the rows of slices that this node no longer replicates. Every compaction omits these rows, and each
+//! table from before the cleanup is rewritten once.
 //!
-//! Nothing of it is kept over a restart: the node says again which slices these are. A key may show an older value
-//! meanwhile, so nobody must read them.
+//! The state is not persisted: after a restart, the node names the slices again. During cleanup a key may show an older
+//! value, so these slices must not be read.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -12,16 +12,18 @@ use super::pick::{self, Job, Policy};
 use super::{State, Store};
 use crate::base::slices::Slices;
 
+/// The state of a running cleanup.
 pub(super) struct Cleaning {
+    /// The slices whose rows are removed.
     pub slices: Rc<Slices>,
-    /// The last memtable that may have such rows.
+    /// The newest memtable that may contain rows of the slices.
     memtable: Weak<RefCell<Memtable>>,
-    /// Tables from this id on have none; `None`: some are still to be made that do.
+    /// Tables with this id or a higher one have no rows of the slices. `None` while such tables may still be created.
     clean_from: Option<u64>,
 }
 
 impl Store {
-    /// Begins to remove the rows of these slices, unless it is at that already.
+    /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
     pub(super) fn give_up(&self, slices: &Slices) {
         let mut more = slices.clone();
         more.subtract(
@@ -48,7 +50,7 @@ impl Store {
         }
     }
 
-    /// The slices that a compaction leaves out.
+    /// Returns the slices whose rows compactions must omit.
     pub(super) fn given_up(&self) -> Option<Rc<Slices>> {
         self.cleaning
             .borrow()
@@ -56,7 +58,7 @@ impl Store {
             .map(|it| Rc::clone(&it.slices))
     }
 
-    /// Bytes of tables that may still have such rows; not 0 before it is all over.
+    /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.
     #[must_use]
     pub fn unclean_bytes(&self) -> u64 {
         let Some(Cleaning { clean_from, .. }) = *self.cleaning.borrow() else {
@@ -71,7 +73,8 @@ impl Store {
             .max(1)
     }
 
-    /// To be called only while no compaction of this shard runs.
+    /// Returns the next compaction of the cleanup, and ends the cleanup if none is left. It may be called only while no
+    /// compaction of this shard runs.
     pub(super) fn next_cleaning(&self, state: &State, policy: &Policy) -> Option<Job> {
         let mut cleaning = self.cleaning.borrow_mut();
         let Cleaning {

@@ -1,20 +1,20 @@
-//! Running a compaction that `pick` chose: merge the inputs in slices, write disjoint outputs, swap.
+//! Runs a compaction that the picker has chosen: merges the inputs, writes disjoint output tables, and swaps them in.
 //!
-//! Of equal keys only the winner by version is written (never "the first hit"). A tombstone is dropped only
-//! when it is older than GC_GRACE, every replica has it (`Shared::limit_purging`), and nothing outside the inputs
-//! (other tables, memtables) may hold an older version of its key. A value that has ended becomes a tombstone of its
-//! version first.
+//! Of several rows with the same key, only the one with the highest version is written, regardless of its source. A
+//! tombstone is purged only if it is older than GC_GRACE, every replica has it (`Shared::limit_purging`), and no table
+//! or memtable outside the inputs may hold an older version of its key. An expired value first becomes a tombstone with
+//! the same version.
 //!
-//! Where there is no room for the whole result beside its inputs, it is installed in steps:
+//! If the disk has no space for the whole result beside the inputs, the result is installed incrementally:
 //!
 //! ```text
-//!  upper   |a ......... m ............ z|     stays to the end: what the result has of it, it has too
+//!  upper   |a ......... m ............ z|     stays until the end, so its merged rows exist twice
 //!  lower   |a .. f|g .. m|n .. s|t .. z|
-//!  result  |a .. f|g .. m|                    the merge has passed m: two lower tables go, and make room for the rest
+//!  result  |a .. f|g .. m|                    the merge has passed m: two lower tables are removed, which frees space
 //! ```
 //!
-//! Until the end, readers meet the upper tables first. So a tombstone also stays if one of them has an older version of
-//! its key. A stop between two steps leaves a sound tree, and a later compaction does the rest.
+//! Until the end, readers search the upper tables first. A tombstone is therefore also kept if one of them has an older
+//! version of its key. An interruption between two steps leaves a valid tree, and a later compaction does the rest.
 
 use std::collections::VecDeque;
 use std::io;
@@ -38,7 +38,8 @@ use crate::base::slices::Slice;
 use crate::base::version::Version;
 
 impl Store {
-    /// Runs one compaction to the end. A failure leaves everything as it was, or as it is after some of its steps.
+    /// Runs one compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
+    /// were installed.
     pub(crate) async fn compact(
         &self,
         job: &Job,
@@ -55,14 +56,15 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a table that could move comes to the compressed levels, and there is room to write it again.
+    /// Returns true if a table that could simply be moved should be rewritten, because it enters the compressed levels
+    /// and there is enough disk space.
     fn gains_by_compression(&self, job: &Job) -> bool {
         let enters = job.from < COMPRESSED_FROM && job.to >= COMPRESSED_FROM;
         let compresses = self.shared.compression() != Compression::Off;
         enters && compresses && self.room.get() == Room::Ample
     }
 
-    /// Puts `added` in the place of tables of the upper and the lower level.
+    /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
     async fn replace(
         &self,
         job: &Job,
@@ -88,7 +90,7 @@ impl Store {
         Ok(())
     }
 
-    /// In the order of their level.
+    /// Returns the tables with these ids, in the order of their level.
     fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
         let levels = self.levels();
         let chosen = levels.with_levels().map(|(_, table)| table);
@@ -113,7 +115,7 @@ impl Store {
         let given_up = self.given_up();
         let (purge_before, ended_ms) = (self.purge_before(), self.ended_ms());
         let mut lower = Lower::new(&self.tables_of(&job.lower));
-        // Whether steps are allowed: no tombstone has gone that upper tables still need.
+        // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
         let mut in_steps = true;
         let is_short = self.promise_room(job);
         let mut merge = Merge::seek(self.inputs(job), b"").await?;
@@ -155,7 +157,8 @@ impl Store {
             .await
     }
 
-    /// Keeps room for the result of `job`. True: there may be none for the whole of it beside its inputs.
+    /// Accounts for the disk space that the output of `job` needs. Returns true if the whole output may not fit beside
+    /// the inputs.
     fn promise_room(&self, job: &Job) -> bool {
         let bytes = |ids| -> u64 {
             let tables = self.tables_of(ids);
@@ -193,7 +196,7 @@ impl Store {
         sources
     }
 
-    /// Whether `entry` is a tombstone that may be dropped: see the module header.
+    /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
     fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version, job: &Job) -> bool {
         if !entry.is_deletion() || entry.version >= purge_before {
             return false;
@@ -213,26 +216,27 @@ impl Store {
     }
 }
 
-/// A table ends before it overlaps this many times its target size in the level below: few tombstones spread over many
-/// keys would make a small table whose own compaction rewrites a whole level at once.
+/// An output table ends when it overlaps this many times its target size in the level below. Otherwise a few tombstones
+/// spread over a wide key range would make a small table whose compaction rewrites a whole level at once.
 const OVERLAP_MAX: u64 = 25;
-/// From this part of its target size on, a table ends where one of the level below does. When it goes down in its turn,
-/// no table there is then written again for a few keys at its edge.
+/// Once an output table has reached its target size divided by this number, it ends where a table of the level below
+/// ends. Its own compaction then does not rewrite a table there for only a few keys at its edge.
 const ALIGNED_PART: u64 = 3;
 
-/// The tables a compaction writes, one after the other.
+/// The output tables of a compaction, which are written one after the other.
 struct Outputs<'a> {
     store: &'a Store,
     made: &'a Made,
     level: usize,
     writer: Option<TableWriter>,
     done: Vec<TableMeta>,
-    /// The one that is being completed while the merge goes on.
+    /// The previous table, which is being finished while the merge continues.
     ending: Option<Begun<io::Result<TableMeta>>>,
-    /// Tables of the level below in key order, and how many of them end before the current key.
+    /// The tables of the level below, in key order.
     below: Vec<Rc<Table>>,
+    /// The number of tables in `below` that end before the current key.
     passed: usize,
-    /// Bytes of those that the current output overlaps.
+    /// The size of the tables in `below` that the current output table overlaps.
     overlap_bytes: u64,
 }
 
@@ -265,7 +269,7 @@ impl Outputs<'_> {
         let writer = self
             .writer
             .as_mut()
-            .expect("a writer was just made sure of");
+            .expect("a writer was just created");
         writer.add(key, entry, late);
         if writer.is_full() {
             if !self.store.leaves_room_for_flushes() {
@@ -278,14 +282,14 @@ impl Outputs<'_> {
         Ok(())
     }
 
-    /// Whether a step now leaves tables that are half as long as they should be, on average.
+    /// Returns true if an incremental step now would leave tables of at least half the target size, on average.
     fn is_worth_a_step(&self) -> bool {
         let half = self.store.table_bytes_target() / 2;
         let begun = self.writer.as_ref().map_or(0, TableWriter::bytes);
         begun >= half || self.ending.is_some() || !self.done.is_empty()
     }
 
-    /// Begins to complete the table being written, once the one before it is complete.
+    /// Starts to finish the current table, after waiting for the previous one.
     async fn cut(&mut self) -> Result<(), JobError> {
         if let Some(writer) = self.writer.take() {
             self.settle().await?;
@@ -294,6 +298,7 @@ impl Outputs<'_> {
         Ok(())
     }
 
+    /// Waits for the table that is being finished.
     async fn settle(&mut self) -> Result<(), JobError> {
         if let Some(ending) = self.ending.take() {
             self.done.push(ending.end().await.map_err(JobError::Disk)?);
@@ -301,7 +306,7 @@ impl Outputs<'_> {
         Ok(())
     }
 
-    /// Completes what has been written so far.
+    /// Finishes and opens the tables that have been written since the last call.
     async fn take(&mut self) -> Result<Vec<Rc<Table>>, JobError> {
         self.cut().await?;
         self.settle().await?;
@@ -313,7 +318,7 @@ impl Outputs<'_> {
     }
 }
 
-/// Tables of the lower level that are still to be replaced, in key order.
+/// The input tables of the lower level that have not been replaced yet, in key order.
 struct Lower(VecDeque<TableMeta>);
 
 impl Lower {
@@ -321,13 +326,13 @@ impl Lower {
         Lower(tables.iter().map(|table| table.meta().clone()).collect())
     }
 
-    /// Those that a merge which has come to `key` has passed.
+    /// Returns the number of tables that end before `key`.
     fn passed(&self, key: &[u8]) -> usize {
         self.0
             .partition_point(|table| table.largest.as_slice() < key)
     }
 
-    /// Whether such a merge has passed some, and is not in the middle of the next one.
+    /// Returns true if a merge at `key` has passed at least one table, and is not in the middle of the next one.
     fn is_between(&self, key: &[u8]) -> bool {
         let passed = self.passed(key);
         let next = self.0.get(passed);

@@ -1,4 +1,4 @@
-//! Pure. Answers of finished writes on their way from the shards of one core to that core's loop.
+//! Pure. The queue that carries the outcomes of finished writes from the shards of a core to its event loop.
 
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll};
@@ -8,7 +8,7 @@ use crate::base::bell::Bell;
 /// Outcome of one accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// What the caller passed to `Store::write`.
+    /// The ticket that the caller passed to `Store::write`.
     pub ticket: u64,
     pub result: Result<(), Failed>,
 }
@@ -16,43 +16,43 @@ pub struct Done {
 /// Why an accepted write was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failed {
-    /// The log failed while writing it: it may or may not be on disk. Never to be reported as "not written".
+    /// The WAL failed during the write, which may or may not be on disk. It must never be reported as "not written".
     Unknown,
-    /// The disk is full and the write certainly is not on it.
+    /// The disk is full, and the record was certainly not written.
     Full,
 }
 
-/// Mailbox of one core, shared by its shards. Plain cells: nothing crosses a thread here.
+/// The completion queue of one core, shared by its shards. It uses plain cells, because only one thread accesses it.
 #[derive(Default)]
 pub struct Completions {
     done: RefCell<Vec<Done>>,
     failure: RefCell<Option<String>>,
-    /// Nobody waits for the failure any more.
+    /// True once the event loop has taken the failure, so that it no longer makes `poll_any` ready.
     heeded: Cell<bool>,
     arrival: Bell,
 }
 
 impl Completions {
-    /// Adds one outcome; the loop is woken once, however many more arrive before it runs.
+    /// Adds one outcome. The event loop is woken once, however many more outcomes arrive before it runs.
     pub(crate) fn push(&self, done: Done) {
         self.done.borrow_mut().push(done);
         self.arrival.ring();
     }
 
-    /// Records that a shard cannot go on. The first reason is kept.
+    /// Records a fatal error of a shard. Only the first reason is kept.
     pub(crate) fn fail(&self, why: String) {
         self.failure.borrow_mut().get_or_insert(why);
         self.arrival.ring();
     }
 
-    /// Why a shard of this core cannot go on: answer what can be answered, then end the process (exit 74). A
-    /// restart recovers.
+    /// Returns the fatal error of a shard of this core, if there is one. The caller should send the responses that it
+    /// can, and then exit with status 74. A restart recovers the shard.
     pub fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
 
-    /// Like [`Completions::failure`], once: from now on `poll_any` is ready for outcomes only. A loop that still has
-    /// answers to give would spin otherwise.
+    /// Like [`Completions::failure`], but returns the error only once. Afterwards `poll_any` is ready only for
+    /// outcomes. Otherwise an event loop that still has responses to send would spin.
     pub(crate) fn heed_failure(&self) -> Option<String> {
         let failure = self.failure().filter(|_| !self.heeded.get());
         self.heeded.set(failure.is_some() || self.heeded.get());
@@ -64,7 +64,7 @@ impl Completions {
         into.append(&mut self.done.borrow_mut());
     }
 
-    /// Ready when an outcome waits or a shard has failed; otherwise wakes the task when that happens.
+    /// Returns `Ready` if an outcome is waiting or a shard has failed. Otherwise the task is woken when that happens.
     pub fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         let has_failed = !self.heeded.get() && self.failure.borrow().is_some();
         if has_failed || !self.done.borrow().is_empty() {

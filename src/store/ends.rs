@@ -1,16 +1,16 @@
-//! Pure. When so much of a table has ended that it pays to write it again.
+//! Pure. Estimates when so many values of a table will have expired that rewriting it is worthwhile.
 
 use crate::base::record::Entry;
 
-/// That is when one byte in this many has.
+/// A table is worth rewriting when one in this many of its bytes has expired.
 const BYTES_PER_ENDED: u64 = 4;
 
-/// The rows of one table.
+/// Statistics on the expiry times of the rows of one table.
 pub(crate) struct Ends {
     bytes: u64,
     has_fields: bool,
-    /// Last end and bytes of the values that end, by the magnitude of their lifetime: a few that live for years must
-    /// not keep those that lived for a minute.
+    /// The latest expiry time and the total bytes of the expiring values, in buckets by the logarithm of their TTL. The
+    /// buckets prevent a few values with a TTL of years from delaying the removal of those with a TTL of a minute.
     ending: [(u64, u64); 64],
 }
 
@@ -38,7 +38,7 @@ impl Ends {
         }
     }
 
-    /// As [`TableMeta::thins_ms`](super::format::edit::TableMeta::thins_ms).
+    /// Returns the value for [`TableMeta::thins_ms`](super::format::edit::TableMeta::thins_ms).
     pub(crate) fn thins_ms(&mut self) -> Option<u64> {
         self.ending.sort_unstable();
         let mut ended = 0;

@@ -1,7 +1,8 @@
-//! Which keys of a shard were written or have expired last, for as long as somebody watches.
+//! The change feed of a shard: the keys that were most recently written or have expired. It exists only while there are
+//! watchers.
 //!
-//! The feed holds keys only. Their values are looked up when they are sent, so a row that comes late or twice never
-//! shows an older value.
+//! The feed holds only keys. Their values are looked up when they are sent, so a row that arrives late or twice never
+//! makes a watcher see an older value.
 
 mod expiries;
 mod scan;
@@ -21,24 +22,25 @@ use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
+/// The entry that is sent for a key that has no row, because its tombstone has been purged.
 const PURGED: Entry<'static> = Entry {
     version: Version::ZERO,
     state: State::Deleted,
 };
 
-/// A feed ends when the clock is set back by more than this, because values that it has reported as expired are visible
-/// again. A smaller step is no more than members' clocks may differ by.
+/// A feed ends when the clock is set back by more than this, because values that it has reported as expired become
+/// visible again. A smaller step is within the clock skew that is allowed between members.
 const CLOCK_STEP_BACK_MAX_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
 
-/// A ring of keys, numbered in the order in which their rows became visible.
+/// A ring buffer of keys, numbered in the order in which their rows became visible.
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// Of the oldest key.
+    /// The position of the oldest key.
     first: Position,
-    /// The keys end to end, without the first `dropped` bytes of all time.
+    /// The concatenated keys, without the first `dropped` bytes that the feed has ever held.
     bytes: Vec<u8>,
     dropped: usize,
-    /// Where each key begins, counted over all time.
+    /// The offset of each key, counted from the first byte that the feed has ever held.
     starts: VecDeque<usize>,
     bytes_max: usize,
     expiries: Expiries,
@@ -62,7 +64,7 @@ impl Feed {
     }
 
     fn push_key(&mut self, key: &[u8]) {
-        // Half is for forgotten keys, which are moved out of the way only now and then.
+        // Half of the memory is left for evicted keys, whose bytes are removed only occasionally.
         let needed = |feed: &Feed| {
             feed.bytes.len() - feed.start(0) + key.len() + feed.starts.len() * size_of::<usize>()
         };
@@ -80,8 +82,9 @@ impl Feed {
         self.bytes.extend_from_slice(key);
     }
 
-    /// Begins or renews the subscription of a request to expiries, and returns the time by which they are judged;
-    /// `None` if there is no memory for it. A request whose position lacks some expiries loses that position.
+    /// Starts or renews the subscription of a request to expiries. Returns the time against which expiry is evaluated,
+    /// or `None` if there is no memory for the subscription. If the feed may lack expiries since the request's
+    /// position, that position is reset.
     pub(crate) fn subscribe(&mut self, follow: &mut Follow, now: Instant) -> Option<u64> {
         let next_number = self.end().number;
         let since = self.expiries.subscribe(&follow.keys, next_number, now);
@@ -91,10 +94,11 @@ impl Feed {
         since.map(|_| self.expiries.clock_ms)
     }
 
-    /// Ends the subscriptions that no stream has renewed for long.
+    /// Ends the subscriptions that no stream has renewed recently.
     pub(crate) fn drop_idle_subscriptions(&mut self, now: Instant) {
         if self.expiries.drop_idle_ranges(now) {
-            // An empty key stands for no change. It puts all earlier positions before any later subscription.
+            // An empty key is a placeholder and not a change. It puts all earlier positions before any later
+            // subscription.
             self.push_key(b"");
         }
     }
@@ -113,12 +117,12 @@ impl Feed {
         Some(next_ms.saturating_sub(self.expiries.clock_ms))
     }
 
-    /// Begins the scans that the index of expiries needs. Returns whether [`Store::scan_for_expiries`] has work.
+    /// Starts the scans that the expiry index needs. Returns true if [`Store::scan_for_expiries`] has work.
     pub(crate) fn begin_scans(&mut self) -> bool {
         self.expiries.begin_scans()
     }
 
-    /// The memory of subscriptions and their expiries.
+    /// Returns the memory used by the subscriptions and their expiries.
     pub(crate) fn expiry_bytes(&self) -> usize {
         self.expiries.bytes()
     }
@@ -129,7 +133,7 @@ impl Feed {
             .map_or(self.bytes.len(), |start| start - self.dropped)
     }
 
-    /// The position behind the last change.
+    /// Returns the position after the last change.
     pub(crate) fn end(&self) -> Position {
         Position {
             number: self.first.number + self.starts.len() as u64,
@@ -137,7 +141,8 @@ impl Feed {
         }
     }
 
-    /// The keys from there on, with their numbers; `None`: the position is unknown or forgotten.
+    /// Returns the keys from position `from` on, with their numbers, or `None` if the position is unknown or has been
+    /// evicted.
     pub(crate) fn since(&self, from: Position) -> Option<impl Iterator<Item = (u64, &[u8])>> {
         let (first, end) = (self.first.number, self.end().number);
         let is_known = from.feed == self.first.feed && (first..=end).contains(&from.number);
@@ -148,7 +153,8 @@ impl Feed {
         is_known.then_some(keys.filter(|(_, key)| !key.is_empty()))
     }
 
-    /// A page of the keys that are wanted, each once; and the answer without their rows.
+    /// Returns a page of the changed keys that match the request, without duplicates, and a response that has no rows
+    /// yet.
     pub(crate) fn page(&self, follow: &Follow) -> (Vec<Changed>, Followed) {
         let (mut keys, mut met, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         let since = self.since(follow.from);
@@ -180,11 +186,12 @@ pub(crate) struct FeedMemory {
     pub expiry_bytes: usize,
 }
 
-/// A key of the feed, and its number.
+/// The sequence number of a change in the feed, and its key.
 pub(crate) type Changed = (u64, Box<[u8]>);
 
 impl Store {
-    /// The feed, which begins now if there is none. `now_ms` is the time by which values expire.
+    /// Returns the change feed, and creates it if there is none. `now_ms` is the time against which expiry is
+    /// evaluated.
     pub(crate) fn feed(&self, memory: FeedMemory, now_ms: u64) -> RefMut<'_, Feed> {
         RefMut::map(self.feed.borrow_mut(), |feed| {
             let is_set_back =
@@ -206,7 +213,8 @@ impl Store {
         })
     }
 
-    /// The latest expiry that a compaction may erase. A scan must still find later ones for a subscriber.
+    /// Returns the latest expiry time that a compaction may erase. A scan must still find later expiries for a
+    /// subscriber.
     pub(super) fn erasable_expiry_ms(&self) -> u64 {
         let feed = self.feed.borrow();
         let from_ms = feed.as_ref().and_then(|it| it.expiries.unindexed_from_ms());
@@ -217,8 +225,9 @@ impl Store {
         self.feed.take();
     }
 
-    /// Completes a [`Feed::page`] with what its keys hold now. `is_small`: as far as that is little, and in memory.
-    /// `clock_ms` is set for a subscriber, which gets a value that has expired by then as a deletion.
+    /// Completes a [`Feed::page`] with the current rows of its keys. If `is_small` is true, it adds only rows that are
+    /// in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a value that has
+    /// expired by then as a deletion.
     pub(crate) async fn look_up(
         &self,
         (keys, mut answer): (Vec<Changed>, Followed),

@@ -1,8 +1,11 @@
-//! Memtable to level 0: frozen memtables become tables, oldest first.
+//! Flushes frozen memtables to tables in level 0, oldest first.
 //!
-//! Order of the steps, and what a crash after each leaves: write and sync `sst/ID.tmp` (an orphan), rename
-//! and sync the directory (an orphan; the WAL still has the data), append the manifest edit (installed; the
-//! edit carries `flushed_seq`, so the WAL groups are not replayed again), release the WAL.
+//! The steps, and what a crash after each of them leaves:
+//! 1. Write and sync `sst/ID.tmp`. The file is an orphan.
+//! 2. Rename it and sync the directory. The file is still an orphan, and the WAL still has the data.
+//! 3. Append the manifest edit. The table is installed, and the edit's `flushed_seq` prevents the replay of its WAL
+//!    groups.
+//! 4. Release the WAL segments.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,12 +19,14 @@ use super::pace::Pace;
 use super::room::Room;
 use crate::base::limits::MEMTABLE_BYTES_LARGE;
 
-/// Entries copied to the writer between two looks at the clock.
+/// The number of entries that are copied to the writer between two checks of the time quantum.
 const STEP_ENTRIES: usize = 32;
 
 impl Store {
-    /// Flushes the oldest frozen memtable, if there is one. Where there is little room, all of them become one table:
-    /// deletions then leave out what they hide, and the table may fit although the oldest memtable alone would not.
+    /// Flushes the oldest frozen memtable, if there is one.
+    ///
+    /// On a full disk, all frozen memtables become one table. That table omits the values that their tombstones hide,
+    /// so it may fit although the oldest memtable alone would not.
     pub(crate) async fn flush_oldest(&self, pace: &Pace, made: &Made) -> Result<(), JobError> {
         let memtables: Vec<Rc<RefCell<Memtable>>> = {
             let state = self.state.borrow();
@@ -57,7 +62,7 @@ impl Store {
         released.map_err(JobError::Release)
     }
 
-    /// `memtables`: oldest first.
+    /// Merges `memtables`, which are given oldest first, into one new table.
     async fn write_level_0(
         &self,
         memtables: &[Rc<RefCell<Memtable>>],

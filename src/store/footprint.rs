@@ -9,7 +9,7 @@ use super::manifest::MANIFEST_BYTES;
 pub(crate) const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// The base size of a log segment in an empty shard.
 const BASE_SEGMENT_BYTES_MIN: u64 = 256 << 10;
-/// The least size of a segment that is made ahead. A start on a full disk removes that segment and uses its space.
+/// The minimum size of a segment that is preallocated. A start on a full disk removes that segment and uses its space.
 const SUCCESSOR_BYTES_MIN: u64 = 1 << 20;
 /// The reserve has this many times the size of the data for new tables: enough to flush and to compact all of it,
 /// together with what is written before the reserve grows again.

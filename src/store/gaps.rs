@@ -1,11 +1,11 @@
-//! Pure. What a shard cannot read: ranges of keys whose rows lay in damaged blocks.
+//! Pure. Gaps: the key ranges whose rows a shard has lost to corruption.
 //!
-//! A gap says: for these keys there may have been a row here, with a version up to `max_version`. So an entry above
-//! that version is the answer to a lookup. Any other, and none at all, is not: then this copy is unreadable, never "not
+//! A gap records that each of its keys may have had a row with a version up to `max_version`. A lookup that finds an
+//! entry at least that new can return it. If it finds an older entry or none, it fails instead of reporting "not
 //! found", and in a cluster another replica answers.
 //!
-//! Gaps are made by `mend` and `anew`, and listed in the manifest beside the tables
-//! ([`GAPS`](super::format::edit::GAPS)); whoever has all rows of the other replicas closes them.
+//! Gaps are created by scrubbing a table and by resetting a shard. The manifest lists them beside the tables
+//! ([`GAPS`](super::format::edit::GAPS)). The node closes a gap when it has fetched the range from all other replicas.
 
 use super::ReadError;
 use super::format::edit::TableMeta;
@@ -15,7 +15,7 @@ use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::planted::{self, Bug};
 use crate::base::version::Version;
 
-/// The gaps of one shard: none, as a rule, and otherwise a few.
+/// The gaps of one shard. Normally there are none, and otherwise only a few.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Gaps(Vec<TableMeta>);
 
@@ -24,7 +24,8 @@ impl Gaps {
         Gaps(gaps.into_iter().collect())
     }
 
-    /// A gap over all keys, for a shard of which nothing is left. `max_version`: no lost row exceeds it.
+    /// Returns a gap over all keys, for a shard that has lost everything. `max_version` is an upper bound on the
+    /// versions of the lost rows.
     pub(crate) fn over_all(max_version: Version) -> TableMeta {
         TableMeta {
             id: 1,
@@ -39,7 +40,7 @@ impl Gaps {
         }
     }
 
-    /// Whether one of them is over all keys. Keys are never empty, so no other gap begins there.
+    /// Returns true if a gap covers all keys. Keys are never empty, so only such a gap starts at the empty key.
     pub(crate) fn are_over_all(&self) -> bool {
         self.0.iter().any(|gap| gap.smallest.is_empty())
     }
@@ -57,14 +58,14 @@ impl Gaps {
         self.0.push(gap);
     }
 
-    /// Forgets a gap; false: there is none of this id.
+    /// Removes a gap. Returns false if there is none with this id.
     pub(crate) fn remove(&mut self, id: u64) -> bool {
         let before = self.0.len();
         self.0.retain(|gap| gap.id != id);
         self.0.len() < before
     }
 
-    /// Whether the newest row of `key` may have lain in a gap, although `found` was read.
+    /// Returns true if the newest row of `key` may have been lost, given the version `found` that a lookup has read.
     pub(crate) fn hide(&self, key: &[u8], found: Option<Version>) -> bool {
         if planted::is(Bug::GapForgotten) {
             return false;
@@ -73,7 +74,8 @@ impl Gaps {
         self.over(key).any(above)
     }
 
-    /// Whether a row of `key` older than this version may have lain in a gap: its tombstone must stay.
+    /// Returns true if a row of `key` that is older than `version` may have been lost. A tombstone of that version must
+    /// then be kept.
     pub(crate) fn may_hold_older(&self, key: &[u8], version: Version) -> bool {
         self.over(key).any(|gap| gap.min_version < version)
     }
@@ -83,8 +85,8 @@ impl Gaps {
         self.0.iter().filter(covers)
     }
 
-    /// How far a walk from `from` (the first key it may return) gets: to the key before the next gap, if there is one
-    /// up to `to`. The error: it begins in a gap, which reaches to that key.
+    /// Returns the last key that a scan from `from` (inclusive) can reach before a gap, or `None` if no gap starts up
+    /// to `to`. If `from` is inside a gap, the error holds the last key of that gap.
     pub(crate) fn reach(
         &self,
         from: &[u8],
@@ -102,7 +104,7 @@ impl Gaps {
     }
 }
 
-/// How a request is told that it met a gap. `upto`: see [`ReadError::upto`].
+/// Returns the error for a request that has hit a gap. For `upto`, see [`ReadError::upto`].
 pub(crate) fn unreadable(shard: u16, upto: Option<Box<[u8]>>) -> ReadError {
     ReadError {
         file: shard_dir(shard),
@@ -141,7 +143,7 @@ mod tests {
         assert!(gaps.hide(b"b", None) && gaps.hide(b"c", Some(version(6))));
         assert!(
             !gaps.hide(b"c", Some(version(7))),
-            "it is the greatest there was"
+            "no lost row was newer"
         );
         assert!(gaps.hide(b"d", Some(version(6))) && !gaps.hide(b"e", Some(version(6))));
         assert!(!gaps.hide(b"a", None) && !gaps.hide(b"f\0", None));

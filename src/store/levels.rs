@@ -1,7 +1,7 @@
-//! Which tables hold which keys: an immutable snapshot of the tree, replaced as a whole.
+//! The tables of the tree by level, as an immutable snapshot that is replaced as a whole.
 //!
-//! A reader clones the `Rc` and keeps its snapshot for as long as it likes; tables that a compaction replaced are
-//! closed and unlinked when the last snapshot that names them is gone.
+//! A reader clones the `Rc`, and may keep its snapshot for any length of time. Tables that a compaction has replaced
+//! are closed and unlinked when the last snapshot that contains them is dropped.
 
 use std::rc::Rc;
 
@@ -10,20 +10,20 @@ use super::memtable::prefix;
 use super::table::Table;
 use crate::base::hash::KeyHash;
 
-/// One state of the tree. `levels[0]` newest first; deeper levels disjoint and in key order.
+/// A snapshot of the tree. `levels[0]` is ordered newest first, and deeper levels are disjoint and in key order.
 pub(crate) struct Levels {
     levels: Vec<Vec<Rc<Table>>>,
-    /// One for each table.
+    /// The key bounds of each table, in the same order as `levels`.
     bounds: [Vec<Bounds>; LEVELS],
-    /// Of all tables of each level.
+    /// The total number of entries in each level.
     entries: [u64; LEVELS],
 }
 
-/// A table of each level below level 0.
+/// At most one table for each level below level 0.
 type Lower<'a> = [Option<&'a Rc<Table>>; LEVELS - 1];
 
-/// How the smallest and the largest key of a table begin. They lie side by side, and nearly always decide without a
-/// look at the table.
+/// The prefixes of the smallest and the largest key of a table. The bounds of a level are contiguous in memory, and
+/// nearly always decide a comparison without touching the table.
 struct Bounds {
     first: u128,
     last: u128,
@@ -43,14 +43,14 @@ impl Bounds {
         self.first > head || self.first == head && &table.meta().smallest[..] > key
     }
 
-    /// Whether it ends before it.
+    /// Whether the table ends before `key`, whose [`number`] is `head`.
     #[inline]
     fn is_below(&self, table: &Table, head: u128, key: &[u8]) -> bool {
         self.last < head || self.last == head && &table.meta().largest[..] < key
     }
 }
 
-/// The beginning of a key. Ordered like the keys, except that ties say nothing.
+/// Returns the prefix of a key as an integer. Unequal prefixes are ordered like their keys; equal ones decide nothing.
 #[inline]
 fn number(key: &[u8]) -> u128 {
     let [high, low] = prefix(key);
@@ -108,26 +108,27 @@ impl Levels {
             .flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
     }
 
-    /// Tables whose range has `key`, newest source first.
+    /// Returns the tables whose key range contains `key`, newest first.
     pub(crate) fn holding<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
         let (upper, lower) = self.around(key);
         upper.chain(lower.into_iter().flatten())
     }
 
-    /// Those of them whose filter lets the key pass.
+    /// Returns the tables whose key range contains `key` and whose Bloom filter does not rule it out, newest first.
     pub(crate) fn admitting<'a>(
         &'a self,
         key: &'a [u8],
         hash: KeyHash,
     ) -> impl Iterator<Item = &'a Rc<Table>> {
         let (upper, lower) = self.around(key);
-        // Each filter is a cache miss. They are asked before any answer is used, so the misses overlap.
+        // Each filter probe is a CPU cache miss. All filters are probed before any result is used, so that the misses
+        // overlap.
         let passes = lower.map(|table| table.is_some_and(|table| table.may_hold(hash)));
         let lower = (0..lower.len()).filter_map(move |at| lower[at].filter(|_| passes[at]));
         upper.filter(move |table| table.may_hold(hash)).chain(lower)
     }
 
-    /// Tables whose range has `key`: those of level 0, and one of each level below at most.
+    /// Returns the tables whose key range contains `key`: those of level 0, and at most one of each deeper level.
     #[inline]
     fn around<'a>(&'a self, key: &'a [u8]) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
         let head = number(key);
@@ -158,7 +159,8 @@ impl Levels {
         at + self.levels[level][at..].partition_point(|table| &table.meta().largest[..] < key)
     }
 
-    /// How many of `rows` rows in a row come from a table or level with so many entries, if keys are spread evenly.
+    /// Estimates how many of `rows` consecutive rows come from a table or level with this many entries, assuming that
+    /// keys are spread evenly.
     pub(crate) fn share(&self, rows: usize, entries: u64) -> usize {
         let all = self.entries.iter().sum::<u64>().max(1);
         (rows as u64).saturating_mul(entries).div_ceil(all) as usize
@@ -174,7 +176,7 @@ impl Levels {
         self.levels.get(level).map_or(&[], Vec::as_slice)
     }
 
-    /// The metadata view that `pick` decides on.
+    /// Returns the table metadata by level, which is the input of the compaction picker.
     pub(crate) fn metas(&self) -> Vec<Vec<&TableMeta>> {
         self.levels
             .iter()
@@ -194,7 +196,7 @@ mod tests {
     use crate::rt::sim::World;
     use crate::store::table_write::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
 
-    /// Each level has some of `rows`, cut into tables at random.
+    /// Returns a tree in which each level has a random subset of `rows`, split into tables at random.
     async fn random_levels(rt: &Rt, rng: &mut Rng, rows: &Rows) -> Levels {
         let mut tables = Vec::new();
         for level in 0..LEVELS as u8 {

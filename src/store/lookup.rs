@@ -1,7 +1,8 @@
-//! Looks up one key: newest source first, up to the first entry that no older source can beat.
+//! Point lookups. A lookup searches the memtables and tables from newest to oldest, and stops at the first entry that
+//! no older source can supersede.
 //!
-//! The synchronous search is the only one: a lookup that needs the disk loads the missing block and searches again,
-//! so there is no second copy of the rules.
+//! There is only one search, and it is synchronous. A lookup that needs the disk loads the missing block and searches
+//! again, so the rules are implemented only once.
 
 use std::rc::Rc;
 
@@ -14,8 +15,8 @@ use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry};
 
 impl Store {
-    /// Passes the newest entry of `key`, which may be a tombstone, to `read` without copying it. `Disk`: a block that
-    /// is not in memory is needed first.
+    /// Passes the newest entry of `key`, which may be a tombstone, to `read` without copying it. Returns `Disk` if a
+    /// block that is not in memory must be read first.
     pub fn get<R>(
         &self,
         key: &[u8],
@@ -25,13 +26,13 @@ impl Store {
         self.search(key, hash, &[], read)
     }
 
-    /// The same, reading blocks from disk where needed.
+    /// Like [`Store::get`], but reads blocks from disk where needed, and returns a copy of the entry.
     pub async fn get_from_disk(
         &self,
         key: &[u8],
         hash: KeyHash,
     ) -> Result<Option<OwnedEntry>, ReadError> {
-        // Loaded blocks are kept here too: the cache may be smaller than one block.
+        // Loaded blocks are also kept here, because the cache may be smaller than one block.
         let mut loaded: Vec<Loaded> = Vec::new();
         loop {
             match self.search(key, hash, &loaded, |entry| {
@@ -51,13 +52,14 @@ impl Store {
         }
     }
 
-    /// Has the table looked into of which a request could not read something.
+    /// Converts the read error of a request, and wakes the background lanes so that the suspect table is scrubbed.
     pub(super) fn met(&self, error: Unreadable) -> ReadError {
         self.shared.wake();
         error.into()
     }
 
-    /// Newest source first. An entry that is not late ends the search: nothing older can be greater.
+    /// Searches the sources from newest to oldest. An entry that is not `late` ends the search, because no older source
+    /// can hold a newer one.
     fn search<R>(
         &self,
         key: &[u8],
@@ -126,7 +128,8 @@ struct Loaded {
     block: Rc<Block>,
 }
 
-/// True: no older source can hold a greater entry than `held`. Otherwise `best` keeps the greater of the two.
+/// Returns true if no older source can hold a newer entry than `held`. Otherwise stores the newer of `held` and `best`
+/// in `best`.
 fn settles(held: &Held<'_>, best: &mut Option<OwnedEntry>) -> bool {
     if !held.late {
         return true;

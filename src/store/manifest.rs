@@ -1,4 +1,4 @@
-//! The manifest: which tables make up the shard, as a log of edits.
+//! The manifest: a log of edits that records which tables make up the shard.
 //!
 //! ```text
 //! CURRENT                "MANIFEST-000007 5c1f3a90\n": name and its crc32; replaced atomically.
@@ -8,17 +8,17 @@
 //! roll: MANIFEST-000008.tmp with the whole state -> sync -> rename -> sync dir -> CURRENT -> remove old ones
 //! ```
 //!
-//! Framing is the WAL's (format/frame.rs): one edit per group, a SEAL after each, so that rot of any edit, the last one
-//! included, cannot pass for a torn write. The file has its final length, filled with zeros, from the start: an append
-//! is one overwrite, and a truncated file is noticed.
+//! The framing is the same as in the WAL (`format/frame.rs`). Each group holds one edit and is followed by a SEAL, so
+//! that corruption of any edit, including the last, cannot be mistaken for a torn write. The file is created at its
+//! final length and filled with zeros. An append is thus one overwrite, and a truncated file is detected.
 //!
-//! Invariants
-//! - An edit is in force when `append` returns Ok, and never again in doubt.
-//! - Nothing is written to a file after a failed write, nor to a file of an earlier boot: the state goes to a
-//!   new manifest instead.
-//! - Replay must reach the state sum each edit claims.
+//! Invariants:
+//! - When `append` returns `Ok`, the edit is committed for good.
+//! - Nothing is written to a file after a failed write, or to a file from an earlier run of the process. The state is
+//!   written to a new manifest instead.
+//! - Each edit carries a checksum of the resulting state, which replay must reproduce.
 //!
-//! What it does not do: look at table files (recover.rs), serialise the decisions of its callers.
+//! The manifest does not open table files, and does not serialise the decisions of its callers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -46,9 +46,11 @@ use crate::rt::Rt;
 use crate::rt::file::Mode;
 
 const PAGE: usize = DISK_PAGE_BYTES;
-/// Length of a manifest whose snapshot is small, unless the disk is: room for about 120 edits before the next roll.
+/// The length of a manifest with a small snapshot, unless the disk is small too. It holds about 120 edits before the
+/// next rollover.
 pub(crate) const MANIFEST_BYTES: u64 = 1 << 20;
-/// What is left for edits in the manifests of a full disk, which are tried one after the other: room for 15, or for 3.
+/// The numbers of pages left for edits in a short manifest, which are tried in turn on a full disk. They hold 15 and 3
+/// edits.
 const SHORT_PAGES: [usize; 2] = [32, 8];
 /// A manifest is at least this many times as long as its snapshot, so that rolling stays rare.
 const SNAPSHOT_SHARE: usize = 4;
@@ -58,12 +60,12 @@ pub(crate) struct Manifest {
     rt: Rt,
     dir: PathBuf,
     owner: Owner,
-    /// What was in the folder when it was read.
+    /// The names of the files in the shard's directory when the manifest was read.
     names: Vec<String>,
     flushed_seq: u64,
     /// Length of a manifest whose snapshot is small.
     bytes_min: usize,
-    /// Absent while an append is under way.
+    /// The mutable state, which acts as a lock: it is taken out while an append is in progress.
     inner: Cell<Option<Inner>>,
     waiting: RefCell<Vec<Waker>>,
 }
@@ -72,17 +74,19 @@ struct Inner {
     contents: Contents,
     /// `None` after a failed write: the next append starts a new file.
     log: Option<Tape>,
-    /// What CURRENT names for certain; `None`: nothing, or unknown after a failure.
+    /// The id of the manifest that CURRENT certainly names. `None` if it names none, or if that is unknown after a
+    /// failure.
     current: Option<u64>,
     next_id: u64,
 }
 
-/// Why an edit is not in force.
+/// The reason why an edit could not be committed.
 #[derive(Debug)]
 pub(crate) enum AppendError {
-    /// Nothing of it was written and the log is unchanged: the files it adds may go, and it may be tried again.
+    /// Nothing was written, and the manifest is unchanged. The files that the edit adds may be removed, and it may be
+    /// retried.
     Unwritten(io::Error),
-    /// It may be in force, or the log cannot go on.
+    /// The edit may have been committed, or the manifest cannot continue.
     Unknown(io::Error),
 }
 
@@ -96,7 +100,7 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Reads the manifest of the shard folder `dir`. Changes nothing.
+    /// Reads the manifest in the shard directory `dir`, without changing any file.
     pub(crate) async fn read(rt: &Rt, dir: &Path, owner: Owner) -> Result<Found, Unreadable> {
         let current = current(rt, dir).await?;
         let names = rt.list(dir).await.map_err(Unreadable::io(dir))?;
@@ -117,7 +121,7 @@ impl Found {
         })
     }
 
-    /// Starts a new manifest file, to be written from now on.
+    /// Starts a new manifest file, and returns the manifest for writing.
     pub(crate) async fn begin(self, rt: &Rt) -> Result<Manifest, Unreadable> {
         let manifest = self.into_manifest(rt, MANIFEST_BYTES);
         let begun = manifest.begin().await;
@@ -125,7 +129,8 @@ impl Found {
         Ok(manifest)
     }
 
-    /// The manifest to be written from now on; [`Manifest::begin`] comes first. `bytes_min`: whole pages.
+    /// Returns the manifest for writing, without starting a file; [`Manifest::begin`] does that. `bytes_min` must be a
+    /// multiple of the page size.
     pub(crate) fn into_manifest(self, rt: &Rt, bytes_min: u64) -> Manifest {
         let ids = self.names.iter().filter_map(|name| manifest_id(name));
         let inner = Inner {
@@ -170,12 +175,14 @@ impl Manifest {
         self.roll(&mut turn.inner, &Edit::default(), spare).await
     }
 
-    /// Makes `edit` durable. Calls may overlap; they take effect one after the other.
+    /// Makes `edit` durable. Calls may overlap, and take effect one after the other.
     ///
-    /// `Unknown` of kind `InvalidInput`: the edit contradicts the state (it removes a table that is not there, or
-    /// adds one twice); nothing was written. Otherwise `Unknown`: no manifest could be written, and whether the
-    /// edit is in force is unknown until a later append succeeds (then it is not). Until then the caller keeps
-    /// the files the edit adds as well as those it removes.
+    /// `Unknown` with the kind `InvalidInput` means that the edit contradicts the state, by removing a table that is
+    /// not there or adding one twice. Nothing was written in that case.
+    ///
+    /// Any other `Unknown` means that no manifest could be written. Whether the edit is committed stays unknown until a
+    /// later append succeeds, after which it is not. Until then the caller must keep both the files that the edit adds
+    /// and those that it removes.
     pub(crate) async fn append(&self, edit: &Edit) -> Result<(), AppendError> {
         let mut turn = self.turn().await;
         let sum = turn.inner.contents.sum_after(edit).map_err(|why| {
@@ -197,7 +204,7 @@ impl Manifest {
                     if turn.inner.current.is_none() {
                         return Err(AppendError::Unknown(error));
                     }
-                    // The full log is sound and still the current one.
+                    // The full manifest is intact, and is still the current one.
                     turn.inner.log = Some(full);
                     return Err(AppendError::Unwritten(error));
                 }
@@ -205,7 +212,7 @@ impl Manifest {
             None => {}
         }
         if turn.inner.log.is_none() {
-            // After a failed write. If the disk is still at fault, writing the new file reports it.
+            // A write has failed, so start a new file. If the disk still fails, writing that file reports the error.
             self.roll(&mut turn.inner, edit, None)
                 .await
                 .map_err(AppendError::Unknown)?;
@@ -214,11 +221,12 @@ impl Manifest {
         Ok(())
     }
 
-    /// Every WAL group up to here was in tables when the manifest was read.
+    /// Returns the last WAL group that was in tables when the manifest was read.
     pub(crate) fn flushed_seq(&self) -> u64 {
         self.flushed_seq
     }
 
+    /// Waits for exclusive access to the manifest's state.
     async fn turn(&self) -> Turn<'_> {
         let inner = poll_fn(|cx| match self.inner.take() {
             Some(inner) => Poll::Ready(inner),
@@ -233,8 +241,8 @@ impl Manifest {
         }
     }
 
-    /// Starts a new manifest that holds the state after `edit`, and makes it the current one. After an error
-    /// `inner.current` is set if the one before is still in force. `spare` is as for [`Manifest::write`].
+    /// Starts a new manifest that holds the state after `edit`, and makes it the current one. After an error,
+    /// `inner.current` is set if the previous manifest is still current. `spare` is as for [`Manifest::write`].
     async fn roll(&self, inner: &mut Inner, edit: &Edit, spare: Option<usize>) -> io::Result<()> {
         let log = self.create(inner, edit, spare).await?;
         let old = inner.current.take();
@@ -242,7 +250,8 @@ impl Manifest {
         let name = manifest_name(log.id);
         let line = current_line(&name);
         if let Err(error) = self.rt.replace(&current, &line).await {
-            // A full disk is noticed before CURRENT is touched. Better look: the manifest it names must stay.
+            // A full disk is normally detected before CURRENT changes. Check anyway, because the manifest that it names
+            // must not be removed.
             if error.kind() == io::ErrorKind::StorageFull
                 && old.is_some()
                 && self::current(&self.rt, &self.dir).await.ok() == Some(old)
@@ -260,7 +269,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Writes a new manifest that holds the state after `edit`. It is not in force yet. An error leaves no file behind.
+    /// Writes a new manifest that holds the state after `edit`, without making it current. An error leaves no file
+    /// behind.
     async fn create(
         &self,
         inner: &mut Inner,
@@ -286,7 +296,8 @@ impl Manifest {
         written
     }
 
-    /// `spare`: pages that are left for edits; `None`: as many as usual.
+    /// Writes and syncs a manifest file with a snapshot of `contents`. `spare` is the number of pages left for edits,
+    /// or `None` for the usual number.
     async fn write(
         &self,
         id: u64,
@@ -334,7 +345,7 @@ impl Manifest {
     }
 }
 
-/// The right to append. Dropping it passes it on, even when the future is dropped at an await.
+/// Exclusive access to the manifest. Dropping the guard releases it, even if the future is dropped at an await point.
 struct Turn<'a> {
     manifest: &'a Manifest,
     inner: Inner,
@@ -355,23 +366,24 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// What the edits so far add up to.
+/// The state that results from applying all edits so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contents {
-    /// By id, with their levels.
+    /// The tables and gaps by id, each with its level.
     pub(crate) tables: BTreeMap<u64, (u8, TableMeta)>,
+    /// An order-independent checksum of the levels and ids in `tables`.
     sum: u64,
     /// Every WAL group up to here is in tables.
     pub(crate) flushed_seq: u64,
     /// Every file id below this one is taken.
     pub(crate) next_file_id: u64,
     pub(crate) sealed_max: Version,
-    /// Those that were open at the last flush. `None`: no row has ever had fields.
+    /// The Paxos promises that were open at the last flush. `None` if no row has ever had metadata.
     pub(crate) promises: Option<OpenPromises>,
 }
 
 impl Contents {
-    /// The sum `apply` would lead to, or why the edit does not fit.
+    /// Returns the checksum that the state would have after `edit`, or the reason why the edit contradicts the state.
     fn sum_after(&self, edit: &Edit) -> Result<u64, &'static str> {
         let mut sum = self.sum;
         let mut changed: BTreeMap<u64, bool> = BTreeMap::new();
@@ -395,7 +407,7 @@ impl Contents {
         Ok(sum)
     }
 
-    /// Whether the edit needs a manifest of another format than this state.
+    /// Returns true if the edit needs a newer manifest format than this state has.
     fn outgrown_by(&self, edit: &Edit) -> bool {
         self.format() == FORMAT && edit.added.iter().any(|(level, _)| *level == GAPS)
             || self.promises.is_none() && edit.has_fields()
@@ -420,7 +432,7 @@ impl Contents {
         }
     }
 
-    /// The gaps, and the tables.
+    /// Returns the gaps and the tables separately.
     pub(crate) fn by_kind(&self) -> (Gaps, BTreeMap<u64, (u8, TableMeta)>) {
         let gaps = self.tables.values().filter(|(level, _)| *level == GAPS);
         let gaps = Gaps::new(gaps.map(|(_, gap)| gap.clone()));
@@ -429,7 +441,8 @@ impl Contents {
         (gaps, tables)
     }
 
-    /// The format of a manifest that holds this. A program that does not know of gaps, or of fields, must not open it.
+    /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps
+    /// or row metadata from opening the shard.
     fn format(&self) -> u16 {
         match self.tables.values().any(|(level, _)| *level == GAPS) {
             _ if self.promises.is_some() => FORMAT_WITH_FIELDS,
@@ -438,7 +451,7 @@ impl Contents {
         }
     }
 
-    /// The state as one encoded edit of an empty manifest.
+    /// Encodes the state as one edit of an empty manifest.
     fn snapshot(&self) -> Vec<u8> {
         let edit = Edit {
             added: self.tables.values().cloned().collect(),
@@ -454,12 +467,12 @@ impl Contents {
     }
 }
 
-/// Removes a file that is not in force. If that fails, it only costs space until the next open.
+/// Removes a file that is not in use. If that fails, the file only costs space until the next open.
 async fn discard(rt: &Rt, path: &Path) {
     rt.remove(path).await.ok();
 }
 
-/// The manifest CURRENT names; `None` when the shard has never been opened.
+/// Returns the id of the manifest that CURRENT names, or `None` if the shard has never been opened.
 async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, Unreadable> {
     let path = dir.join(CURRENT);
     let bytes = match rt.read_whole(&path).await {
@@ -510,7 +523,7 @@ async fn refuse_remains(rt: &Rt, dir: &Path, owner: Owner, ids: &[u64]) -> Resul
     Ok(())
 }
 
-/// Replays one manifest.
+/// Reads the manifest with this id, validates its header, and replays it.
 pub(super) async fn read(
     rt: &Rt,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! Pure. Sorted entries in memory: the newest data of a shard.
+//! Pure. The memtable: the newest rows of a shard, sorted in memory.
 //!
 //! ```text
 //! BTreeMap< head of the key: 16 bytes | key span , slot: version, flags, value span >
@@ -6,20 +6,23 @@
 //! arena chunks (never move, never shrink)  ▼────────────────────────────────▼
 //! ```
 //!
-//! Keys and values are copied once into a bump arena; the tree holds spans of it beside the first sixteen key bytes,
-//! so that most comparisons touch no other cache line. Eight bytes would be too few: keys begin with the name of
-//! their kind (`user:`), and each comparison of equal prefixes is a cache miss (a put takes 672 ns instead of 174, a get
-//! 597 instead of 158). Measured against an arena skiplist on one thread this is 2.5 to 5 times faster (the skiplist's
-//! lock-free readers are of no use to a single core).
+//! Keys and values are copied once into a bump arena. The B-tree holds spans of the arena beside the first sixteen
+//! bytes of each key, so that most comparisons touch no other cache line. Eight bytes would be too few, because keys
+//! often start with the name of their kind (`user:`), and each comparison of equal prefixes is a cache miss: a put
+//! takes 672 ns instead of 174, and a get 597 instead of 158. On one thread, this design was measured to be 2.5 to 5
+//! times as fast as an arena skiplist, whose lock-free readers are of no use to a single core.
 //!
-//! Rejected, because the time goes into cache misses: a hash index beside the tree, which is one miss more (an overwrite
-//! of one of 120 000 keys takes 270 ns instead of 315, but a get 412 instead of 380, and new keys and scans cost more);
-//! a tree of our own that prefetches the paths of 8 or 32 keys level by level (a quarter of an insert, which is 2 % of a
-//! PUT, for 300 lines); huge pages for the arena (no gain).
+//! These alternatives were rejected, because the time is spent on cache misses:
+//! - A hash index beside the tree adds one miss. With 120 000 keys an overwrite takes 270 ns instead of 315, but a get
+//!   takes 412 instead of 380, and new keys and scans cost more.
+//! - A custom tree that prefetches the paths of 8 or 32 keys level by level saves a quarter of an insert, which is 2 %
+//!   of a PUT, and needs 300 lines.
+//! - Huge pages for the arena gain nothing.
 //!
-//! Invariants: one entry per key, the greatest by [`Entry::order`]; bytes in the arena live as long as the
-//! table and its cursors, overwritten values included (they count towards its size, so garbage is bounded by
-//! rotation).
+//! Invariants:
+//! - There is one entry per key, which is the greatest by [`Entry::order`].
+//! - The bytes in the arena live as long as the memtable and its cursors. That includes overwritten values, which count
+//!   towards the memtable's size, so freezing bounds the garbage.
 #![expect(
     unsafe_code,
     reason = "spans into the arena; safe indices would cost a second lookup per comparison"
@@ -44,21 +47,22 @@ use crate::base::version::Version;
 #[derive(Default)]
 pub struct Memtable {
     map: BTreeMap<KeyRef, Slot>,
-    /// Shared with cursors, which keep the bytes alive; only the table stores into it.
+    /// The storage of keys and values. Cursors share it to keep the bytes alive, but only the memtable writes to it.
     arena: Rc<RefCell<Arena>>,
     max_version: Version,
-    /// `None`: nothing was inserted.
+    /// The lowest version that was inserted, or `None` if the memtable is empty.
     min_version: Option<Version>,
     /// Sequence number of the last WAL group applied here.
     last_seq: u64,
     tombstones: u64,
 }
 
-/// What one entry costs besides its bytes: tree node share, spans, version.
+/// The memory that one entry costs in addition to its bytes: its share of a tree node, its spans and its version.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 impl Memtable {
-    /// Merges one write of WAL group `seq`. `late`: an older source may hold a greater version of the key.
+    /// Inserts one row of WAL group `seq`, unless the key has a newer one. `late` is true if an older memtable or table
+    /// may hold a higher version of the key.
     pub fn insert(&mut self, key: &[u8], entry: Entry<'_>, late: bool, seq: u64) {
         self.last_seq = self.last_seq.max(seq);
         self.max_version = self.max_version.max(entry.version);
@@ -78,7 +82,8 @@ impl Memtable {
             }
             Place::Vacant(place) => {
                 self.tombstones += is_dead(&entry);
-                // The probe becomes the key: its span is pointed at the copy in the arena. One search, not two.
+                // The probe becomes the stored key, with its span redirected to the copy in the arena. That saves a
+                // second search.
                 let mut arena = self.arena.borrow_mut();
                 place.key().span.set(arena.store(key));
                 place.insert(Slot::new(&mut arena, entry, late));
@@ -91,7 +96,8 @@ impl Memtable {
         Some(slot.held())
     }
 
-    /// Entries in key order. Must not be kept over an await: copy a few, resume with `Excluded`.
+    /// Returns the entries in key order. The iterator must not be kept across an await: copy a few entries, and resume
+    /// with `Excluded`.
     pub fn range(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Held<'_>)> {
         self.slots(from).map(|(key, slot)| {
             // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `self`.
@@ -107,7 +113,7 @@ impl Memtable {
         self.map.is_empty()
     }
 
-    /// Bytes this table is charged for: arena use and a fixed cost per entry.
+    /// Returns the accounted size of the memtable: the arena bytes in use, and a fixed cost per entry.
     pub fn bytes(&self) -> u64 {
         self.arena.borrow().used_bytes + ENTRY_OVERHEAD_BYTES * self.map.len() as u64
     }
@@ -128,7 +134,8 @@ impl Memtable {
         self.tombstones
     }
 
-    /// What a table made of this one would look like; `None`: it is empty. Its id is the greatest: it is the newest.
+    /// Returns the metadata of the table that a flush would produce, or `None` if the memtable is empty. The id is the
+    /// greatest possible, because that table would be the newest.
     pub(crate) fn as_table(&self) -> Option<TableMeta> {
         // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `self`.
         let bytes = |(key, _): (&KeyRef, &Slot)| unsafe { key.bytes() }.to_vec();
@@ -146,24 +153,26 @@ impl Memtable {
     }
 }
 
-/// Reads a memtable some entries ahead, because the table may take writes between two steps and no iterator over its
-/// tree may live across an await. Only the places of the entries are copied; their bytes are prefetched into the CPU
-/// cache, because neighbours lie anywhere in the arena, and waiting for one row after the other costs as much as
-/// everything else about a page. Without prefetching, a scan of 100 rows would cost more than if the rows were copied
-/// first (101 µs instead of 86), unless the keys were written in order.
+/// A cursor over a memtable. It reads several entries ahead, because the memtable may be written to between two steps,
+/// and no iterator over its tree may live across an await.
+///
+/// Only the spans of the entries are copied. Their bytes are prefetched into the CPU cache, because neighbouring keys
+/// may be anywhere in the arena, and waiting for one row after the other costs as much as all other work for a page.
+/// Without prefetching, a scan of 100 rows would be slower than copying the rows first (101 µs instead of 86), unless
+/// the keys were written in order.
 pub(crate) struct MemtableCursor {
     table: Rc<RefCell<Memtable>>,
-    /// What `ahead` points into.
+    /// Keeps the bytes alive that `ahead` points to.
     arena: Rc<RefCell<Arena>>,
     ahead: Vec<(Span, Slot)>,
-    /// Index of the head in `ahead`.
+    /// The index of the current entry in `ahead`.
     at: usize,
-    /// Entries per refill: amortises the descent into the tree.
+    /// The number of entries that are read ahead at once, which amortises the descent into the tree.
     refill: usize,
 }
 
 impl MemtableCursor {
-    /// Reads `refill` entries ahead of their use. There is no head before the first `seek`.
+    /// Creates a cursor that reads `refill` entries ahead. It has no current entry before the first `seek`.
     pub(crate) fn new(table: &Rc<RefCell<Memtable>>, refill: usize) -> MemtableCursor {
         MemtableCursor {
             table: Rc::clone(table),
@@ -231,7 +240,8 @@ impl MemtableCursor {
 
 #[derive(Clone, Copy)]
 struct Slot {
-    /// The version in its parts: as a `Version` it would leave a gap, and an entry must fit a cache line.
+    /// The version is stored in its parts, because a `Version` would add padding, and an entry must fit in a cache
+    /// line.
     hlc: u64,
     origin: u32,
     kind: Kind,
@@ -283,7 +293,7 @@ impl Slot {
         }
     }
 
-    /// Bound to the borrow of the slot, hence of its arena.
+    /// Returns the entry, with the lifetime of the borrow of the slot, and hence of its arena.
     fn held(&self) -> Held<'_> {
         // SAFETY: a slot is reachable only through its table or a cursor, whose arena outlives the borrow.
         let entry = unsafe { self.entry() };
@@ -294,13 +304,14 @@ impl Slot {
     }
 }
 
-/// Entries being fetched into the cache while one is read: enough to hide the latency, few enough for the processor
-/// to keep track of them all.
+/// The number of entries that are prefetched ahead of the current one. It is enough to hide the memory latency, and few
+/// enough for the processor to track them all.
 const ENTRIES_FETCHED: usize = 8;
-/// Bytes prefetched of one key or value. The rest is left to the processor, which recognises a copy in progress.
+/// The number of bytes that are prefetched of one key or value. The hardware prefetcher handles the rest, because it
+/// recognises a sequential copy.
 const PREFETCH_BYTES_MAX: usize = 256;
 
-/// Bytes somewhere in an arena (or, for a probe, in the caller's slice).
+/// A pointer to bytes in an arena or, for a probe, in the caller's slice.
 #[derive(Clone, Copy)]
 struct Span {
     start: NonNull<u8>,
@@ -330,18 +341,18 @@ impl Span {
     }
 }
 
-/// A key in tree order: the first bytes as numbers, the whole for ties.
+/// A key in the tree. Its prefix is stored inline as integers, and the full key breaks ties.
 struct KeyRef {
     head: Prefix,
     span: Cell<Span>,
 }
 
 const PREFIX_BYTES: usize = 16;
-/// The beginning of a key as numbers.
+/// The first 16 bytes of a key, as integers.
 pub(super) type Prefix = [u64; 2];
 
 impl KeyRef {
-    /// For one lookup; must not outlive `key`, unless its span is moved into the arena.
+    /// Returns a key for one lookup. It must not outlive `key`, unless its span is redirected into the arena.
     fn probe(key: &[u8]) -> KeyRef {
         KeyRef {
             head: prefix(key),
@@ -357,7 +368,8 @@ impl KeyRef {
     }
 }
 
-/// Big-endian and zero-padded, so that numbers order like the bytes; equal prefixes prove nothing.
+/// Returns the prefix of a key, big-endian and zero-padded, so that prefixes order like the bytes. Equal prefixes do
+/// not imply equal keys.
 pub(super) fn prefix(key: &[u8]) -> Prefix {
     let whole = match (key.first_chunk(), key.first_chunk::<8>(), key.last_chunk()) {
         (Some(whole), _, _) => u128::from_be_bytes(*whole),
@@ -385,7 +397,7 @@ pub(super) fn order(
     rest: impl FnOnce() -> Ordering,
 ) -> Ordering {
     own.cmp(&other).then_with(|| {
-        // Equal prefixes, and one key has no more bytes than its prefix: the other one starts with it.
+        // If the prefixes are equal and one key is no longer than its prefix, the other key starts with it.
         match own_len.min(other_len) <= PREFIX_BYTES {
             true => own_len.cmp(&other_len),
             false => rest(),
@@ -424,7 +436,8 @@ struct Arena {
     used_bytes: u64,
 }
 
-/// Chunks double from the first size to the second: small tables stay small, large ones allocate rarely.
+/// Chunk sizes double from `CHUNK_BYTES_MIN` to `CHUNK_BYTES_MAX`, so that small memtables stay small and large ones
+/// rarely allocate.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
@@ -445,7 +458,7 @@ impl Arena {
         let chunk = self
             .chunks
             .last_mut()
-            .expect("a chunk was just made sure of");
+            .expect("a chunk was just allocated");
         let start = chunk.len();
         chunk.extend_from_slice(bytes);
         Span::of(&chunk[start..])

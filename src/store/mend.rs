@@ -1,17 +1,18 @@
-//! Puts a damaged table right: a copy without its damaged blocks takes its place, and gaps say what is missing.
+//! Scrubs a suspect table. If it is corrupt, a copy without the bad blocks replaces it, and gaps record the lost
+//! ranges.
 //!
 //! ```text
 //!  a read or a compaction fails ─▶ the table is suspect ─▶ read it whole ─┬─ all can be read ─▶ no longer suspect
 //!                                                                        └─ twice the same wrong bytes ─▶ copy, gaps
 //! ```
 //!
-//! Bytes that are wrong in another way each time are not damaged on the disk: a cable, a controller or the memory is at
-//! fault. Then nothing is given up, and the table is looked into again later.
+//! If the wrong bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or
+//! the memory is at fault. Nothing is given up then, and the table is scrubbed again later.
 //!
-//! Compactions then go on as if nothing had happened. The damaged file is kept under another name until the shard is
-//! opened without a gap: where no other replica has its rows, somebody may still want its bytes.
+//! After a scrub, compactions continue normally. The corrupt file is kept under another name until the shard is opened
+//! without a gap, because an operator may want its bytes if no other replica has the rows.
 //!
-//! Absent: where the missing rows come from, and when a gap may be closed (`node/healing/refill.rs`).
+//! Fetching the lost rows, and deciding when a gap may be closed, is done in `node/healing/refill.rs`.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,20 +27,20 @@ use super::table::Table;
 use super::unreadable::Unreadable;
 use super::{Page, ReadError, Store, gaps};
 
-/// The least time between the two readings.
+/// The minimum time between the two reads that confirm a corrupt block.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
-/// A block that the disk refuses to read gets this long to become readable.
+/// How long a block that fails with an I/O error may take to become readable before it is given up.
 const DISK_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A block that cannot be read.
 struct Bad {
     error: Unreadable,
-    /// The checksum of what came from the disk; `None`: nothing did.
+    /// The checksum of the bytes that were read, or `None` if the read failed.
     seen: Option<u32>,
 }
 
 impl Store {
-    /// Puts a suspect table right, or finds that nothing is wrong with it.
+    /// Scrubs a suspect table: replaces it if it is corrupt, and marks it healthy if it can be read completely.
     pub(crate) async fn mend(&self, id: u64, pace: &Pace, made: &Made) -> Result<(), JobError> {
         let levels = self.levels();
         let mut tables = levels.with_levels();
@@ -57,7 +58,7 @@ impl Store {
         };
         let now = self.rt.now();
         if now.since(table.suspect_since(fingerprint(&damage), now)) < patience {
-            // The lane does not wait: it comes back after its rest.
+            // The lane does not wait here. It retries the job after its backoff.
             return Err(JobError::Damaged(first.error.to_string()));
         }
         let damage: Vec<Unreadable> = damage.into_iter().map(|bad| bad.error).collect();
@@ -65,7 +66,7 @@ impl Store {
         self.set_aside(table, level, &damage, copy).await
     }
 
-    /// Reads the whole table, and returns what cannot be read of it.
+    /// Reads the whole table, and returns the blocks that cannot be read.
     async fn damage_of(&self, table: &Table, pace: &Pace) -> Result<Vec<Bad>, JobError> {
         let mut damage = Vec::new();
         for number in 0.. {
@@ -84,7 +85,7 @@ impl Store {
         Ok(damage)
     }
 
-    /// Writes a table of all blocks but the damaged ones; `None`: there are no others.
+    /// Writes a copy of the table without the corrupt blocks. Returns `None` if all blocks are corrupt.
     async fn copy_around(
         &self,
         table: &Table,
@@ -108,8 +109,8 @@ impl Store {
             while entries.step().unwrap_or(false)
                 && let Some((key, held)) = entries.head()
             {
-                // Level 0 is searched from the newest file on. The copy is newer than files that were written after the
-                // original, so none of its entries may end a search.
+                // Level 0 is searched from the newest file to the oldest. The copy has a higher id than tables that
+                // were written after the original, so none of its entries may end a search.
                 writer.add(key, held.entry, held.late || level == 0);
             }
             if writer.is_full() {
@@ -128,7 +129,7 @@ impl Store {
         Ok(Some(self.open_table(meta).await?))
     }
 
-    /// Replaces a damaged table by what could be copied of it, and by the gaps that are left.
+    /// Replaces a corrupt table with the copy of its intact blocks, and with gaps for the others.
     async fn set_aside(
         &self,
         table: &Rc<Table>,
@@ -137,7 +138,7 @@ impl Store {
         copy: Option<Rc<Table>>,
     ) -> Result<(), JobError> {
         let meta = table.meta();
-        // The first gap keeps the id of the table, which tells that its file is not to be removed.
+        // The first gap takes the id of the table, which tells recovery not to remove the table's file.
         let mut id = meta.id;
         let mut gaps = Vec::new();
         for damage in damage.iter().filter_map(|error| table.damage(error)) {
@@ -167,7 +168,7 @@ impl Store {
         self.install(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
             gaps.into_iter().for_each(|gap| state.gaps.add(gap));
-            // Watchers may have been shown what is lost now: they need the state again.
+            // Watchers may have received rows that are now lost, so they must fetch the current state again.
             self.end_feed();
         });
         table.erase_from(self.shared.cache());
@@ -184,7 +185,8 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the file of a damaged table a name under which nobody removes it. If that fails, the next open does it.
+    /// Renames the file of a corrupt table, so that it is not removed as an orphan. If that fails, the next open
+    /// renames it.
     pub(crate) async fn keep_aside(&self, table: u64) {
         let file = self.dir.join("sst").join(table_name(table));
         let mut aside = file.clone().into_os_string();
@@ -192,20 +194,20 @@ impl Store {
         self.rt.rename(&file, aside.as_ref()).await.ok();
     }
 
-    /// What this shard cannot read; `max_version` bounds what may have been there.
+    /// Returns the key ranges that this shard has lost. The `max_version` of each bounds the versions of the lost rows.
     #[must_use]
     pub fn gaps(&self) -> Vec<TableMeta> {
         self.state.borrow().gaps.iter().cloned().collect()
     }
 
-    /// Whether this shard has lost everything and waits for the rows of other replicas.
+    /// Returns true if this shard has lost all its rows, and waits for those of the other replicas.
     #[must_use]
     pub fn is_hollow(&self) -> bool {
         let gaps = &self.state.borrow().gaps;
         !gaps.is_empty() && gaps.are_over_all()
     }
 
-    /// An empty page if nothing is known to be missing here.
+    /// Returns an empty page if the shard has no gap and no suspect table, and an error otherwise.
     pub fn vouch(&self) -> Result<Page, ReadError> {
         let state = self.state.borrow();
         let mut tables = state.levels.with_levels();
@@ -215,7 +217,7 @@ impl Store {
         }
     }
 
-    /// Closes a gap, because what lay in it has come from elsewhere or is given up. An error: it stays open.
+    /// Closes a gap whose rows have been fetched from elsewhere or are given up. After an error the gap stays open.
     pub async fn close_gap(&self, id: u64) -> Result<(), String> {
         if self.closing.get() || !self.gaps().iter().any(|gap| gap.id == id) {
             return Ok(());
@@ -241,7 +243,7 @@ impl Store {
     }
 }
 
-/// Tells one set of bad blocks, and of what was read there, from another.
+/// Returns a hash of the offsets and contents of the bad blocks, to detect whether two scrubs have read the same.
 fn fingerprint(damage: &[Bad]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for bad in damage {
@@ -251,7 +253,7 @@ fn fingerprint(damage: &[Bad]) -> u32 {
     hasher.finalize()
 }
 
-/// Parses a block to its last entry.
+/// Parses a block, and checks that all its entries can be decoded.
 fn whole(table: &Table, handle: BlockHandle, bytes: &[u8]) -> Result<Rc<Block>, Unreadable> {
     let block = table.parse(bytes, handle)?;
     let mut entries = BlockCursor::new(Rc::clone(&block));

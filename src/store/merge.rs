@@ -1,4 +1,4 @@
-//! Many sorted sources as one: the k-way merge behind scans and compactions.
+//! The k-way merge of sorted sources, which scans, flushes and compactions use.
 //!
 //! ```text
 //! memtable cursors ─┐
@@ -6,9 +6,9 @@
 //! level cursors    ─┘
 //! ```
 //!
-//! Of equal keys the greatest by `Entry::order` wins, never "the first source": a late write may lie above a
-//! newer one. The fan-in is small (level 0 plus one per level), so the minimum is found by looking at every
-//! head; a loser tree would cost more than it saves below some sixteen sources.
+//! Of several entries with the same key, the greatest by `Entry::order` wins, regardless of its source, because a late
+//! write may lie above a newer one in the tree. The fan-in is small (the tables of level 0, plus one source per level),
+//! so the minimum is found by a linear search. A loser tree would cost more than it saves below about sixteen sources.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// The three steps of a seek, as [`TableCursor`] has them.
+    /// Starts a seek. A seek has the same three steps as in [`TableCursor`]: `aim`, `land` and `reach`.
     fn aim(&mut self, from: &[u8]) {
         match self {
             Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
@@ -83,7 +83,7 @@ impl Source {
         }
     }
 
-    /// Goes to the next entry if that needs no I/O. False: nothing moved, `advance` is needed.
+    /// Goes to the next entry if that needs no I/O. Returns false if the source has not moved, and `advance` is needed.
     #[inline]
     fn step(&mut self) -> Result<bool, Unreadable> {
         match self {
@@ -94,7 +94,7 @@ impl Source {
             Source::Table(cursor) => cursor.advance_in_block(),
             Source::Level(cursor) => match &mut cursor.open {
                 Some(open) => open.advance_in_block(),
-                None => Ok(true), // at the end
+                None => Ok(true), // The level is exhausted.
             },
         }
     }
@@ -109,7 +109,8 @@ impl Source {
     }
 }
 
-/// What nearly always decides between two heads, side by side for all sources: the entries are scattered in memory.
+/// The parts of a source's current entry that nearly always decide a comparison. They are kept contiguous for all
+/// sources, because the entries are scattered in memory.
 #[derive(Clone, Copy)]
 struct Head {
     prefix: Prefix,
@@ -117,19 +118,20 @@ struct Head {
     version: Version,
 }
 
-/// The merge. Positioned on a key after `seek`; `head` is that key's winner.
+/// A k-way merge. After `seek` it is positioned on a key, and `head` returns the newest entry of that key.
 pub(crate) struct Merge {
     sources: Vec<Source>,
-    /// One per source, `None` at its end.
+    /// The current entry of each source, or `None` if the source is exhausted.
     heads: Vec<Option<Head>>,
-    /// Sources whose head is the current key; the winner is first.
+    /// The sources that are positioned on the current key. The one with the winning entry is first.
     current: Vec<usize>,
-    /// No other source than the winner has a head below this. One level has most keys, and so wins many times in a row.
+    /// A lower bound on the key prefixes of all sources but the winner. It is a fast path: one level has most keys, and
+    /// so wins many times in a row.
     others: Prefix,
 }
 
 impl Merge {
-    /// Positions on the first key not below `from`.
+    /// Creates a merge that is positioned on the first key that is not less than `from`.
     pub(crate) async fn seek(mut sources: Vec<Source>, from: &[u8]) -> Result<Merge, Unreadable> {
         seek_all(&mut sources, from).await?;
         let mut merge = Merge {
@@ -151,7 +153,7 @@ impl Merge {
         self.sources.get(*self.current.first()?)?.head()
     }
 
-    /// Whether one of the first `sources` has an older entry of the current key than the winner.
+    /// Returns true if one of the first `sources` sources has an older entry of the current key than the winner.
     pub(crate) fn has_older_in(&self, sources: usize) -> bool {
         let version = |at: usize| {
             self.heads
@@ -167,8 +169,8 @@ impl Merge {
         others.any(|at| version(*at) < version(*winner))
     }
 
-    /// Goes to the next greater key if that needs no I/O, without the cost of a future. False: call `advance`, and
-    /// nothing else, next.
+    /// Goes to the next key if that needs no I/O, which avoids the cost of a future. If it returns false, the next call
+    /// must be `advance`.
     #[inline]
     pub(crate) fn step(&mut self) -> Result<bool, Unreadable> {
         // A single source has nothing to be compared with.
@@ -306,21 +308,22 @@ async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), Unreadable>
     .await
 }
 
-/// The disjoint tables of one level, read one after the other.
+/// A cursor over the disjoint tables of one level, which it reads one after the other.
 pub(crate) struct LevelCursor {
-    /// Those after the open one.
+    /// The tables after the open one.
     next: Next,
     open: Option<TableCursor>,
     cache: Option<Rc<Cache>>,
-    /// Rows that will probably be read.
+    /// The number of rows that will probably be read.
     rows: usize,
 }
 
-/// Tables of a level in key order.
+/// The remaining tables of a level, in key order.
 enum Next {
-    /// Each is let go once it has been read, so that its file can go.
+    /// An owned list. Each table is dropped once it has been read, so that its file can be unlinked.
     Own(VecDeque<Rc<Table>>),
-    /// All of a snapshot from `at` on that [`Wanted`] wants: nothing is copied, however many there are.
+    /// The tables of a snapshot from index `at` on that pass the [`Wanted`] filter. Nothing is copied, however many
+    /// there are.
     Of {
         levels: Rc<Levels>,
         level: usize,
@@ -329,17 +332,17 @@ enum Next {
     },
 }
 
-/// Which tables a reader looks at.
+/// The filter that selects the tables of a scan.
 #[derive(Clone)]
 pub(crate) struct Wanted {
-    /// The last key that it may reach.
+    /// The last key that the scan may reach.
     pub(crate) to: Option<Box<[u8]>>,
-    /// Ids of tables that it leaves out.
+    /// The ids of the tables that the scan skips.
     pub(crate) without: Vec<u64>,
 }
 
 impl Wanted {
-    /// Whether `table` starts within the range, and is not left out.
+    /// Returns true if `table` starts within the range, and is not excluded.
     pub(crate) fn has(&self, table: &TableMeta) -> bool {
         let starts = |to: &[u8]| &table.smallest[..] <= to;
         self.to.as_deref().is_none_or(starts) && !self.without.contains(&table.id)
@@ -381,7 +384,7 @@ impl Next {
 }
 
 impl LevelCursor {
-    /// For a merge that replaces these tables of a level.
+    /// Creates a cursor for a compaction that replaces these tables of a level.
     pub(crate) fn new(tables: Vec<Rc<Table>>) -> LevelCursor {
         LevelCursor {
             next: Next::Own(tables.into()),
@@ -391,7 +394,7 @@ impl LevelCursor {
         }
     }
 
-    /// For a reader of a snapshot.
+    /// Creates a cursor for a scan of one level of a snapshot.
     pub(crate) fn of(
         levels: &Rc<Levels>,
         level: usize,
@@ -434,7 +437,7 @@ impl LevelCursor {
         self.leave_ended().await
     }
 
-    /// Goes on with the next table if the open one is at its end.
+    /// Moves on to the next table while the open one is exhausted.
     async fn leave_ended(&mut self) -> Result<(), Unreadable> {
         while self.open.as_ref().is_some_and(|it| it.key().is_none()) {
             self.open = self.next_cursor();

@@ -1,4 +1,4 @@
-//! One LSM tree: the data of one shard, owned by one core.
+//! The storage engine of one shard: a log-structured merge tree (LSM tree) that one core owns.
 //!
 //! ```text
 //!  write ──▶ WAL group (durable) ──▶ memtable ──flush──▶ L0 ──compaction──▶ L1 … L4
@@ -6,20 +6,20 @@
 //!  read  ───────┴──────────────▶ memtable, frozen ones, L0 newest first, then one table per level
 //! ```
 //!
-//! Invariants
-//! * A write is answered, and becomes visible, only once its WAL group is on stable storage; no reader sees
-//!   what a crash may take back.
-//! * The largest version of a key wins wherever it lies: memtable order and level order are only shortcuts,
-//!   and the `late` bit of a record says when the shortcut may not be taken.
-//! * A table file in the manifest is complete and synced; a WAL segment goes only after the tables that
-//!   replace it are in the manifest.
-//! * A failed WAL or manifest sync is never retried: the shard refuses writes and the node ends.
+//! Invariants:
+//! - A write is acknowledged, and becomes visible, only when its write-ahead log (WAL) group is on stable storage. No
+//!   reader sees a row that a crash could undo.
+//! - The highest version of a key wins wherever it is stored. The order of the memtables and levels only lets a lookup
+//!   stop early, and the `late` bit of a row marks the cases in which it must not.
+//! - Every table that the manifest lists is complete and synced. A WAL segment is released only after the manifest
+//!   lists the tables that replace it.
+//! - A failed sync of the WAL or the manifest is never retried. The shard refuses writes, and the node exits.
 //!
-//! Reading order: this file, `memtable`, `wal` with `replay`, `levels`, `merge`, `flush`, `pick` with `compact`,
-//! `mend` with `gaps` and `anew`, `scan`, `recover`; the bytes are in `format`.
+//! A good reading order is this file, `memtable`, `wal`, `levels`, `merge`, the flush and compaction code, `scan`, and
+//! then recovery and scrubbing. The file formats are in `format`.
 //!
-//! What is absent: HTTP, other nodes, other shards. Calls never overlap across threads: an `Rc<Store>` lives
-//! and dies on its core.
+//! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
+//! overlap across threads.
 
 mod admission;
 pub mod anew;
@@ -107,67 +107,70 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
 
-/// One shard. Owned by one core; calls may overlap only as futures of that core.
+/// The LSM tree of one shard. One core owns it, so calls can overlap only as futures on that core.
 pub struct Store {
     rt: Rt,
     options: Options,
-    /// Folder of the shard.
+    /// The shard's directory.
     dir: PathBuf,
     shared: Rc<Shared>,
     wal: Rc<Wal>,
-    /// Appended to by background jobs only.
+    /// The log of changes to the set of tables. Background jobs append to it, as do the closing of a gap and the
+    /// upgrade to the format with row metadata.
     manifest: Manifest,
     reserve: Rc<Reserve>,
+    /// The latest classification of the shard's free disk space.
     room: Cell<Room>,
-    /// The room that the operator was told of last.
+    /// The disk space state that was last reported in the operator's log.
     told_room: Cell<Room>,
-    /// Bytes that the compaction under way has yet to write.
+    /// The number of bytes that the running compaction has yet to write.
     promised: Cell<u64>,
     throttle: Cell<Throttle>,
-    /// When room was looked for, and the bytes of log written by then.
+    /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
     looked: Cell<(Instant, u64)>,
     state: RefCell<State>,
-    /// `None` while nobody watches.
+    /// The change feed, or `None` while it has no subscribers.
     feed: RefCell<Option<Feed>>,
-    /// `None` while no rows are to be removed.
+    /// The state of the running cleanup, or `None` if no rows are to be removed.
     cleaning: RefCell<Option<clean::Cleaning>>,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// The number of background jobs running.
     jobs: Cell<u32>,
-    /// By lane.
+    /// The retry backoff of each lane of background jobs.
     rests: [RefCell<Rest>; Lane::ALL.len()],
     quiet: RefCell<Quiet>,
-    /// The log has shrunk: its segments up to this group are to be released once no frozen memtable is left.
+    /// Set after the WAL has shrunk: the segments up to this group are to be released when no frozen memtable is left.
     release_due: Cell<Option<u64>>,
     /// The last flush failed because the disk was full, returned an error or damaged the new table.
     flush_finds_no_room: Cell<bool>,
     /// A task is waiting to unlink replaced tables that are still being read.
     unlinks_later: Cell<bool>,
-    /// The log and the manifest can be written. Until then there is no commit loop and no job.
+    /// True once the WAL and the manifest can be written. Until then neither the commit loop nor a background job runs.
     has_begun: Cell<bool>,
-    /// The manifest says that rows may have fields.
+    /// True if the manifest has the format that allows rows with metadata.
     has_fields: Cell<bool>,
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
-    /// Rung when a job or the commit loop ends.
+    /// Notified when a background job or the commit loop ends.
     ended: Bell,
 }
 
-/// What a reader sees. Changed only in steps that cannot suspend.
+/// The state that readers see. Every change is made without an await point, so readers never see part of one.
 pub(crate) struct State {
+    /// The memtable that receives writes.
     active: Rc<RefCell<Memtable>>,
-    /// Oldest first; each waits for its flush.
+    /// The memtables that wait for their flush, oldest first.
     frozen: VecDeque<Rc<RefCell<Memtable>>>,
     levels: Rc<Levels>,
-    /// Largest version in any frozen memtable or table: a write not above it is `late`.
+    /// The highest version in any frozen memtable or table. A row that is not newer than this is flagged as `late`.
     sealed_max: Version,
-    /// All WAL bytes written before the active memtable began.
+    /// The total number of WAL bytes that had been written when the active memtable was created.
     wal_bytes_before: u64,
-    /// What damaged blocks have left behind.
+    /// The key ranges that were lost to corruption.
     gaps: Gaps,
-    /// Asked, and brought up to date, in the middle of lookups.
+    /// The Paxos promises. They have their own `RefCell`, because they are queried and updated during lookups.
     promises: RefCell<Promises>,
     /// Replaced tables that a reader may still hold.
     obsolete: Vec<Rc<Table>>,
@@ -180,64 +183,67 @@ struct Counters {
     unlink_failures: Cell<u64>,
 }
 
-/// With this many frozen memtables the commit loop waits for a flush: writers slow down before anything breaks.
+/// With this many frozen memtables, the commit loop waits for a flush. Writers thus slow down before anything fails.
 const FROZEN_MAX: usize = 3;
 
-/// What opening found.
+/// A summary of the recovery of a shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Opened {
     pub tables: u64,
     pub tables_time: Duration,
     pub wal_entries: u64,
     pub wal_time: Duration,
-    /// Bytes of an unfinished write at the end of the log were dropped (nothing acknowledged was in them).
+    /// True if an unfinished write at the end of the WAL was dropped. It contained no acknowledged record.
     pub torn_tail: bool,
-    /// Largest version on disk: the core's clock must start above it.
+    /// The highest version on disk. The core's clock must start above it.
     pub max_version: Version,
 }
 
-/// Why a shard does not open. The text names file and offset; the node refuses to start. The kind is that of an I/O
-/// error, after which the bytes may be fine; `None`: they are damaged.
+/// The reason why a shard cannot be opened, in which case the node refuses to start.
+///
+/// The text names the file and the offset. The second field is the kind of the I/O error, after which the data may be
+/// intact, or `None` if the data is corrupt.
 #[derive(Debug)]
 pub struct OpenError(pub String, pub Option<io::ErrorKind>);
 
-/// The lookup needs a block that is not in memory: call `get_from_disk` in a task.
+/// A lookup that needs a block which is not in memory. The caller should run `get_from_disk` in a task.
 pub struct Miss {
     table: Rc<Table>,
     block: BlockHandle,
 }
 
 impl Miss {
-    /// The length of that block, which is not less than the value.
+    /// Returns the length of the missing block, which is at least the length of the value.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.block.bytes as usize
     }
 }
 
-/// A write that was not accepted; nothing was written anywhere.
+/// The reason why a write was not accepted. Nothing was written anywhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// Queues are full or flushing is behind: answer 503, the client may retry soon.
+    /// The queues are full, or flushing is behind. The response is 503, and the client may retry soon.
     Busy,
-    /// The disk is full: answer 507.
+    /// The disk is full. The response is 507.
     Full,
-    /// The log failed earlier or the store is closing: answer 503; the node is about to end.
+    /// The WAL has failed, or the store is closing. The response is 503, and the node is about to exit.
     Closed,
 }
 
-/// A read that could not be answered: the data is damaged or the disk refuses. Never "not found".
+/// A read that failed because of corrupt data or an I/O error. It must never be reported as "not found".
 #[derive(Debug)]
 pub struct ReadError {
-    /// Path below the data directory.
+    /// The path of the file, relative to the data directory.
     pub file: String,
     pub why: String,
-    /// For a scan: the last key that may be unreadable; the next page may start after it.
+    /// For a scan, the last key that may be unreadable. The next page may start after this key.
     pub upto: Option<Box<[u8]>>,
 }
 
 /// The result of a lookup in memory.
 pub enum Got<R> {
+    /// The lookup was answered from memory.
     Answer(R),
     /// A block must be read first.
     Disk(Miss),
@@ -246,29 +252,29 @@ pub enum Got<R> {
 /// One page of a scan.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// In key order; tombstones only when asked for.
+    /// The rows in key order. Tombstones are included only on request.
     pub rows: Rows,
-    /// Continue strictly after this key; `None`: the range is done.
+    /// The key strictly after which the scan continues, or `None` if the range is exhausted.
     pub resume: Option<Box<[u8]>>,
 }
 
-/// The part of a range a page must cover. `None`: open end.
+/// The key range and the options of one page of a scan. A bound of `None` is open.
 #[derive(Clone, Debug, Default)]
 pub struct ScanRange {
     /// First key, inclusive.
     pub from: Option<Box<[u8]>>,
-    /// When set, only keys strictly greater (a `resume` of an earlier page).
+    /// If set, only greater keys are returned. This is the `resume` key of an earlier page.
     pub after: Option<Box<[u8]>>,
     /// Last key, inclusive.
     pub to: Option<Box<[u8]>>,
     /// Whether tombstones are returned as rows.
     pub dead: bool,
-    /// Only keys of these slices of the ring; `None`: all.
+    /// Restricts the scan to the keys of these slices of the ring. `None` selects all keys.
     pub slices: Option<Box<Slices>>,
-    /// For a walk over everything: it bypasses the block cache, so as not to evict what clients read, and gets past
-    /// damaged blocks (see `ReadError::upto`).
+    /// Marks a background scan of the whole shard. Such a scan bypasses the block cache, so that it does not evict what
+    /// clients read, and can continue past corrupt blocks (see `ReadError::upto`).
     pub apart: bool,
-    /// Gaps are passed over: only what is left here is asked for, not what is true.
+    /// If true, gaps are skipped without an error. The scan returns the rows that survive, which may be incomplete.
     pub remains: bool,
 }
 
@@ -281,31 +287,32 @@ pub struct Stats {
     pub l0_files: u64,
     pub tables: u64,
     pub table_bytes: u64,
-    /// Deletions that tables and memtables hold; a key may have one in each.
+    /// The number of tombstones in tables and memtables. A key may have one in each of them.
     pub tombstones: u64,
-    /// Indexes and filters held in memory.
+    /// The bytes of indexes and Bloom filters that are held in memory.
     pub index_bytes: u64,
     pub memtable_bytes: u64,
     pub frozen_memtables: u64,
-    /// Records that wait for the log.
+    /// The bytes of records that wait to be written to the WAL.
     pub log_queue_bytes: u64,
     /// Puts are refused, or will be soon, because the disk is full or fails.
     pub full: bool,
+    /// The classification of the free disk space.
     pub room: Room,
-    /// Replaced files that could not be unlinked; the next start removes them.
+    /// The number of replaced files that could not be unlinked. The next start removes them.
     pub unlink_failures: u64,
-    /// Ranges of keys that cannot be read, because blocks are damaged.
+    /// The number of key ranges that were lost to corruption and cannot be read.
     pub gaps: u64,
 }
 
 impl Store {
-    /// Whether the queue of the log is half full. The rest is for the clients of this node.
+    /// Returns true if the WAL queue is more than half full. The other half is meant for the clients of this node.
     #[must_use]
     pub fn is_queue_half_full(&self) -> bool {
         self.wal.is_queue_half_full()
     }
 
-    /// Called for each durable group, in order: makes its writes visible, then answers them.
+    /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
     fn apply(&self, group: &Group<'_>) {
         let mut state = self.state.borrow_mut();
         for row in Ops::new(group.body) {
@@ -333,12 +340,13 @@ impl Store {
         }
     }
 
-    /// Queues the active memtable for its flush.
+    /// Queues the active memtable for its flush, and then updates write admission.
     fn freeze(&self) {
         self.queue_flush();
         self.regulate();
     }
 
+    /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
     fn queue_flush(&self) {
         let mut state = self.state.borrow_mut();
         let wal_bytes = self.wal.stats().bytes;
@@ -352,7 +360,7 @@ impl Store {
         self.shared.wake();
     }
 
-    /// The commit loop of this shard, until `close` or a failure.
+    /// Runs the commit loop of this shard until `close` is called or the WAL fails.
     async fn commit(self: Rc<Self>) {
         let apply = |group: Group<'_>| self.apply(&group);
         let failed = |tickets: &[u64], error: &io::Error| {
@@ -378,7 +386,7 @@ impl Store {
         }
     }
 
-    /// The shard cannot go on: refuses writes and tells the core, which ends the process.
+    /// Handles a fatal error. The shard refuses further writes and notifies the core, which ends the process.
     fn fail(&self, why: &str) {
         self.closing.set(true);
         self.wal.close();
@@ -434,7 +442,7 @@ impl Store {
             ended && self.jobs.get() == 0
         })
         .await;
-        // The next start needs room, whatever others write until then.
+        // The next start needs disk space, whatever other programs write until then.
         self.reserve.settle().await;
         self.make_reserve().await;
     }
@@ -453,11 +461,12 @@ impl Store {
 }
 
 impl State {
-    /// Newest first.
+    /// Returns all memtables, newest first.
     fn memtables(&self) -> impl Iterator<Item = &Rc<RefCell<Memtable>>> {
         std::iter::once(&self.active).chain(self.frozen.iter().rev())
     }
 
+    /// Applies a row or a Paxos promise from the WAL group `seq`.
     fn insert(&mut self, row: Row<'_>, seq: u64) {
         if row.entry.is_promise() {
             return self.promises.get_mut().make(row.key, row.entry.version);

@@ -1,4 +1,4 @@
-//! Pure. The settings a shard is opened with.
+//! Pure. The settings with which a shard is opened.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,11 +11,11 @@ pub const WAL_SEGMENT_BYTES: u64 = 64 << 20;
 /// Settings of one shard. Sizes in bytes.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The data directory of the node; the shard lives in `shards/NNNN` below it.
+    /// The data directory of the node. The shard is stored in `shards/NNNN` below it.
     pub dir: PathBuf,
-    /// Which shard of the directory this is.
+    /// The number of this shard in the data directory.
     pub shard: u16,
-    /// Identity of the data directory: files of another node are refused.
+    /// The identity of the data directory. Files of another node are refused.
     pub node_uuid: u128,
     /// MEMTABLE_SIZE: a memtable this large is frozen and flushed.
     pub memtable_bytes: u64,
@@ -23,13 +23,13 @@ pub struct Options {
     pub l0_files_max: usize,
     /// SPARSE_INDEX_INTERVAL: keys per index entry.
     pub keys_per_block_max: usize,
-    /// BLOOM_SIZE_L0 and BLOOM_SIZE_L1: bits per key up to 64, above that bits per table at least.
+    /// BLOOM_SIZE_L0 and BLOOM_SIZE_L1: a value up to 64 is the number of bits per key, and a larger value is the
+    /// minimum number of bits per table.
     pub bloom_l0: u64,
     pub bloom_l1: u64,
-    /// Size a segment of the log grows to, unless one group needs more. Not a setting of the user; tests use
-    /// small ones.
+    /// The size to which WAL segments grow, unless one group needs more. Users cannot set it; tests use small segments.
     pub wal_segment_bytes: u64,
-    /// WAL_MAX_BATCH_SIZE: most records of one group.
+    /// WAL_MAX_BATCH_SIZE: the maximum number of records in one WAL group.
     pub wal_records_per_group_max: usize,
     /// GC_GRACE: a tombstone older than this may be dropped once nothing below it holds its key.
     pub gc_grace: Duration,
@@ -43,8 +43,8 @@ impl Options {
         }
     }
 
-    /// Bytes of log at which a memtable is flushed however little it holds: padding makes the log of small writes
-    /// many times larger than the memtable, and an idle shard must not pin segments for ever.
+    /// Returns the amount of WAL at which a memtable is flushed however little it holds. Padding makes the WAL of small
+    /// writes many times larger than the memtable, and an idle shard must not pin segments for ever.
     pub(crate) fn wal_bytes_kept(&self) -> u64 {
         4 * self.memtable_bytes.max(self.wal_segment_bytes)
     }

@@ -1,13 +1,13 @@
-//! Background work in slices: a short stretch of CPU, then a pause of about the same length.
+//! Paces background work: a job uses the CPU for a short time quantum, and then pauses for about as long.
 //!
 //! ```text
 //! poll ─ work ─ wait for the disk      poll ─ work ... SLICE ─ pause      poll ─ work ...
 //!      └─ counted ─┘ (a pause too)          └─ counted ──────┘
 //! ```
 //!
-//! The pause is not politeness: the reactor of the core runs only when every task waits, and a core that never goes
-//! idle serves disk completions late (docs/decisions/0002-yields.md). Only CPU time since the job last got the core
-//! counts: while the job waits for the disk it uses none.
+//! The pause is necessary because the core's reactor runs only when every task waits, so a core that is never idle
+//! handles disk completions late (docs/decisions/0002-yields.md). Only the time since the job was last polled counts,
+//! because it uses no CPU while it waits for the disk.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -17,10 +17,10 @@ use crate::base::limits::SLICE;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
-/// Kept by one lane of background jobs.
+/// Tracks the time quantum of one lane of background jobs.
 pub(crate) struct Pace {
     rt: Rt,
-    /// When the job got the core.
+    /// The time at which the job was last polled.
     resumed: Cell<Instant>,
 }
 
@@ -42,8 +42,8 @@ impl Pace {
         .await
     }
 
-    /// To be called every few microseconds of work; pauses when the slice is used up. `hurry` says whether somebody
-    /// waits for the job: then the other tasks of the core get one turn and no more.
+    /// Pauses if the time quantum is used up. A job should call this after every few microseconds of work. If `hurry`
+    /// returns true, because writers are waiting for the job, it only yields once to the other tasks of the core.
     pub(crate) async fn breathe(&self, hurry: impl FnOnce() -> bool) {
         let worked = self.rt.now() - self.resumed.get();
         match worked >= SLICE {
@@ -74,13 +74,13 @@ mod tests {
                 assert_eq!(
                     rt.now(),
                     idle,
-                    "the disk was waited for, nothing was worked"
+                    "waiting for the disk does not count as work"
                 );
-                // Simulated work takes no time: as if the job had got the core two slices ago.
+                // Simulated work takes no time, so pretend that the job was resumed two quanta ago.
                 pace.resumed
                     .set(Instant(idle.0 - 2 * SLICE.as_nanos() as u64));
                 pace.breathe(|| true).await;
-                assert!(rt.now() - idle < SLICE, "somebody waits");
+                assert!(rt.now() - idle < SLICE, "an urgent job only yields");
                 let before = rt.now();
                 pace.resumed
                     .set(Instant(before.0 - 2 * SLICE.as_nanos() as u64));

@@ -1,55 +1,59 @@
-//! Pure. Which compaction to run next: a decision over table metadata, no I/O.
+//! Pure. The compaction picker, which chooses the next compaction from table metadata without any I/O.
 //!
-//! Leveled shape: level 0 holds flushed tables that may overlap (newest first); levels 1 to 4 hold disjoint
-//! tables, each level ten times the one above.
+//! Compaction is leveled. Level 0 holds flushed tables, newest first, which may overlap. Levels 1 to 4 hold disjoint
+//! tables, and each is ten times as large as the one above.
 //!
 //! ```text
 //! score(L0) = tables / MAX_L0_FILES          score(Ln) = bytes / target(n),  target(n) = base * 10^(n-1)
 //! ```
 //!
-//! The level with the highest score of at least 1 is compacted into the next: the oldest tables of level 0 with what
-//! they overlap, or from level n the table that overlaps the fewest bytes of level n+1 per byte of its own (RocksDB's
-//! kMinOverlappingRatio); ties go to the smallest key, so the choice is repeatable.
+//! The level with the highest score of at least 1 is compacted into the next. From level 0, the oldest tables are
+//! merged with those that they overlap. From level n, the picker takes the table that overlaps the fewest bytes of
+//! level n+1 per byte of its own (RocksDB's kMinOverlappingRatio). Ties go to the smallest key, so the choice is
+//! deterministic.
 //!
-//! Tombstones are small, so a level full of them stays below its target while the values they hide fill the levels
-//! below. If no level is over its target, tables are therefore compacted for their tombstones alone: down towards the
-//! values, and in place once nothing lies below and all of them may go. That is worth it if enough of the entries or
-//! bytes that are written again can be expected to vanish: a quarter, or a few where the last change is long ago and
-//! nothing else will clean up. It comes to an end without new writes: a table can go down only so often, and a table is
-//! rewritten in place only if it loses all of its tombstones. A memtable that does not fill up is flushed for the same
-//! reason. A table is also rewritten when enough of its values have ended (`ends`).
+//! Tombstones are small, so a level full of them stays below its target while the values that they hide fill the levels
+//! below. If no level is over its target, tables are therefore compacted only for their tombstones. They move down
+//! towards the values, and are rewritten in place once nothing lies below them and all their tombstones may be purged.
+//! This is worthwhile if enough of the rewritten entries or bytes can be expected to disappear: a quarter, or only a
+//! few in cold tables, which nothing else would clean up. Without new writes the process terminates, because a table
+//! can move down only a limited number of times, and is rewritten in place only if it loses all its tombstones.
+//!
+//! A memtable that does not fill up is flushed for the same reason. A table is also rewritten when enough of its values
+//! have expired (see `Ends`).
 
 use super::format::edit::{LEVELS, TableMeta};
 use crate::base::version::Version;
 
 /// How many times larger each level is than the one above it.
 const FANOUT: u64 = 10;
-/// More than MAX_L0_FILES tables of level 0 are compacted at once while they have at most this many times the target of
-/// level 1,
+/// More than MAX_L0_FILES tables of level 0 are compacted at once only while their total size is at most this many
+/// times the target of level 1.
 const UPPER_PER_BASE: u64 = 4;
-/// and this many bytes,
+/// The limit in bytes on the total size that `UPPER_PER_BASE` allows.
 const UPPER_BYTES_MAX: u64 = 256 << 20;
-/// and rows no longer than this: a merge holds one of each table in memory.
+/// Tables with a larger average row get no allowance from `UPPER_PER_BASE`, because a merge holds one row of each table
+/// in memory.
 const LONG_ROW_BYTES: u64 = 64 << 10;
-/// Entries or bytes written again for each one that tombstones make vanish: at most this many,
+/// A compaction for tombstones may rewrite at most this many entries or bytes for each one that it removes.
 const REWRITTEN_PER_GAIN: u64 = 4;
-/// and this many in tables that were last changed long ago.
+/// Replaces `REWRITTEN_PER_GAIN` for cold tables, whose last change was long ago.
 const REWRITTEN_PER_GAIN_SETTLED: u64 = 64;
 
-/// What the choice depends on besides the tables.
+/// The inputs of the picker other than the tables.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
     /// MAX_L0_FILES.
     pub(crate) l0_files_max: usize,
-    /// Tables of level 0 that one job takes: one, and others while they are together no longer than this.
+    /// The limit on the total size of the level 0 tables in one job. A job always takes at least one.
     pub(crate) upper_bytes_max: u64,
     /// Target size of level 1.
     pub(crate) base_bytes: u64,
     /// Tombstones of smaller versions may be dropped if no table holds an older version of their keys.
     pub(crate) purge_before: Version,
-    /// A table with only smaller versions was last changed long ago.
+    /// A table whose versions are all below this one is cold: its last change was long ago.
     pub(crate) settled_before: Version,
-    /// Values that have ended by this time may be dropped.
+    /// Values that have expired by this time may be dropped.
     pub(crate) ended_ms: u64,
 }
 
@@ -70,12 +74,13 @@ pub(crate) struct Job {
     pub(crate) upper: Vec<u64>,
     /// Tables of level `to` that overlap them, in key order.
     pub(crate) lower: Vec<u64>,
-    /// Nothing to merge with: the table only changes its level, by an edit of the manifest.
+    /// True if the table overlaps nothing, so that a manifest edit moves it to the next level without a merge.
     pub(crate) moves: bool,
 }
 
-/// Returns the most urgent compaction, if there is any to do, and how urgent it is: the score of the level it relieves,
-/// or 0 if it is done for tombstones. `levels[0]` is newest first, the others are in key order.
+/// Returns the most urgent compaction, if there is any, with its urgency. The urgency is the score of the source level,
+/// or 0 for a compaction that only drops tombstones or expired values. `levels[0]` is ordered newest first, and the
+/// other levels are in key order.
 pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<(f64, Job)> {
     let fullest = (0..LEVELS - 1)
         .map(|level| (level, score(levels, level, policy)))
@@ -91,7 +96,7 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<(f64, 
     }
 }
 
-/// Whether it is worth it to flush a memtable, and to compact what lies in level 0 then, for its tombstones alone.
+/// Returns true if the tombstones of a memtable alone justify flushing it and then compacting level 0.
 pub(crate) fn pays_to_flush(
     levels: &[Vec<&TableMeta>],
     memtable: &TableMeta,
@@ -106,7 +111,7 @@ pub(crate) fn pays_to_flush(
     pays(&levels, 0, &upper, policy)
 }
 
-/// How full a level is: 1.0 is its target.
+/// Returns how full a level is, where 1.0 is its target.
 fn score(levels: &[Vec<&TableMeta>], level: usize, policy: &Policy) -> f64 {
     let Some(tables) = levels.get(level) else {
         return 0.0;
@@ -118,8 +123,10 @@ fn score(levels: &[Vec<&TableMeta>], level: usize, policy: &Policy) -> f64 {
     bytes as f64 / policy.target_bytes(level).max(1) as f64
 }
 
-/// Level 0 tables overlap each other: taking the oldest ones, without a gap, keeps "newer above older" true.
-/// MAX_L0_FILES of them, or more if they are small. The more are taken at a time, the less often level 1 is rewritten.
+/// Returns a compaction of the oldest tables of level 0: MAX_L0_FILES of them, or more if they are small.
+///
+/// These tables overlap each other, so taking a contiguous run of the oldest keeps newer data above older data. The
+/// more are taken at a time, the less often level 1 is rewritten.
 fn oldest_of_level_0(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
     let newest_first = levels.first()?;
     let mut bytes = 0u64;
@@ -145,7 +152,7 @@ fn oldest_of_level_0(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job>
     })
 }
 
-/// The table of `from` with the least bytes below it per byte of its own.
+/// Returns a compaction of the table of level `from` with the least overlap in the next level, relative to its size.
 fn one_table(levels: &[Vec<&TableMeta>], from: usize) -> Option<Job> {
     let cost = |table: &TableMeta| {
         let below = Range::of_one(table).within(levels, from + 1);
@@ -174,9 +181,10 @@ fn down(levels: &[Vec<&TableMeta>], from: usize, table: &TableMeta) -> Job {
     }
 }
 
-/// The first compaction from the top that is worth its cost for the tombstones alone.
+/// Returns the first compaction, from level 0 downwards, that is worthwhile for its tombstones alone.
 fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
-    // With little room a job takes only the oldest tables, which have to go before those with the tombstones can.
+    // With little disk space a job takes only the oldest tables, which must be compacted before those with the
+    // tombstones.
     if pays(levels, 0, levels.first()?, policy) {
         return oldest_of_level_0(levels, policy);
     }
@@ -187,7 +195,7 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
         if range.below(levels, level).is_some() {
             return Some(down(levels, level, table));
         }
-        // What lies above and holds older versions would keep the tombstones alive: it has to come down first.
+        // Older versions in higher levels would prevent purging the tombstones, so those tables must move down first.
         let blocks =
             |above: &&&TableMeta| range.overlaps(above) && above.min_version < table.max_version;
         if levels.first()?.iter().any(|above| blocks(&above)) {
@@ -201,14 +209,15 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
     })
 }
 
-/// The first compaction from the top that drops enough values which have ended.
+/// Returns the first compaction, from level 0 downwards, that drops enough expired values.
 fn for_ends(levels: &[Vec<&TableMeta>], policy: &Policy) -> Option<Job> {
     rewrite(levels, policy, |table| {
         table.thins_ms.is_some_and(|ms| ms <= policy.ended_ms)
     })
 }
 
-/// The first compaction from the top that writes such a table again, or clears the way for that.
+/// Returns a compaction for the first table, from level 0 downwards, for which `is_due` is true. It rewrites that table
+/// or, in level 0, older tables that must be compacted first.
 pub(crate) fn rewrite(
     levels: &[Vec<&TableMeta>],
     policy: &Policy,
@@ -233,7 +242,8 @@ fn in_place(level: usize, table: &TableMeta) -> Job {
     }
 }
 
-/// Whether enough entries or bytes vanish if tables of `level`, newest first, are merged with what lies below them.
+/// Returns true if merging `upper`, tables of `level` given newest first, with the tables below them would remove
+/// enough entries or bytes.
 fn pays(levels: &[Vec<&TableMeta>], level: usize, upper: &[&TableMeta], policy: &Policy) -> bool {
     let tombstones: u64 = upper.iter().map(|table| table.tombstones).sum();
     if tombstones == 0 {
@@ -243,7 +253,7 @@ fn pays(levels: &[Vec<&TableMeta>], level: usize, upper: &[&TableMeta], policy: 
     let (Some(last_change), Some(range)) = (last_change, Range::of(upper)) else {
         return false;
     };
-    // Tables that hold nothing but tombstones are only on the way to the values.
+    // Tables that hold only tombstones have no values to remove, so the next level is included too.
     let mut below: Vec<&TableMeta> = Vec::new();
     for level in level + 1..LEVELS {
         if below.iter().all(|table| table.tombstones == table.entries) {
@@ -268,7 +278,7 @@ fn pays(levels: &[Vec<&TableMeta>], level: usize, upper: &[&TableMeta], policy: 
             || bytes <= gain.bytes.saturating_mul(rewritten_per_gain))
 }
 
-/// Some values, which take up nearly all of the tables they lie in: tombstones are small.
+/// A number of live values and their size. The size is estimated as that of their tables, because tombstones are small.
 #[derive(Clone, Copy, Default)]
 struct Values {
     entries: u64,
@@ -282,7 +292,7 @@ impl Values {
         self.bytes += if live > 0 { table.bytes } else { 0 };
     }
 
-    /// Takes out this many, or all there are.
+    /// Removes and returns this many values, or all if there are fewer.
     fn take(&mut self, entries: u64) -> Values {
         let entries = entries.min(self.entries);
         let bytes = self.bytes / self.entries.max(1) * entries;
@@ -292,8 +302,8 @@ impl Values {
     }
 }
 
-/// What the tombstones of some tables, newest first, can hide in the older ones and below. A table has one entry of a
-/// key, so its tombstones hide nothing in itself.
+/// Estimates the values that the tombstones of `newest_first` can hide in the older of these tables and in `below`. A
+/// table has only one entry per key, so its tombstones hide nothing in the table itself.
 fn hidden(newest_first: &[&TableMeta], below: &[&TableMeta]) -> Values {
     let (mut live, mut hidden) = (Values::default(), Values::default());
     for table in below {
@@ -312,7 +322,7 @@ fn ids(tables: &[&TableMeta]) -> Vec<u64> {
     tables.iter().map(|table| table.id).collect()
 }
 
-/// The keys from the smallest to the largest of some tables.
+/// The key range that a set of tables spans.
 #[derive(Clone, Copy)]
 struct Range<'a> {
     smallest: &'a [u8],
@@ -367,8 +377,8 @@ mod tests {
         Version { hlc, origin: 0 }
     }
 
-    /// `id:smallest-largest:bytes[!tombstones][@min-max]` per table: of its 100 entries so many are tombstones, and
-    /// its versions lie in that range.
+    /// Parses tables written as `id:smallest-largest:bytes[!tombstones][@min-max]`. Each table has 100 entries,
+    /// including the given number of tombstones, and its versions lie in the given range.
     fn parse(line: &str) -> Vec<TableMeta> {
         line.split_whitespace()
             .map(|word| {
@@ -423,7 +433,7 @@ mod tests {
                 job.lower,
                 if job.moves { " move" } else { "" }
             )
-            .expect("a string takes all"),
+            .expect("writing to a String cannot fail"),
         }
         out
     }

@@ -1,14 +1,16 @@
-//! Pure. What a shard has promised to those who decide on conditional writes (`cluster::decide`).
+//! Pure. The Paxos promises that a shard has made to the proposers of conditional writes (`cluster::decide`).
 //!
 //! ```text
-//!  made ─▶ open ── a row of that version or above is here ─▶ kept ── a few seconds ─▶ forgotten: below the floor
+//!  made ─▶ open ── a row at least that new is stored ─▶ fulfilled ── a few seconds ─▶ forgotten, covered by the floor
 //! ```
 //!
-//! A promise of ballot g says: no row of this key below g *counts* here any more. Such rows are stored all the same,
-//! so hints and repairs need not know of promises; but who writes or reads one is told of the promise.
+//! A promise of ballot g means that no row of the key with a version below g *counts* towards a quorum on this replica
+//! any more. Such rows are still stored, so hints and repairs need not know about promises. But a request that writes
+//! or reads such a row is informed of the promise.
 //!
-//! Open promises are durable: in the log and, once that is flushed, in the manifest. Kept ones only make the answer
-//! exact. Without them every row below the floor is told of a promise, which is safe and costs its writer a read.
+//! Open promises are durable: they are in the WAL and, after a flush, in the manifest. Fulfilled promises are
+//! remembered only to make the reply exact. Without them, every write below the floor is reported as preempted, which
+//! is safe and costs its writer a read.
 
 use std::collections::BTreeMap;
 
@@ -18,28 +20,32 @@ use crate::base::limits::PROMISES_OPEN_MAX;
 use crate::base::planted::{self, Bug};
 use crate::base::version::Version;
 
-/// Kept promises in one generation; with more, the generation before is forgotten early.
+/// The maximum number of fulfilled promises in one generation. When it is reached, the previous generation is forgotten
+/// early.
 const KEPT_MAX: usize = 8192;
-/// Abandoned promises that one sweep names.
+/// The maximum number of abandoned promises that one sweep returns.
 const ABANDONED_MAX: usize = 64;
 
+/// The acceptor state of all keys of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
+    /// The promises for which no row with at least their ballot has been stored yet.
     open: BTreeMap<Box<[u8]>, Open>,
-    /// Bars, by the hash of their keys: those kept since the last sweep, and before it.
+    /// The highest ballot promised for each key hash, for promises that have been fulfilled. There are two generations:
+    /// since the last sweep, and before it.
     kept: [BTreeMap<u64, Version>; 2],
-    /// No forgotten promise is above it.
+    /// An upper bound on the ballots of all forgotten promises.
     floor: Version,
-    /// No promise at all is.
+    /// An upper bound on the ballots of all promises.
     highest: Version,
 }
 
 #[derive(Debug)]
 struct Open {
     ballot: Version,
-    /// No promise ever made for the key is above it.
+    /// An upper bound on the ballots of all promises ever made for the key.
     bar: Version,
-    /// It was open at the last sweep.
+    /// True if the promise was already open at the last sweep.
     is_old: bool,
 }
 
@@ -48,7 +54,8 @@ fn name(key: &[u8]) -> u64 {
 }
 
 impl Promises {
-    /// Begins after a start, at which only open promises are known: all others were kept by rows up to `newest`.
+    /// Initialises the bounds after a restart, when only the open promises are known. All other promises were fulfilled
+    /// by rows with versions up to `newest`.
     pub(crate) fn resume(&mut self, newest: Version) {
         self.highest = self.highest.max(newest);
         self.floor = self.highest;
@@ -69,7 +76,7 @@ impl Promises {
         self.open.len() < PROMISES_OPEN_MAX || self.open.contains_key(key)
     }
 
-    /// Makes a promise, unless as much has been promised already.
+    /// Records a promise, unless the key has an open promise with at least this ballot.
     pub(crate) fn make(&mut self, key: &[u8], ballot: Version) {
         if self.open.get(key).is_none_or(|open| open.ballot < ballot) {
             let (bar, is_old) = (ballot.max(self.bar(key)), false);
@@ -85,6 +92,7 @@ impl Promises {
         }
     }
 
+    /// Returns an upper bound on the ballots that were ever promised for `key`.
     fn bar(&self, key: &[u8]) -> Version {
         let kept = || {
             self.kept
@@ -95,7 +103,7 @@ impl Promises {
         open.or_else(kept).unwrap_or(self.floor)
     }
 
-    /// What may have been promised above a row that arrives now.
+    /// Returns a ballot above `version` that may have been promised for `key`, for a row that is being written now.
     #[inline]
     pub(crate) fn against(&self, key: &[u8], version: Version) -> Option<Version> {
         if version >= self.highest || planted::is(Bug::PromiseIgnored) {
@@ -104,16 +112,16 @@ impl Promises {
         Some(self.bar(key)).filter(|bar| *bar > version)
     }
 
-    /// What is promised above the newest row of a key.
+    /// Returns the open promise for `key` whose ballot is above `newest`, the version of the key's newest row.
     pub(crate) fn above(&mut self, key: &[u8], newest: Version) -> Option<Version> {
         self.stored(key, newest);
         let open = self.open.get_mut(key)?;
-        // Every promise that is no longer open was kept by that row.
+        // The newest row has fulfilled every promise that is no longer open.
         open.bar = open.ballot;
         Some(open.ballot)
     }
 
-    /// Takes in that a row is on stable storage.
+    /// Records that a row is on stable storage, which fulfils an open promise with a ballot up to its version.
     #[inline]
     pub(crate) fn stored(&mut self, key: &[u8], version: Version) {
         if let Some(open) = self.open.get(key).filter(|open| open.ballot <= version) {
@@ -126,13 +134,15 @@ impl Promises {
         }
     }
 
+    /// Forgets the older generation of fulfilled promises, raises the floor to cover it, and starts a new generation.
     fn forget(&mut self) {
         self.kept.swap(0, 1);
         let bars = std::mem::take(&mut self.kept[0]).into_values();
         self.floor = bars.fold(self.floor, Version::max);
     }
 
-    /// Forgets what was kept before the last sweep, and returns keys of promises that were open even then.
+    /// Forgets the promises that were fulfilled before the last sweep. Returns the keys of abandoned promises, which
+    /// were already open at that sweep.
     pub(crate) fn sweep(&mut self) -> Vec<Box<[u8]>> {
         self.forget();
         let mut abandoned = Vec::new();

@@ -1,30 +1,32 @@
-//! Pure. When the tombstones of a memtable should go to a table although it is not full: in memory they free nothing.
-//! Also whether a shard is idle, so that its log and reserve may shrink.
+//! Pure. Decides when a memtable that is not full should be flushed for its tombstones, which free no space while they
+//! are in memory. It also detects whether a shard is idle, so that its WAL and reserve may shrink.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// Pause in the writes to a shard after which no more deletions are expected to join the ones there are.
+/// After this long without a write to the shard, no further deletions are expected, and tombstones may be flushed.
 const AFTER_LAST_WRITE: Duration = Duration::from_secs(20);
-/// A shard is idle when it has not been written to for this long, counted from the first look that saw its last write.
-/// Looks are 10 s apart, so a shard is found idle 10 to 20 s after that write.
+/// A shard is idle when it has not been written to for this long, counted from the first poll that saw its last write.
+/// Polls are 10 s apart, so a shard is found idle 10 to 20 s after that write.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// Where writes never pause, tombstones wait this long.
+/// If writes never pause, tombstones may be flushed after this long.
 const AFTER_FIRST_TOMBSTONE: Duration = Duration::from_secs(600);
 
-/// What a shard that is looked at now and then was doing.
+/// The write activity of a shard, as observed by periodic polls.
 #[derive(Debug, Default)]
 pub(crate) struct Quiet {
-    /// Bytes of log written when it was looked at last, and since when there were no more.
+    /// The number of WAL bytes that had been written at the last poll.
     written: u64,
+    /// The time of the poll that last saw `written` change.
     since: Instant,
     /// When tombstones were first seen in the active memtable.
     dead_since: Option<Instant>,
 }
 
 impl Quiet {
-    /// `written`: bytes of log so far. `dead`: the active memtable has tombstones. True: they have waited long enough.
+    /// Records a poll, and returns true if the tombstones have waited long enough. `written` is the number of WAL bytes
+    /// so far, and `dead` is true if the active memtable has tombstones.
     pub(crate) fn look(&mut self, now: Instant, written: u64, dead: bool) -> bool {
         if written != self.written {
             self.written = written;
@@ -43,7 +45,7 @@ impl Quiet {
         now - self.since >= IDLE_AFTER
     }
 
-    /// Another memtable is the active one from now on.
+    /// Records that a new memtable has become the active one.
     pub(crate) fn begin(&mut self) {
         self.dead_since = None;
     }

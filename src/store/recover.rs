@@ -1,9 +1,9 @@
-//! Opening a shard: manifest, tables, then the WAL, in this order.
+//! Opens a shard by reading its manifest, its tables and then its WAL.
 //!
-//! The manifest says which tables exist and up to which WAL group they hold everything (`flushed_seq`); only the WAL
-//! groups after it are replayed into memtables. Skipping the others is a matter of correctness, not of speed: a
-//! replayed old value whose tombstone was already compacted away would come back to life. Nothing on disk is changed
-//! before everything has been read, so a second crash meets the same files.
+//! The manifest lists the tables, and names the last WAL group that they contain (`flushed_seq`). Only later groups are
+//! replayed into memtables. Skipping the earlier ones is necessary for correctness: a replayed value whose tombstone
+//! has been purged would be resurrected. Nothing on disk is changed before everything has been read, so recovery after
+//! a second crash finds the same files.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -139,6 +139,7 @@ impl State {
         self.sealed_max.max(self.active.borrow().max_version())
     }
 
+    /// Returns true if the table is in the tree, or has been replaced and still awaits its unlinking.
     pub(crate) fn names_table(&self, id: u64) -> bool {
         let in_levels = self
             .levels
@@ -164,8 +165,8 @@ async fn open_tables(
     Ok(tables)
 }
 
-/// Refuses levels that form no tree: a manifest with good checksums that names such levels comes from a bug or a
-/// forger.
+/// Rejects a manifest in which tables of one level below level 0 overlap. With valid checksums, that can result only
+/// from a bug or from tampering.
 fn check_shape(dir: &Path, listed: &BTreeMap<u64, (u8, TableMeta)>) -> Result<(), Unreadable> {
     let below_0 = listed.values().filter(|(level, _)| *level > 0);
     let mut ranges: Vec<_> = below_0
@@ -176,7 +177,7 @@ fn check_shape(dir: &Path, listed: &BTreeMap<u64, (u8, TableMeta)>) -> Result<()
     match disjoint {
         true => Ok(()),
         false => {
-            let why = "in its manifest tables of one level overlap";
+            let why = "the manifest lists overlapping tables in one level";
             Err(Unreadable::corrupt(&dir.join(CURRENT), 0, why))
         }
     }

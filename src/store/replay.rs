@@ -1,18 +1,18 @@
-//! Reads the WAL back at open, and refuses when something that was answered is missing.
+//! Replays the WAL when a shard is opened, and fails if an acknowledged group is missing.
 //!
 //! ```text
-//! wal/*.wal -> headers -> judge: which are in use, in one unbroken chain?  -> walk each (format/walk.rs)
-//!                                                                           -> ops above flushed_seq: apply
+//! wal/*.wal -> headers -> plan: which are in use, in one unbroken chain?   -> read each with the log reader
+//!                                                                          -> ops above flushed_seq: apply
 //!  1 flushed    2 first_seq 40      3 first_seq 95          4 prev_id 0: a later boot    5 never used
 //!  (skipped)    .. must reach 94    .. must reach 4's - 1   .. may end in a torn tail    (removed at open)
 //! ```
 //!
-//! A header's `first_seq` promises all groups before it: within a boot because they were answered, at the
-//! start of a boot because replay had taken them and made them durable. So every segment but the last must
-//! reach its successor exactly, and only the last may end torn.
+//! The `first_seq` of a header guarantees that all earlier groups are durable. Within one run of the process they were
+//! acknowledged, and at the start of a run replay had read and synced them. Every segment but the last must therefore
+//! end exactly where its successor starts, and only the last may end in a torn write.
 //!
-//! The `flushed_seq` filter is a rule of correctness, not of speed: a replayed put whose tombstone has been
-//! compacted away would come back to life. Old files are only read here; they go when a flush releases them.
+//! Skipping the groups up to `flushed_seq` is necessary for correctness: a replayed put whose tombstone has been purged
+//! would be resurrected. Replay only reads the old files. They are removed when a flush releases them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,36 +33,36 @@ pub(super) const SEGMENT_BYTES_MIN: u64 = 4 * DISK_PAGE_BYTES as u64;
 /// A segment without a valid header is searched in pieces of this size: it is usually an unused one, and mapping it
 /// would fault in all its zeros.
 const READ_BYTES: u64 = 1 << 20;
-/// Other tasks get a turn after this many bytes of groups.
+/// Replay yields to other tasks after this many bytes of groups.
 const YIELD_EVERY_BYTES: usize = 256 << 10;
 
-/// What replay found.
+/// The result of a replay.
 #[derive(Debug)]
 pub struct Replayed {
-    /// Ops applied.
+    /// The number of operations that were applied.
     pub entries: u64,
-    /// There was an unfinished write at the end, which was never answered.
+    /// True if the WAL ended in an unfinished write, which was never acknowledged.
     pub torn_tail: bool,
-    /// For `Wal::open`.
+    /// The state that `Wal::open` needs to continue the WAL.
     pub resume: Resume,
 }
 
-/// What `Wal::open` needs to continue the log.
+/// The state that `Wal::open` needs to continue the WAL after a replay.
 #[derive(Debug)]
 pub struct Resume {
     pub next_seq: u64,
     pub next_segment_id: u64,
     /// Segments to keep until a release, oldest first.
     pub old_segments: Vec<OldSegment>,
-    /// Segments without a header of their own.
+    /// The segments that have no header of their own, and so were never used.
     pub unused: Vec<PathBuf>,
-    /// Segments with a header and no group, each the last of its boot: superfluous once the next header says where
-    /// the log continues. If they were kept, every boot that writes nothing would add one.
+    /// The segments with a header and no group, each of which is the last of its process run. They are redundant once
+    /// the next header records where the WAL continues. If they were kept, every run that writes nothing would add one.
     pub hollow: Vec<PathBuf>,
 }
 
 impl Resume {
-    /// Removes files that the log does not need: half-made segments, and segments that were never used.
+    /// Removes the files that the WAL does not need: partly created segments, and segments that were never used.
     pub(crate) async fn clear(&mut self, rt: &Rt, dir: &Path) -> io::Result<()> {
         let names = match rt.list(dir).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -84,7 +84,7 @@ pub struct OldSegment {
     pub path: PathBuf,
     pub bytes: u64,
     pub last_seq: u64,
-    /// Written by this boot, so it may be used again.
+    /// True if this process wrote the segment, so that it may be recycled.
     pub ours: bool,
 }
 
@@ -125,7 +125,7 @@ pub async fn replay(
         read(rt, file, step, flushed_seq, apply, &mut replayed).await?;
     }
     if let Some(step) = steps.last() {
-        // After a kill, what was read may exist only in the drive's cache, and it is about to be served.
+        // After a process crash, what was read may exist only in the drive's cache, and it is about to be served.
         let last = &files[step.file];
         last.file.sync().await.map_err(Unreadable::io(&last.path))?;
     }
@@ -151,6 +151,7 @@ impl SegmentFile {
     }
 }
 
+/// Opens all segment files in `dir`, ordered by id.
 async fn find(rt: &Rt, dir: &Path) -> Result<Vec<SegmentFile>, Unreadable> {
     let names = match rt.list(dir).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -170,7 +171,7 @@ async fn find(rt: &Rt, dir: &Path) -> Result<Vec<SegmentFile>, Unreadable> {
     Ok(files)
 }
 
-/// Reads one segment of the plan.
+/// Replays one segment of the plan.
 async fn read(
     rt: &Rt,
     file: &SegmentFile,
@@ -224,18 +225,18 @@ async fn read(
     Ok(())
 }
 
-/// What the header page of one file says.
+/// The result of reading the header page of one segment file.
 struct Found {
     id: u64,
     bytes: u64,
     header: Result<Header, BadHeader>,
-    /// Some page looks like a group of this very file.
+    /// True if the file has no valid header, but one of its pages looks like a group with this file's id.
     claims_group: bool,
 }
 
 impl Found {
-    /// Reads more than the header page only if that holds no valid header: either the segment is unused, and all
-    /// zeros, or a used one has lost its header.
+    /// Reads the header page. If that is not a valid header, the rest of the file is searched too, to distinguish an
+    /// unused segment from a used one that has lost its header.
     async fn read(file: &SegmentFile, owner: Owner) -> io::Result<Found> {
         let bytes = file.file.len();
         let page = file.piece(0, bytes.min(DISK_PAGE_BYTES as u64)).await?;
@@ -256,25 +257,25 @@ impl Found {
     }
 }
 
-/// One segment to read.
+/// One segment in the replay plan.
 #[derive(Debug, PartialEq, Eq)]
 struct Step {
-    /// Index of the file.
+    /// The index of the segment's file.
     file: usize,
     header: Header,
-    /// Every group up to here must be there.
+    /// All groups up to this one must be present.
     promised: u64,
-    /// Groups above belong to the next segment.
+    /// Groups after this one belong to the next segment.
     limit: u64,
-    /// All of it is in tables: not read, only kept until released.
+    /// True if all its groups are in tables. The segment is then not read, and only kept until its release.
     is_flushed: bool,
     is_last: bool,
-    /// No segment names this one as the one before it.
+    /// True if this is the last segment of a process run: no segment names it as its predecessor.
     ends_boot: bool,
 }
 
 impl Step {
-    /// Why the segment must not end like this; `None`: it may.
+    /// Returns the reason why the segment must not end in this way, or `None` if it may.
     fn objection(&self, end: End, next_seq: u64) -> Option<&'static str> {
         match end {
             End::Broken { why, .. } => Some(why),
@@ -289,15 +290,15 @@ impl Step {
     }
 }
 
-/// Why a file cannot be part of the log.
+/// The reason why a file cannot be part of the WAL.
 #[derive(Debug, PartialEq, Eq)]
 struct Bad {
-    /// Index of the file; beyond the last one: the directory.
+    /// The index of the file. An index beyond the last file stands for the directory.
     file: usize,
     why: String,
 }
 
-/// Decides which of the files hold the log, in order. Pure: everything around it only reads.
+/// Decides from the headers which files hold the WAL, and validates their chain. It does no I/O.
 fn judge(found: &[Found], flushed_seq: u64) -> Result<Vec<Step>, Bad> {
     let mut used: Vec<(usize, Header)> = Vec::new();
     for (n, file) in found.iter().enumerate() {
@@ -356,7 +357,7 @@ fn judge(found: &[Found], flushed_seq: u64) -> Result<Vec<Step>, Bad> {
 }
 
 impl Found {
-    /// The header if the segment is in use, `None` if it holds nothing, or what is wrong with it.
+    /// Returns the header if the segment is in use, `None` if it holds nothing, or an error that says what is wrong.
     fn header(&self) -> Result<Option<Header>, String> {
         if self.bytes < SEGMENT_BYTES_MIN {
             return Err(format!("{} bytes are too few for a segment", self.bytes));
@@ -413,7 +414,7 @@ mod tests {
         }
     }
 
-    /// (file, limit, is_flushed, is_last) of each step.
+    /// Returns the plan as (file, limit, is_flushed, is_last) for each segment.
     fn plan(found: &[Found], flushed_seq: u64) -> Result<Vec<(usize, u64, bool, bool)>, String> {
         let steps = judge(found, flushed_seq).map_err(|bad| bad.why)?;
         Ok(steps

@@ -1,10 +1,11 @@
-//! A file that only takes up room, so that there is some left when others have filled the disk: for a start, for the
-//! log of deletions, and for the flushes and compactions that make them count.
+//! The reserve: a file that only occupies disk space, so that some is left when other programs have filled the disk.
+//! That space is for a start, for the WAL of deletions, and for the flushes and compactions that apply them.
 //!
 //! Its size follows the shard's data (`footprint.rs`).
 //!
-//! It goes as soon as one of these finds no room, and takes back what they leave of it, so that others cannot. Its name
-//! ends with `TMP_SUFFIX`: a program that does not know it removes it at its start.
+//! The file is removed as soon as one of these uses finds the disk full. Afterwards it takes back the space that they
+//! leave, so that other programs cannot. Its name ends with `TMP_SUFFIX`, so a version of the program that does not
+//! know the file removes it at startup.
 
 use std::cell::Cell;
 use std::io;
@@ -20,20 +21,20 @@ use crate::rt::file::Mode;
 pub(crate) struct Reserve {
     rt: Rt,
     path: PathBuf,
-    /// Its full length, which a shard with much data keeps.
+    /// The full length of the reserve, which a shard with much data keeps.
     bytes: u64,
     /// The length that [`Reserve::grow`] or [`Reserve::shrink`] last aimed at.
     target: Cell<u64>,
-    /// Its length now; 0: there is none.
+    /// The current length of the file, or 0 if it does not exist.
     held: Cell<u64>,
-    /// It is being made or removed.
+    /// True while the file is being created or removed.
     is_changing: Cell<bool>,
-    /// The file system cannot allocate space without writing to it.
+    /// True if the file system cannot allocate space without writing to it, or if no reserve is configured.
     is_impossible: Cell<bool>,
 }
 
 impl Reserve {
-    /// The one in the folder `dir` of a shard, if there is any. `bytes`: its full length.
+    /// Returns the reserve of the shard directory `dir`, adopting an existing file. `bytes` is its full length.
     pub(crate) async fn find(rt: &Rt, dir: &Path, bytes: u64) -> Reserve {
         let path = dir.join(RESERVE);
         let file = rt.open(&path, Mode::Read).await;
@@ -46,7 +47,7 @@ impl Reserve {
         }
     }
 
-    /// A reserve that is never made.
+    /// Returns a reserve that never creates a file.
     pub(crate) fn none(rt: &Rt) -> Reserve {
         Reserve {
             rt: rt.clone(),
@@ -59,12 +60,12 @@ impl Reserve {
         }
     }
 
-    /// Its full length, which a shard with much data keeps.
+    /// Returns the full length of the reserve, which a shard with much data keeps.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The room that [`Reserve::give`] would make.
+    /// Returns the disk space that [`Reserve::give`] would free.
     pub(crate) fn held(&self) -> u64 {
         self.held.get()
     }
@@ -76,12 +77,12 @@ impl Reserve {
         }
     }
 
-    /// Makes room. False: there was none to give.
+    /// Removes the file to free its space. Returns false if no space was freed.
     pub(crate) async fn give(&self) -> bool {
-        // Room that another task is making is there for this one too.
+        // Space that another task is freeing right now also benefits this caller.
         let has_waited = self.is_changing.get();
         self.settle().await;
-        // The file may be gone, or the disk may refuse to remove it: either way there is nothing more to expect of it.
+        // The file may be gone already, or its removal may fail. In either case it no longer counts as held.
         if self.held.take() == 0 {
             return has_waited;
         }
@@ -96,8 +97,8 @@ impl Reserve {
         self.target.get() < self.bytes
     }
 
-    /// Starts to enlarge the reserve to `bytes`. Each length is tried once, so that the reserve does not take back at
-    /// once the room that it has just given to a job.
+    /// Starts to enlarge the reserve to `bytes`. Each length is tried only once, so that the reserve does not
+    /// immediately take back the space that it has just released for a job.
     pub(crate) fn grow(self: &Rc<Self>, bytes: u64) {
         if bytes > self.target.get() && !self.is_changing.get() {
             self.target.set(bytes);
@@ -140,7 +141,7 @@ impl Reserve {
     }
 }
 
-/// Whether an operation failed for want of room.
+/// Returns true if an operation failed for lack of disk space or quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -36,7 +36,7 @@ impl Store {
         }
     }
 
-    /// Lets the reserve take what it lacks, unless a job may be living on that room.
+    /// Enlarges the reserve to the size that it should have, unless a running job may depend on that space.
     pub(super) async fn make_reserve(&self) {
         let is_spared = self.jobs.get() == 0 || self.room.get() == Room::Ample;
         if self.has_begun.get() && is_spared {
@@ -48,7 +48,7 @@ impl Store {
         }
     }
 
-    /// Gives back the preallocated space that an idle shard does not need. On a full disk the shard keeps it, because
+    /// Frees the preallocated space that an idle shard does not need. On a full disk the shard keeps it, because
     /// deletions need that space and another program would take it.
     pub(super) async fn shrink_if_idle(self: &Rc<Self>) {
         let is_writable = self.has_begun.get() && !self.closing.get();

@@ -1,23 +1,23 @@
-//! Pure. How long failed work is left alone, and which failures the operator is told about.
+//! Pure. Exponential backoff for failed background jobs, and the choice of which failures are logged.
 //!
-//! Each failure in a row doubles the pause, so that a damaged table neither keeps the core busy nor floods the log; a
-//! reason is reported only when it changes. Kept per shard and kind of work: one shard's fault does not hold up
-//! another.
+//! Each consecutive failure doubles the delay, so that a corrupt table neither keeps the core busy nor floods the log.
+//! A reason is logged only when it changes. The state is kept per shard and lane, so that the fault of one shard does
+//! not delay another.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
 const FIRST: Duration = Duration::from_secs(1);
-/// The longest pause that somebody waits for.
+/// The longest backoff for which writers are made to wait.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// One kind of work of one shard.
+/// The backoff state of one lane of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Rest {
     until: Instant,
     pause: Duration,
-    /// The last failure; `None`: the last attempt went well, or there was none.
+    /// The reason of the last failure, or `None` if the last attempt succeeded or there was none.
     failure: Option<String>,
 }
 
@@ -31,17 +31,17 @@ impl Rest {
         self.failure.is_some()
     }
 
-    /// Whether so many attempts in a row have failed that nobody should wait for the next.
+    /// Returns true if so many consecutive attempts have failed that writers should not wait for the next one.
     pub(crate) fn is_hopeless(&self) -> bool {
         self.pause > PATIENCE
     }
 
-    /// Records a success. True: the operator has been told of a failure and should be told that it is over.
+    /// Records a success. Returns true if a failure was logged, in which case the recovery should be logged too.
     pub(crate) fn end(&mut self) -> bool {
         std::mem::take(self).failure.is_some()
     }
 
-    /// Records a failure. Returns how long to pause, and whether the reason is news to the operator.
+    /// Records a failure. Returns the delay before the next attempt, and whether the reason differs from the last one.
     pub(crate) fn fail(
         &mut self,
         now: Instant,

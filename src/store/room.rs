@@ -1,16 +1,16 @@
-//! Pure. How much room a shard has on its disk, and what may still be done with it.
+//! Pure. Classifies the free disk space of a shard, and derives the sizes of its files from the size of the disk.
 //!
 //! ```text
 //!  free ──────────────┬────────────────┬──────────────────────────▶ 0
 //!         Ample       │  Low           │  Full
-//!         all goes on │  puts go on,   │  only deletions are taken; what was taken is flushed and compacted,
-//!                     │  compactions   │  and puts go on once that has made room
-//!                     │  take little   │
+//!         no limits   │  puts accepted,│  only deletions are accepted; accepted writes are flushed and compacted,
+//!                     │  compactions   │  and puts resume once that has freed space
+//!                     │  use less space│
 //! ```
 //!
-//! Room comes first: a put is taken only while everything that waits in memory fits into tables, and two tables more
-//! into a compaction. So a flush always has room; it frees log, and compactions free what was overwritten or deleted.
-//! Each shard reckons with its part of the free space, because all shards of a node lie on one disk.
+//! A put is accepted only while the free space can hold all data in memory as tables, and two more tables for a
+//! compaction. A flush therefore always has space. It frees WAL segments, and compactions free what was overwritten or
+//! deleted. Each shard budgets with its share of the free space, because all shards of a node are on one disk.
 
 use super::footprint::first_bytes;
 use super::manifest::MANIFEST_BYTES;
@@ -18,43 +18,44 @@ use super::options::Options;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::rt::usage::Space;
 
-/// A memtable takes at most this part of a shard's part of the disk.
+/// A memtable is at most the shard's share of the disk divided by this number.
 const MEMTABLES_PER_DISK: u64 = 32;
-/// So does its reserve.
+/// The reserve is at most the shard's share of the disk divided by this number.
 const RESERVES_PER_DISK: u64 = 16;
-/// And its manifest this part, which becomes two when a new one is begun.
+/// The manifest gets the shard's share of the disk divided by this number. Two manifests exist during a rollover.
 const MANIFESTS_PER_DISK: u64 = 64;
-/// No disk makes segments of the log shorter than this.
+/// A small disk never reduces the size of WAL segments below this.
 const SEGMENT_BYTES_MIN: u64 = 256 << 10;
-/// Index and filter of a table take about this part of its data.
+/// The data of a table is about this many times as large as its index and filter.
 const DATA_PER_INDEX: u64 = 16;
 
-/// What a shard may do with its disk.
+/// The classification of a shard's free disk space, which decides what writes it accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
+    /// There is enough space for all work.
     #[default]
     Ample,
     /// Puts will soon be refused.
     Low,
-    /// Only deletions are taken.
+    /// Only deletions are accepted.
     Full,
 }
 
-/// Bytes that a shard must be able to write.
+/// The amounts of data, in bytes, that a shard must be able to write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Needs {
-    /// What waits in memory for its table: memtables, and records that wait for the log.
+    /// The data in memory that is not yet in a table: the memtables, and the records in the WAL queue.
     pub(crate) in_memory: u64,
-    /// What the compaction under way has yet to write.
+    /// The output that the running compaction has yet to write.
     pub(crate) promised: u64,
-    /// The length of the longest table: long values make it more than was aimed at.
+    /// The size of the largest table. Large values can make it exceed the target size.
     pub(crate) table: u64,
     /// The full length of the reserve, even if the shard keeps a smaller one so far.
     pub(crate) reserve: u64,
 }
 
 impl Needs {
-    /// What must stay free while puts are taken.
+    /// Returns the space that must stay free while puts are accepted.
     pub(crate) fn bytes(&self) -> u64 {
         self.in_memory
             + self.in_memory / DATA_PER_INDEX
@@ -63,21 +64,22 @@ impl Needs {
             + self.reserve
     }
 
-    /// Bytes of puts that may wait for the log, which has them beside their table for a while. Those of one table may
-    /// wait for room that is being made.
+    /// Returns how many bytes of puts may wait in the WAL queue. They count twice, because for a while they are both in
+    /// the WAL and in a table. One table's worth may always wait for space that is being freed.
     pub(crate) fn put_bytes_max(&self, free: u64) -> u64 {
         (free.saturating_sub(self.bytes()) / 2).max(self.table)
     }
 
-    /// What the reserve may hold of `free`. It yields to jobs, but not to the small files of the node.
+    /// Returns how much of `free` the reserve may occupy. It leaves space for background jobs, but not for the small
+    /// files of the node.
     pub(crate) fn leave_of(&self, free: u64) -> u64 {
         whole_pages(free.saturating_sub(self.in_memory + self.promised + self.table))
     }
 }
 
 impl Room {
-    /// `free`: this shard's part. Once puts are refused, there must be a table's length more before they are taken
-    /// again, so that this does not change with every write.
+    /// Returns the next state, given the shard's share `free` of the free space. Leaving `Full` requires one table's
+    /// size more than entering it, so that the state does not flap with every write.
     pub(crate) fn judge(self, free: u64, needs: &Needs) -> Room {
         let needed = needs.bytes();
         let again = if self == Room::Full { needs.table } else { 0 };
@@ -91,7 +93,8 @@ impl Room {
     }
 }
 
-/// The settings of one of `parts` shards on this disk: on a small one, memtables and segments of the log are small too.
+/// Adapts the settings of one of `parts` shards to the size of the disk. A small disk gets small memtables and WAL
+/// segments.
 pub(crate) fn fit(options: Options, disk: Option<Space>, parts: u64) -> Options {
     let part = disk.map_or(u64::MAX, |disk| disk.total_bytes / parts.max(1));
     let most = (part / MEMTABLES_PER_DISK).max(1);
@@ -103,8 +106,8 @@ pub(crate) fn fit(options: Options, disk: Option<Space>, parts: u64) -> Options 
     }
 }
 
-/// The full length of the reserve of such a shard: what a start takes, the log of deletions on a full disk, and a
-/// table; less on a small disk. None where the size of the disk is not known.
+/// Returns the full size of a shard's reserve: enough for a start, for the WAL of deletions on a full disk, and for one
+/// table. It is less on a small disk, and 0 if the size of the disk is unknown.
 pub(crate) fn reserve_bytes(options: &Options, disk: Option<Space>, parts: u64) -> u64 {
     let wanted = 2 * first_bytes(options.wal_segment_bytes) + MANIFEST_BYTES + table_bytes(options);
     disk.map_or(0, |disk| {
@@ -112,13 +115,13 @@ pub(crate) fn reserve_bytes(options: &Options, disk: Option<Space>, parts: u64) 
     })
 }
 
-/// The least length of a manifest.
+/// Returns the minimum length of a manifest file.
 pub(crate) fn manifest_bytes(disk: Option<Space>, parts: u64) -> u64 {
     let part = disk.map_or(u64::MAX, |disk| disk.total_bytes / parts.max(1));
     whole_pages(part / MANIFESTS_PER_DISK).clamp(MANIFEST_BYTES / 8, MANIFEST_BYTES)
 }
 
-/// Target size of one table: a memtable's worth, at most 64 MiB, so that one compaction stays short.
+/// Returns the target size of a table: that of a memtable, but at most 64 MiB, so that each compaction stays short.
 pub(crate) fn table_bytes(options: &Options) -> u64 {
     options.memtable_bytes.min(64 << 20)
 }

@@ -1,13 +1,13 @@
-//! One page of a range: rows in key order, merged over memtables and tables.
+//! Range scans. A scan returns one page at a time, with the rows of all memtables and tables merged in key order.
 //!
-//! A page reads one snapshot of the tree. The next page takes a new snapshot and continues strictly after the last
-//! key examined, so a scan holds nothing between pages: each key appears at most once, in order; keys present
-//! throughout are never missed; the scan as a whole does not show one instant.
+//! Each page reads one snapshot of the tree. The next page takes a new snapshot and continues strictly after the last
+//! key examined, so a scan holds nothing between pages. Each key appears at most once and in order, and a key that is
+//! present throughout is never missed. The scan as a whole is not a snapshot of one instant.
 //!
-//! Rows are copied once, into the flat buffer of their page, and stay in it until the answer is written. With a memtable
-//! that is read in place, 100 rows take 32.8 µs instead of 47.7, and 74 instead of 110 from tables. What lies in memory
-//! is read without waiting for anything, rows are prefetched a few ahead and not all at once, and the merge compares keys
-//! without looking at values: together that saves another 19 to 28 %.
+//! Rows are copied once, into the flat buffer of their page, where they stay until the response is written. Together
+//! with reading memtables in place, this makes 100 rows take 32.8 µs instead of 47.7, and 74 µs instead of 110 from
+//! tables. Another 19 to 28 % is saved by reading data in memory without awaiting, by prefetching a few rows ahead
+//! instead of all at once, and by comparing keys in the merge without touching values.
 
 use std::rc::Rc;
 
@@ -21,16 +21,16 @@ use crate::base::hash::KeyHash;
 use crate::base::record::Row;
 use crate::base::slices::Slice;
 
-/// Entries examined per page, tombstones included: a page that covers mostly tombstones ends early, perhaps without a
-/// row, instead of holding up the core.
+/// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
+/// early, possibly without a row, so that it does not block the core.
 const EXAMINED_MAX: usize = 4096;
 
-/// Entries read ahead from a memtable at a time.
+/// The bounds on the number of entries that are read ahead from a memtable at a time.
 const REFILL_MIN: usize = 16;
 const REFILL_MAX: usize = 128;
 
 impl Wanted {
-    /// Leaves out a damaged table. The page ends before the first key that its damage can affect.
+    /// Excludes a corrupt table, and ends the page before the first key that the corruption can affect.
     fn pass(&mut self, damage: &Damage) {
         self.without.push(damage.table);
         let before = just_below(&damage.from);
@@ -41,7 +41,7 @@ impl Wanted {
 }
 
 impl Store {
-    /// One page of the range: at most `rows_max` rows, ended early by `bytes_max`.
+    /// Returns one page of the range. The page has at most `rows_max` rows, and ends early when it reaches `bytes_max`.
     pub async fn scan(
         &self,
         range: &ScanRange,
@@ -72,12 +72,14 @@ impl Store {
             let filled = self.fill(&mut page, range, &wanted, (rows_max, bytes_max));
             let Err(error) = filled.await else {
                 if page.resume.is_none() {
-                    // The page ends before damage, and the next one meets it. Not at the end of the range itself.
+                    // If the page was cut short before corruption, the next page resumes there and reports it. The end
+                    // of the requested range needs no resume key.
                     page.resume = wanted.to.clone().filter(|to| Some(to) != range.to.as_ref());
                 }
                 return Ok(page);
             };
-            // A walk over everything takes the rows before the damage, and meets it again at the start of a later page.
+            // A background scan returns the rows before the corruption, and meets it again at the start of a later
+            // page.
             if let Some(last) = page.rows.last().filter(|_| range.apart) {
                 page.resume = Some(last.key.into());
                 return Ok(page);
@@ -97,12 +99,14 @@ impl Store {
         }
     }
 
+    /// Returns the key range that is affected by the corrupt block that `error` names.
     fn damage(&self, error: &Unreadable) -> Option<Damage> {
         let state = self.state.borrow();
         let mut tables = state.levels.with_levels();
         tables.find_map(|(_, table)| table.damage(error))
     }
 
+    /// Fills `page` from a merge of the current memtables and tables.
     async fn fill(
         &self,
         page: &mut Page,
@@ -126,7 +130,7 @@ impl Store {
                 let value = held.entry.value();
                 if (value.is_some() || range.dead) && range.holds(key) {
                     if page.rows.is_empty() {
-                        // Rows of a range are mostly alike: the first one tells how much room the page needs.
+                        // The rows of a range are mostly similar, so the first one predicts the size of the page.
                         let row = key.len() + value.unwrap_or_default().len();
                         let bytes = row.saturating_mul(rows_max).min(bytes_max);
                         page.rows.reserve(rows_max, bytes + bytes / 8);
@@ -149,6 +153,7 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the cursors that a page merges, newest first.
     fn sources(
         &self,
         rows_max: usize,
@@ -156,14 +161,15 @@ impl Store {
         from: &[u8],
         wanted: &Rc<Wanted>,
     ) -> Vec<Source> {
-        // A table outside the range would be read for nothing, and if it is damaged, fail the page.
+        // A table outside the range would be read needlessly, and would fail the page if it is corrupt.
         let has = |table: &&Rc<Table>| {
             let meta = table.meta();
             &meta.largest[..] >= from && wanted.has(meta)
         };
         let state = self.state.borrow();
         let cache = (!apart).then(|| Rc::clone(self.shared.cache()));
-        // One memtable's share of the page if all sources are alike, and the key that the page starts after.
+        // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
+        // starts.
         let tables = (0..LEVELS).map(|level| match level {
             0 => state.levels.level(0).len(),
             _ => usize::from(!state.levels.level(level).is_empty()),

@@ -1,21 +1,22 @@
-//! The supply of WAL segments: files full of zeros, ready before they are needed.
+//! The pool of WAL segments, which prepares zero-filled files before they are needed.
 //!
 //! ```text
-//!            keeper task (one, serial: ids are given out in the order files become ready)
+//!            one background task, so that ids are assigned in the order in which files become ready
 //!  zeros -> segment.tmp -> sync -> rename to <id>.wal -> sync dir ─┐
-//!  released segment ------------> rename to <id>.wal -> sync dir ─┴-> ready -> take() -> tape.rs
+//!  released segment ------------> rename to <id>.wal -> sync dir ─┴-> ready -> take() -> log writer
 //! ```
 //!
-//! Why zeros are written, not just reserved: a reserved block turns into a written one on first use, which is a
-//! metadata change, and every commit would wait for the file system's journal. Why a recycled segment is not zeroed
-//! again: its old groups carry the old salt and the old id, so they cannot pass for new ones.
+//! The zeros are really written, because a block that is only allocated changes its state on first use. That is a
+//! metadata change, so every commit would wait for the file system's journal. A recycled segment is not zeroed again,
+//! because its old groups carry the old salt and the old id, and cannot be mistaken for new ones.
 //!
-//! A file that carries a segment's name but no header with its own id has not been used yet. Segments start at a base
-//! size (a start must not wait for 64 MiB of zeros) and grow up to the configured size; `footprint.rs` has the sizes.
-//! They return to the base size when the log is idle, and on a nearly full disk. When no segment can be made ready (the
-//! disk is full, or fails) and no ready one is large enough, the pool refuses and says so in the log: writes that do
-//! not fit the current segment are answered "full" until a retry succeeds, or until what is ready suffices again; reads
-//! are unaffected.
+//! A file that has a segment's name, but no header with its own id, has not been used yet. Segments start at a base
+//! size, so that a start does not wait for 64 MiB of zeros, and grow up to the configured size (see `Footprint`). They
+//! return to the base size when the WAL is idle, and on a nearly full disk.
+//!
+//! If the disk is full or fails, and no ready segment is large enough, the pool refuses requests and logs that. Writes
+//! that do not fit in the current segment then fail as "disk full", until a retry succeeds or a ready segment suffices
+//! again. Reads are unaffected.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -37,15 +38,15 @@ use crate::rt::file::{File, Mode};
 
 /// Zeros are written in pieces of this size.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// Segments kept ready: one always, a second one only when it costs no more than a rename.
+/// One segment is always kept ready. A second is kept only if it can be recycled, which costs just a rename.
 const READY_MIN: usize = 1;
 const READY_MAX: usize = 2;
-/// After a failure the next attempt waits this long, twice as long after each further one.
+/// The delay before the first retry after a failure. It doubles with each further failure.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 const TMP_NAME: &str = "segment.tmp";
 
-/// A segment that has not been written to since it got its name.
+/// A prepared segment, which has not been written to since it got its name.
 pub(crate) struct Ready {
     pub(crate) id: u64,
     pub(crate) bytes: u64,
@@ -53,13 +54,13 @@ pub(crate) struct Ready {
     pub(crate) file: File,
 }
 
-/// A released segment of this boot.
+/// A segment that this process has created and no longer needs. It is recycled or removed.
 pub(crate) struct Spare {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
 }
 
-/// The pool of one log.
+/// The segment pool of one WAL.
 pub(crate) struct Pool {
     rt: Rt,
     dir: PathBuf,
@@ -67,30 +68,31 @@ pub(crate) struct Pool {
     log: Rc<dyn Fn(&str)>,
     reserve: Rc<Reserve>,
     state: RefCell<State>,
-    /// Rung when there is work for the keeper.
+    /// Notified when there is work for the background task.
     keeper: Bell,
-    /// Rung when a task that waits in `take` should look again.
+    /// Notified when the task that waits in `take` should check again.
     taker: Bell,
 }
 
 struct State {
     ready: VecDeque<Ready>,
     spare: Vec<Spare>,
-    /// Bytes that the task in `take` waits for; 0: none waits.
+    /// The size of the segment for which the task in `take` waits, or 0 if none waits.
     wanted: u64,
     next_id: u64,
     /// Size of the smallest segment that the pool makes.
     base: u64,
-    /// Size of the ordinary segment made last; `None`: the next one has the base size.
+    /// The size of the last ordinary segment that was created. `None` if the next one has the base size.
     grown: Option<u64>,
     /// Size of the segment taken last, which the log is writing to.
     taken: u64,
     /// The log has shrunk and has not filled a segment since, so released segments are removed instead of recycled.
     is_shrunk: bool,
-    /// Set when the last attempt failed and no ready segment is large enough.
+    /// The error of the last attempt, if it failed and no ready segment is large enough.
     refusing: Option<io::ErrorKind>,
-    /// There may be more room since then.
+    /// True if disk space may have been freed since the last failure, which ends the retry delay.
     hopes: bool,
+    /// True in low-space mode; see [`Pool::set_frugal`].
     is_frugal: bool,
     closed: bool,
 }
@@ -103,8 +105,8 @@ enum Job {
 }
 
 impl Pool {
-    /// A pool that has nothing yet. `next_id`: above every id seen in `dir`. `log` is told when the pool begins to
-    /// refuse writes, and when it accepts them again.
+    /// Creates an empty pool. `next_id` must be above every segment id in `dir`. `log` receives a message when the pool
+    /// starts to refuse writes, and when it accepts them again.
     pub(crate) fn new(
         rt: &Rt,
         dir: &Path,
@@ -138,10 +140,10 @@ impl Pool {
         })
     }
 
-    /// Makes the first, small segment, and supplies more from then on. After an error it may be tried again.
+    /// Creates the first, small segment, and starts the background task. After an error it may be called again.
     pub(crate) async fn start(self: &Rc<Self>) -> io::Result<()> {
         let first = self.state.borrow().base;
-        // Somebody waits for it: no pauses.
+        // The caller waits for this segment, so its zeros are written without pauses.
         self.state.borrow_mut().wanted = first;
         self.make_what_fits(first).await?;
         self.state.borrow_mut().wanted = 0;
@@ -149,7 +151,8 @@ impl Pool {
         Ok(())
     }
 
-    /// The next segment, of at least `bytes`. Waits for the keeper; an error says that it cannot make one now.
+    /// Returns the next segment, of at least `bytes`, and waits for it if necessary. An error means that none can be
+    /// created now.
     pub(crate) async fn take(&self, bytes: u64) -> io::Result<Ready> {
         self.state.borrow_mut().is_shrunk = false;
         self.next_ready(bytes).await
@@ -203,13 +206,13 @@ impl Pool {
         .await
     }
 
-    /// Whether a group that needs a segment would find none.
+    /// Returns true if a group that needs a new segment would get none.
     pub(crate) fn is_refusing(&self) -> bool {
         let state = self.state.borrow();
         state.refusing.is_some() && state.ready.is_empty()
     }
 
-    /// Whether `give` has a use for a segment of this size.
+    /// Returns true if `give` would recycle a segment of this size.
     pub(crate) fn wants(&self, bytes: u64) -> bool {
         let state = self.state.borrow();
         let stock = state.ready.len() + state.spare.len();
@@ -222,7 +225,8 @@ impl Pool {
         self.try_again();
     }
 
-    /// Called when there may be more room than before: whoever needs a segment waits for it instead of being refused.
+    /// Signals that disk space may have been freed. A task that needs a segment then waits for a retry instead of being
+    /// refused.
     pub(crate) fn try_again(&self) {
         let mut state = self.state.borrow_mut();
         state.hopes = state.refusing.take().is_some();
@@ -230,20 +234,22 @@ impl Pool {
         self.keeper.ring();
     }
 
-    /// A frugal pool makes small segments, and none before it is needed. On a full disk that one would take the room of
-    /// the flush that frees the old ones, of which every start leaves one more.
+    /// Sets low-space mode, in which the pool creates small segments, and none before it is needed. On a full disk, a
+    /// segment created in advance would take the space of the flush that frees the old segments, of which every start
+    /// leaves one more.
     pub(crate) fn set_frugal(&self, frugal: bool) {
         if std::mem::replace(&mut self.state.borrow_mut().is_frugal, frugal) != frugal {
             self.keeper.ring();
         }
     }
 
-    /// Ends the keeper. Files stay; the next open removes what was not used.
+    /// Stops the background task. The files stay, and the next open removes the unused ones.
     pub(crate) fn close(&self) {
         self.state.borrow_mut().closed = true;
         self.keeper.ring();
     }
 
+    /// The background task, which creates, recycles and removes segments, and retries with backoff.
     async fn keep(self: Rc<Self>) {
         let mut retry = RETRY_FIRST;
         loop {
@@ -266,7 +272,8 @@ impl Pool {
             if failed {
                 self.pause(retry).await;
                 retry = (retry * 2).min(RETRY_MAX);
-                // A task that wanted a larger segment has been refused by now; what is ready may do for the others.
+                // A task that wanted a larger segment has been refused by now. The ready segments may suffice for
+                // others.
                 if self.state.borrow().is_content() {
                     self.settle(Ok(()));
                 }
@@ -276,7 +283,7 @@ impl Pool {
         }
     }
 
-    /// Refuses or accepts writes from now on; a change is logged for the operator.
+    /// Decides from the result of a job whether the pool refuses requests, and logs a change for the operator.
     fn settle(&self, done: io::Result<()>) {
         let mut state = self.state.borrow_mut();
         let failed = done.as_ref().err().map(io::Error::kind);
@@ -287,7 +294,7 @@ impl Pool {
         let dir = self.dir.display();
         match (done, refusing) {
             (Err(error), Some(_)) if before != refusing => (self.log)(&format!(
-                "{dir}: no room for the next part of the log, writes that need it are refused: {error}"
+                "{dir}: no room for the next log segment, writes that need it are refused: {error}"
             )),
             (_, None) if before.is_some() => {
                 (self.log)(&format!(
@@ -309,7 +316,7 @@ impl Pool {
         .await
     }
 
-    /// Waits before the next attempt, but not if there may be more room meanwhile.
+    /// Waits before the next attempt, but ends early if disk space may have been freed.
     async fn pause(&self, time: Duration) {
         let mut sleep = pin!(self.rt.sleep(time));
         poll_fn(|cx| {
@@ -322,8 +329,8 @@ impl Pool {
         .await;
     }
 
-    /// Makes a segment of `bytes`, or a smaller one that is large enough if the disk has no room for it. The last
-    /// resort is the reserve.
+    /// Creates a segment of `bytes`. If the disk has no space for it, tries smaller sizes that still suffice, and
+    /// finally releases the reserve.
     async fn make_what_fits(&self, mut bytes: u64) -> io::Result<()> {
         loop {
             let made = self.make(bytes).await;
@@ -340,7 +347,7 @@ impl Pool {
         }
     }
 
-    /// Makes a segment of zeros ready.
+    /// Creates a zero-filled segment and makes it ready.
     async fn make(&self, bytes: u64) -> io::Result<()> {
         let tmp = self.dir.join(TMP_NAME);
         let written = self.write_zeros(&tmp, bytes).await;
@@ -372,14 +379,14 @@ impl Pool {
             file.write_at(zeros, at).await?;
             at += len;
             if self.state.borrow().wanted == 0 {
-                // Leaves the disk to others for as long as it was used.
+                // No task waits for the segment, so leave the disk to other I/O for as long as this write took.
                 self.rt.sleep(self.rt.now().since(began).max(SLICE)).await;
             }
         }
         file.sync().await
     }
 
-    /// Gives a prepared or released file the next id and makes it ready, or removes it.
+    /// Renames a new or released file to the next segment id, and makes it ready. After an error the file is removed.
     async fn name(&self, from: &Path, bytes: u64) -> io::Result<()> {
         let id = self.state.borrow_mut().take_id();
         let path = self.dir.join(segment_name(id));
@@ -424,7 +431,7 @@ impl State {
         self.ready.front().is_some_and(|next| next.bytes >= bytes)
     }
 
-    /// Whether nobody has to wait for the keeper.
+    /// Returns true if a segment is ready, and is large enough for the task that waits, if there is one.
     fn is_content(&self) -> bool {
         self.suffices(self.wanted)
     }
@@ -463,8 +470,8 @@ impl State {
         id
     }
 
-    /// Adds a ready segment. Older ones that are too small for the waiting task cannot be used after it (ids must
-    /// grow), so they become spares and get a new name later.
+    /// Adds a ready segment. Ids must increase, so older segments that are too small for the waiting task cannot be
+    /// used after it. They become spares, and are renamed later.
     fn admit(&mut self, ready: Ready) {
         if ready.bytes >= self.wanted {
             let (small, usable) = std::mem::take(&mut self.ready)

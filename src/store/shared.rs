@@ -1,4 +1,5 @@
-//! What the shards of one core share: the mailbox of finished writes, the block cache, the background runners.
+//! The resources that the shards of one core share: the queue of write completions, the block cache, and the tasks that
+//! run background jobs.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -20,42 +21,43 @@ use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
-/// How often shards are asked for work that comes with time,
+/// The interval at which shards are checked for work that becomes due with time.
 const REVIEW_PAUSE: Duration = Duration::from_secs(10);
-/// and whether they have memtables that never fill up.
+/// The interval at which shards are checked for old memtables that never fill up.
 const SETTLE_PAUSE: Duration = Duration::from_secs(3600);
 
-/// One per core, created before its shards.
+/// The resources that the shards of one core share. Each core creates one before it opens its shards.
 pub struct Shared {
     completions: Completions,
     cache: Rc<Cache>,
+    /// The configured capacity of the block cache.
     cache_bytes: u64,
-    /// Bytes for the cache together with indexes and filters.
+    /// The memory budget for the block cache together with the indexes and Bloom filters of all tables.
     table_bytes: Cell<u64>,
-    /// The operator was told that indexes and filters take too much.
+    /// True once the operator has been warned that indexes and filters exceed their memory budget.
     is_cramped: Cell<bool>,
     compression: Cell<Compression>,
     queue_bytes_max: Cell<usize>,
-    /// Rung when a shard may have work, by lane.
+    /// For each lane, a notification that a shard may have work.
     work: [Bell; Lane::ALL.len()],
-    /// The shard that got the last job, by lane.
+    /// For each lane, the shard that got the last job.
     served: [Cell<u16>; Lane::ALL.len()],
     stores: RefCell<Vec<Weak<Store>>>,
     job_failures: Cell<u64>,
     clock_is_right: Cell<bool>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
-    /// Shards that lie on one disk, those of other cores included; 0: nobody has said.
+    /// The number of shards on the disk, including those of other cores. It is 0 until `divide_disk` is called.
     disk_parts: Cell<u16>,
     log: Rc<dyn Fn(&str)>,
 }
 
-/// A job that could run next: its urgency, its turn among equals, its shard, the work.
+/// A job that could run next: its urgency, its round-robin rank among equally urgent jobs, its shard and the work.
 type Candidate = (f64, (bool, Reverse<u16>), Rc<Store>, Work);
 
 impl Shared {
-    /// `cache_bytes`: capacity of this core's block cache. `log` gets what an operator should know about background
-    /// work.
+    /// Creates the shared state of a core, and starts its background tasks. `cache_bytes` is the capacity of the core's
+    /// block cache. `log` receives messages about background work for the operator.
     #[must_use]
     pub fn new(rt: &Rt, cache_bytes: u64, log: Rc<dyn Fn(&str)>) -> Rc<Shared> {
         let shared = Rc::new(Shared {
@@ -82,23 +84,24 @@ impl Shared {
         shared
     }
 
-    /// Lets the logs of shards that are opened from now on queue as much as requests may hold. Their writers have taken
-    /// room for it, or are small.
+    /// Raises the WAL queue limit of shards that are opened from now on to the memory budget of requests. This is safe
+    /// because their writes have reserved memory from that budget, or are small.
     pub fn queue_requests(&self, rt: &Rt) {
         self.queue_bytes_max.set(rt.room().size() as usize);
     }
 
-    /// What the log of a store that is opened now may queue.
+    /// Returns the WAL queue limit for a store that is opened now.
     pub(crate) fn queue_bytes_max(&self) -> usize {
         self.queue_bytes_max.get()
     }
 
-    /// Limits the cache together with the indexes and filters of all tables. These take what they need.
+    /// Limits the memory of the block cache together with the indexes and filters of all tables. Indexes and filters
+    /// take what they need, and the cache gets the rest.
     pub fn limit_tables(&self, bytes: u64) {
         self.table_bytes.set(bytes);
     }
 
-    /// How tables of the lower levels are compressed from now on; at first they are not. Those that exist stay as they
+    /// Sets the compression of new tables in the deeper levels, which is initially off. Existing tables stay as they
     /// are until a compaction rewrites them.
     pub fn compress_tables(&self, compression: Compression) {
         self.compression.set(compression);
@@ -108,7 +111,7 @@ impl Shared {
         self.compression.get()
     }
 
-    /// Called when there are other tables than before.
+    /// Resizes the block cache to the memory that indexes and filters leave. Called when the set of tables changes.
     fn fit_cache(&self) {
         let stores = self.stores.borrow();
         let stores = stores.iter().filter_map(Weak::upgrade);
@@ -119,21 +122,21 @@ impl Shared {
         self.cache.resize(bytes);
         if pinned > whole && !self.is_cramped.replace(true) {
             (self.log)(&format!(
-                "indexes and filters of tables take {} MiB on this core, and its part of MEMORY_LIMIT for them and the \
-                 block cache is {} MiB: raise the limit",
+                "indexes and filters of tables take {} MiB on this core, but its share of MEMORY_LIMIT for them and \
+                 the block cache is {} MiB: raise the limit",
                 pinned >> 20,
                 whole >> 20
             ));
         }
     }
 
-    /// Outcomes of writes to any shard of this core, and the failure of a shard.
+    /// Returns the queue of write outcomes and fatal errors of all shards of this core.
     #[must_use]
     pub fn completions(&self) -> &Completions {
         &self.completions
     }
 
-    /// (hits, misses) of the block cache.
+    /// Returns the numbers of hits and misses of the block cache.
     #[must_use]
     pub fn cache_stats(&self) -> (u64, u64) {
         self.cache.stats()
@@ -145,14 +148,17 @@ impl Shared {
         self.cache.bytes()
     }
 
-    /// Flushes and compactions that failed and were put off.
+    /// Returns the number of flushes and compactions that failed and were postponed.
     #[must_use]
     pub fn job_failures(&self) -> u64 {
         self.job_failures.get()
     }
 
-    /// To be called before any shard is opened. Says how many lie on one disk, those of other cores included: each
-    /// reckons with its part of the room, and keeps a reserve there. Without this call it has all, and no reserve.
+    /// Sets the number of shards on the disk, including those of other cores. Must be called before any shard is
+    /// opened.
+    ///
+    /// Each shard budgets with its share of the free space, and keeps a reserve file. Without this call, a shard
+    /// budgets with all free space and keeps no reserve.
     pub fn divide_disk(&self, parts: u16) {
         self.disk_parts.set(parts);
     }
@@ -169,8 +175,8 @@ impl Shared {
         }
     }
 
-    /// Says whether the wall clock can be trusted, which it is at first. While it cannot, no deletion is forgotten: a
-    /// clock that is weeks ahead would forget those that absent members still miss.
+    /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
+    /// purged, because a clock that is weeks ahead would purge tombstones that absent members still lack.
     pub fn trust_clock(&self, right: bool) {
         self.clock_is_right.set(right);
     }
@@ -189,7 +195,8 @@ impl Shared {
         self.purge_limit_ms.get()
     }
 
-    /// Has all open shards remove the rows of these slices, which nobody reads or writes here any more.
+    /// Starts cleanup in all open shards: the removal of the rows of these slices, which are no longer read or written
+    /// on this node.
     pub fn give_up(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
         stores
@@ -207,13 +214,14 @@ impl Shared {
         &self.cache
     }
 
-    /// Wakes the runners, because a shard may have work for them.
+    /// Wakes the task of each lane, because a shard may have work for it.
     pub(crate) fn wake(&self) {
         for bell in &self.work {
             bell.ring();
         }
     }
 
+    /// Registers an opened store, so that its background work is scheduled.
     pub(crate) fn add(&self, store: &Rc<Store>) {
         let queue_bytes_max = self.queue_bytes_max.get();
         store.wal.set_queue_bytes_max(queue_bytes_max);
@@ -222,8 +230,8 @@ impl Shared {
         self.wake();
     }
 
-    /// Whether writers of any shard wait for background work. All shards share its lanes, so the job that runs is in
-    /// their way even if it is another shard's.
+    /// Returns true if writes to any shard of this core wait for background work. All shards share the lanes, so the
+    /// running job delays those writes even if it belongs to another shard.
     pub(crate) fn makes_writers_wait(&self) -> bool {
         let stores = self.stores.borrow();
         let mut stores = stores.iter().filter_map(Weak::upgrade);
@@ -245,7 +253,7 @@ impl Shared {
         .await
     }
 
-    /// The most urgent work of any shard; among equals, that of the next shard after the one served last.
+    /// Returns the most urgent job of any shard. Shards with equally urgent jobs are served round-robin.
     fn next_job(&self, lane: Lane) -> Option<(Rc<Store>, Work)> {
         let mut stores = self.stores.borrow_mut();
         stores.retain(|store| store.strong_count() > 0);
@@ -262,13 +270,14 @@ impl Shared {
         Some((store, work))
     }
 
-    /// Remembers how a job ended, and tells the operator what is new.
+    /// Updates the lane's backoff with the result of a job, and logs a new kind of failure or a recovery.
     fn note(self: &Rc<Self>, rt: &Rt, store: &Store, lane: Lane, ended: Result<(), JobError>) {
-        // The text, and what makes it news: each attempt names another new file in its text.
+        // The message, and the key by which repetitions are recognised. The message cannot be that key, because each
+        // attempt names a different new file.
         let failure = match ended {
             // The shard is closing or has failed, which is reported elsewhere.
             Err(JobError::Closing | JobError::Manifest(_)) => return,
-            // The next attempt tells.
+            // The result of the immediate retry is recorded instead.
             Err(JobError::Again) => return,
             Ok(()) => None,
             Err(JobError::Disk(error) | JobError::Release(error)) => {
@@ -302,7 +311,7 @@ impl Shared {
     }
 }
 
-/// Looks for work that comes with time and not with writes.
+/// Periodically does the maintenance that becomes due with time instead of being triggered by writes.
 async fn review(rt: Rt, shared: Weak<Shared>) {
     let mut settled = rt.now();
     loop {
@@ -325,14 +334,14 @@ async fn review(rt: Rt, shared: Weak<Shared>) {
         if has_time_passed {
             settled = rt.now();
         }
-        // Values may have ended, tombstones may be old enough, and a read ahead whose error nobody took may have made a
-        // table suspect.
+        // There may be new jobs: values may have expired, tombstones may be old enough to purge, and a failed
+        // read-ahead whose error was never consumed may have made a table suspect.
         shared.wake();
     }
 }
 
-/// One lane of a core: its jobs run one after the other, each in slices (`pace`), so that a lane takes no more than
-/// about half of the core unless writers wait for it.
+/// Runs the jobs of one lane of a core, one after the other. Each job works in short time quanta (see `Pace`), so that
+/// a lane takes at most about half of the core unless writers are waiting for it.
 async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
     let pace = Pace::new(&rt);
     loop {
@@ -341,7 +350,7 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
         shared.note(&rt, &store, lane, ended);
         store.regulate();
         shared.fit_cache();
-        // A flush makes work for the other lane.
+        // A flush can create work for the compaction lane.
         shared.wake();
     }
 }

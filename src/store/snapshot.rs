@@ -1,11 +1,12 @@
-//! A copy of an open shard that takes no space: further names for its tables, and a manifest of its own.
+//! Checkpoints. A checkpoint is a copy of an open shard that takes almost no space: hard links to its tables, and a
+//! manifest of its own.
 //!
 //! ```text
 //!  flush ─▶ hold the tree ─▶ link each table ─▶ sync ─▶ manifest, CURRENT
 //! ```
 //!
-//! The tree is held as a reader holds it: flushes and compactions go on, and what they replace is unlinked later. The
-//! copy has no log, so its manifest says that no group was ever flushed.
+//! The checkpoint pins the set of tables as a reader does. Flushes and compactions continue, and the tables that they
+//! replace are unlinked later. The copy has no WAL, so its manifest says that no group was ever flushed.
 
 use std::io;
 use std::path::Path;
@@ -16,12 +17,13 @@ use super::format::edit::Edit;
 use super::format::{Owner, newborn, shard_dir, table_name};
 use super::manifest::{AppendError, Found};
 
-/// Pause between two looks at the flush. `Store::until` has room for one waiter, and `close` needs it.
+/// The interval at which the progress of the flush is polled. `Store::until` supports only one waiter, and `close`
+/// needs it.
 const FLUSH_PAUSE: Duration = Duration::from_millis(2);
 
 impl Store {
-    /// Makes this shard, with every write that has been answered, a shard of the data directory `to`, whose
-    /// `node_uuid` is `node`. All of it is durable on return; after an error the caller removes what is there.
+    /// Creates a checkpoint with every acknowledged write, as a shard of the data directory `to`, whose `node_uuid` is
+    /// `node`. The checkpoint is durable on return. After an error, the caller must remove what was created.
     pub async fn snapshot(&self, to: &Path, node: u128) -> io::Result<()> {
         let (rt, shard) = (&self.rt, self.options.shard);
         let dir = to.join(shard_dir(shard));
@@ -33,7 +35,7 @@ impl Store {
         let found = found.map_err(|error| io::Error::other(error.to_string()))?;
         self.flush_answered().await?;
         if !self.state.borrow().gaps.is_empty() {
-            let why = format!("shard {shard} has lost rows to damage, and has not got them back");
+            let why = format!("shard {shard} has lost rows to damage, and they have not been restored");
             return Err(io::Error::other(why));
         }
         let levels = self.levels();
@@ -51,12 +53,13 @@ impl Store {
         }
         drop(levels);
         rt.sync_dir(&sst).await?;
-        // No room for further edits: whoever opens the copy begins a new manifest.
+        // The manifest needs no space for further edits, because opening the checkpoint starts a new one.
         let written = found.into_manifest(rt, 0).append(&edit).await;
         written.map_err(|(AppendError::Unwritten(error) | AppendError::Unknown(error))| error)
     }
 
-    /// Waits until what is in memory now is in tables; not for later writes, which may never end.
+    /// Waits until the rows that are in memory now are in tables. It does not wait for later writes, which may never
+    /// stop.
     async fn flush_answered(&self) -> io::Result<()> {
         self.freeze();
         let last = self
@@ -79,7 +82,7 @@ impl Store {
                 return Err(io::Error::other("the node is stopping"));
             }
             if self.flush_finds_no_room.get() || !self.has_begun.get() {
-                let why = "the disk takes no table for the writes that are in memory";
+                let why = "the writes that are in memory cannot be flushed to the disk";
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why));
             }
             self.rt.sleep(FLUSH_PAUSE).await;

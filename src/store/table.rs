@@ -1,14 +1,15 @@
-//! An open table: finds the one block that may hold a key, and reads it.
+//! An open table (SSTable). It finds the one block that may hold a key, and reads it.
 //!
 //! ```text
 //! may_hold(hash) ─ the filter says no ─▶ not here
 //! probe(key) ─ index: block n ─ in the cache? ─▶ Block      else ─▶ Load(n), the only step that waits
 //! ```
 //!
-//! Index and filter are pinned in memory from `open` on, so a lookup reads at most one block. The file must be the
-//! one the manifest describes, or it does not open: length, id, key range, counts and versions must agree.
+//! The index and the Bloom filter stay in memory from `open` on, so a lookup reads at most one block. The file opens
+//! only if it matches the manifest in length, id, key range, counts and versions.
 //!
-//! What it does not do: decide whether a version found here is the newest (levels), or retry a damaged block.
+//! A table does not decide whether a version that it holds is the newest in the tree, and does not retry a corrupt
+//! block.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -30,27 +31,28 @@ use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::reader::Reader;
 
-/// The keys that an unreadable block may hold.
+/// The key range that an unreadable block may hold.
 pub(super) struct Damage {
     pub table: u64,
-    /// The smallest key, and the greatest.
+    /// The smallest key of the range.
     pub from: Vec<u8>,
+    /// The greatest key of the range.
     pub upto: Box<[u8]>,
 }
 
-/// How messages name a table: by its path below the data directory.
+/// Returns the path of a table relative to the data directory, for use in messages.
 fn file_of(shard: u16, table: u64) -> PathBuf {
     [&shard_dir(shard), "sst", &table_name(table)]
         .iter()
         .collect()
 }
 
-/// Where to look for a key.
+/// The block that would hold a key, if the table has that key.
 #[derive(Debug)]
 pub(crate) enum Probe {
-    /// If at all, in this block.
+    /// The block is in the cache.
     Block(Rc<Block>),
-    /// If at all, in this block, which `Table::load` reads.
+    /// The block must be read with `Table::load`.
     Load(BlockHandle),
 }
 
@@ -62,17 +64,18 @@ pub(crate) struct Table {
     meta: TableMeta,
     index: SparseIndex,
     filter: Filter,
-    /// Something of it could not be read.
+    /// True if a read of this table has failed, so that it must be scrubbed.
     suspect: Cell<bool>,
-    /// What was wrong when it was last looked into, and since when it has been the same.
+    /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
     damage: Cell<Option<(u32, Instant)>>,
 }
 
-/// The first read at open: the footer and, for most tables, the index too.
+/// The length of the first read in `open`. It covers the footer and, for most tables, the index too.
 const TAIL_BYTES: u64 = 64 << 10;
 
 impl Table {
-    /// Opens `path`, which must be the file `meta` describes. `shard` keeps the shards of a core apart in the cache.
+    /// Opens `path`, which must be the file that `meta` describes. `shard` distinguishes the shards of a core in the
+    /// block cache.
     pub(crate) async fn open(
         rt: &Rt,
         path: &Path,
@@ -138,18 +141,18 @@ impl Table {
         }))
     }
 
-    /// Whether something of this table could not be read, and it has not been looked into yet.
+    /// Returns true if a read of this table has failed, and no scrub has found it healthy since.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.get()
     }
 
-    /// Notes that all of it can be read.
+    /// Records that the whole table can be read.
     pub(super) fn acquit(&self) {
         self.suspect.set(false);
         self.damage.set(None);
     }
 
-    /// Notes what is wrong now. Returns since when it has been the same.
+    /// Records the fingerprint of the bad blocks, and returns the time since which it has been the same.
     pub(super) fn suspect_since(&self, damage: u32, now: Instant) -> Instant {
         let known = self.damage.get().filter(|(known, _)| *known == damage);
         let (_, since) = known.unwrap_or((damage, now));
@@ -161,13 +164,13 @@ impl Table {
         &self.meta
     }
 
-    /// False: the key is certainly not in this table.
+    /// Probes the Bloom filter. Returns false if the key is certainly not in this table.
     #[inline]
     pub(crate) fn may_hold(&self, hash: KeyHash) -> bool {
         self.filter.may_hold(hash)
     }
 
-    /// Where to look for `key`. No I/O, no allocation.
+    /// Returns the block that would hold `key`, without any I/O or allocation.
     pub(crate) fn probe(&self, cache: &Cache, key: &[u8]) -> Probe {
         let handle = self.index.handle(self.index.find(key));
         let handle = handle.expect("every key has a block");
@@ -189,15 +192,15 @@ impl Table {
         Ok(parsed)
     }
 
-    /// Forgets the cached blocks of this table: it was compacted away.
+    /// Removes the blocks of this table from the cache, after the table has been replaced.
     pub(crate) fn erase_from(&self, cache: &Cache) {
         for offset in self.index.offsets() {
             cache.erase(self.block_id(offset));
         }
     }
 
-    /// Returns a reader in key order. `cache`: where it looks for blocks first, and puts those it reads; `None`: it
-    /// leaves the cache alone (compactions, walks over everything).
+    /// Returns a cursor in key order. It looks for blocks in `cache` first, and inserts those that it reads.
+    /// Compactions and background scans pass `None` to bypass the cache.
     pub(crate) fn cursor(self: &Rc<Self>, cache: Option<Rc<Cache>>) -> TableCursor {
         TableCursor::new(self.clone(), cache)
     }
@@ -219,7 +222,7 @@ impl Table {
         }
     }
 
-    /// Begins to read part of the file.
+    /// Starts to read part of the file in a separate task.
     pub(super) fn begin_read(
         self: &Rc<Self>,
         offset: u64,
@@ -241,7 +244,7 @@ impl Table {
         })
     }
 
-    /// The keys that the unreadable block of `error` may hold; `None`: it belongs to another table.
+    /// Returns the key range of the unreadable block that `error` names, or `None` if the error is about another table.
     pub(super) fn damage(&self, error: &Unreadable) -> Option<Damage> {
         if error.file != file_of(self.shard, self.meta.id) {
             return None;
@@ -265,19 +268,20 @@ impl Table {
             .map_err(|why| self.damaged(handle, why))
     }
 
+    /// Marks the table as suspect, and returns the error for its corrupt `block`.
     pub(super) fn damaged(&self, block: BlockHandle, Corrupt(why): Corrupt) -> Unreadable {
         self.suspect.set(true);
         Unreadable::corrupt(&file_of(self.shard, self.meta.id), block.offset, why)
     }
 
-    /// Adds the place to an error that `Block::get` found in the block of `key`.
+    /// Adds the file and the offset to an error that `Block::get` found in the block of `key`.
     pub(crate) fn damaged_at(&self, key: &[u8], why: Corrupt) -> Unreadable {
         let handle = self.index.handle(self.index.find(key));
         self.damaged(handle.expect("every key has a block"), why)
     }
 }
 
-/// The greatest key below this one.
+/// Returns the greatest possible key that is less than `key`.
 pub(super) fn just_below(key: &[u8]) -> Box<[u8]> {
     let mut below = key.to_vec();
     if let Some(last @ 1..) = below.pop() {
@@ -287,8 +291,8 @@ pub(super) fn just_below(key: &[u8]) -> Box<[u8]> {
     below.into()
 }
 
-/// The smallest key above this one: where to continue after it. Not the key itself, which may lie in a block that
-/// cannot be read.
+/// Returns the smallest possible key that is greater than `key`. A scan resumes there instead of at `key` itself, which
+/// may lie in a block that cannot be read.
 pub(super) fn just_above(key: &[u8]) -> Vec<u8> {
     let mut above = key.to_vec();
     if above.len() >= STORED_KEY_BYTES_MAX
@@ -323,7 +327,7 @@ mod tests {
         assert_eq!(just_above(b"a"), b"a\0");
     }
 
-    /// What the table says about a key, the way a store asks.
+    /// Looks up a key in the table in the same way as a store does.
     async fn get(
         table: &Table,
         cache: &Cache,
@@ -433,7 +437,8 @@ mod tests {
         assert_eq!(*meta, want, "SEED={seed}");
     }
 
-    /// Opens `bytes` as the table and checks that whatever it answers is right.
+    /// Opens `bytes` as the table, and checks that every row that it returns is correct. Returns true if no read
+    /// failed.
     fn right_or_refused(bytes: &[u8], meta: &TableMeta, rows: &Rows) -> bool {
         let world = World::new(1);
         let rt = world.boot(0, 1).remove(0);
@@ -491,7 +496,7 @@ mod tests {
         assert_eq!(footer.compressed, compression == Compression::Lz4);
         let body = footer.props.end().unwrap() as usize;
         for pos in (0..body).chain(footer_at..bytes.len()) {
-            // The footer is one checksum: a flip in its zeros is like a flip in its neighbour.
+            // One checksum covers the whole footer, so it is enough to sample its zero padding.
             if pos > footer_at + 100 && !pos.is_multiple_of(97) {
                 continue;
             }
@@ -503,7 +508,7 @@ mod tests {
         }
         let mut padding = bytes.clone();
         padding[body] ^= 1;
-        assert!(right_or_refused(&padding, &meta, &rows), "nobody reads it");
+        assert!(right_or_refused(&padding, &meta, &rows), "padding is never read");
     }
 
     #[test]

@@ -1,14 +1,15 @@
-//! Reads a table in key order, ahead of its reader.
+//! A cursor that reads a table in key order, with read-ahead.
 //!
-//! The first read is as long as the rows that are expected (many scans are short), then whole blocks ahead: 32 KiB,
-//! doubled with every read up to 256 KiB. A reader that has come so far will probably go on: from then on the next read is under way while
-//! the last one is used. `advance_in_block` never waits, so a merge steps through most entries without suspending:
+//! The first read covers only the expected rows, because many scans are short. Later reads fetch whole blocks: 32 KiB
+//! at first, doubling with every read up to 256 KiB. A scan that has come that far will probably continue, so from then
+//! on the next read is in flight while the previous one is consumed. `advance_in_block` never waits, so a merge steps
+//! through most entries without suspending:
 //!
 //! ```text
 //! while let Some(head) = cursor.head() { ...; if !cursor.advance_in_block()? { cursor.advance().await?; } }
 //! ```
 //!
-//! What it does not do: filter tombstones or versions; yield (a merge paces itself).
+//! The cursor does not filter tombstones or versions. It does not yield either, because a merge paces itself.
 
 use std::rc::Rc;
 
@@ -21,17 +22,17 @@ use super::table::Table;
 use super::unreadable::Unreadable;
 use crate::base::version::Version;
 
-/// Reads one table in key order. At the end, and before the first `seek`, there is no head.
+/// Reads one table in key order. It has no current entry before the first `seek` or at the end.
 pub(crate) struct TableCursor {
     table: Rc<Table>,
     cache: Option<Rc<Cache>>,
     at: Option<BlockCursor>,
-    /// Number of the block `at` is in.
+    /// The number of the current block.
     number: usize,
     /// Size of the first read.
     first_bytes: u64,
     ahead: Ahead,
-    /// The read after that, if it has begun.
+    /// The read that follows `ahead`, if it has been started.
     next: Option<Reading>,
 }
 
@@ -40,7 +41,7 @@ struct Reading {
     bytes: Begun<Result<Vec<u8>, Unreadable>>,
 }
 
-/// Bytes read ahead of their use: whole blocks of the file from `start`.
+/// The read-ahead buffer, which holds whole blocks of the file from offset `start` on.
 struct Ahead {
     start: u64,
     bytes: Vec<u8>,
@@ -48,7 +49,7 @@ struct Ahead {
     next_bytes: u64,
 }
 
-/// So few seldom reach into a second block.
+/// Rows with a total size up to this seldom extend into a second block.
 const FEW_BYTES: u64 = BLOCK_BYTES_TYPICAL / 8;
 const AHEAD_BYTES_MIN: u64 = 32 << 10;
 const AHEAD_BYTES_MAX: u64 = 256 << 10;
@@ -70,8 +71,8 @@ impl TableCursor {
         }
     }
 
-    /// Has the first read fetch the blocks of about so many rows, wherever in the first block they begin: a second
-    /// read costs more than a longer one.
+    /// Sizes the first read for about this many rows, wherever in the first block they start. A second read would cost
+    /// more than a longer one.
     pub(super) fn expecting(mut self, rows: usize) -> TableCursor {
         let meta = self.table.meta();
         let bytes = (meta.bytes / meta.entries.max(1)).saturating_mul(rows as u64);
@@ -83,7 +84,7 @@ impl TableCursor {
         self
     }
 
-    /// Begins a seek, and has the processor fetch the block if that is cached. Meanwhile other cursors can do the same.
+    /// Starts a seek. If the block is cached, the processor prefetches it while other cursors start their seeks.
     pub(super) fn aim(&mut self, key: &[u8]) {
         self.ahead.next_bytes = self.first_bytes;
         self.next = None;
@@ -91,7 +92,7 @@ impl TableCursor {
         self.at = self.cached().map(BlockCursor::new);
     }
 
-    /// After `aim`, goes to the first key >= `key` if that needs no I/O. False: `reach` is needed.
+    /// After `aim`, goes to the first key >= `key` if that needs no I/O. Returns false if `reach` is needed.
     pub(super) fn land(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
         let Some(at) = &mut self.at else {
             return Ok(false);
@@ -99,7 +100,8 @@ impl TableCursor {
         at.seek(key).map_err(|why| self.damaged(why))
     }
 
-    /// Ends a seek that `land` could not. After an error, or if the future is dropped half-way, the cursor has no head.
+    /// Finishes a seek that `land` could not. After an error, or if the future is dropped half-way, the cursor has no
+    /// current entry.
     pub(super) async fn reach(&mut self, key: &[u8]) -> Result<(), Unreadable> {
         if self.at.is_none() {
             self.at = self.load().await?.map(BlockCursor::new);
@@ -107,7 +109,7 @@ impl TableCursor {
                 return Ok(());
             }
         }
-        // Every key of the block is smaller: the next one starts above.
+        // Every key of this block is smaller than `key`, and the next block starts above it.
         self.advance().await
     }
 
@@ -143,7 +145,8 @@ impl TableCursor {
         Ok(())
     }
 
-    /// Goes to the next entry if it is in the current block. False: nothing moved, `advance` is needed.
+    /// Goes to the next entry if it is in the current block. Returns false if the cursor has not moved, and `advance`
+    /// is needed.
     #[inline]
     pub(crate) fn advance_in_block(&mut self) -> Result<bool, Unreadable> {
         let Some(at) = &mut self.at else {
@@ -164,13 +167,13 @@ impl TableCursor {
         self.at.as_ref()?.key()
     }
 
-    /// Block `self.number`, if it is in the cache.
+    /// Returns the current block, if it is in the cache.
     fn cached(&self) -> Option<Rc<Block>> {
         let handle = self.table.index().handle(self.number)?;
         self.cache.as_ref()?.get(self.table.block_id(handle.offset))
     }
 
-    /// Block `self.number`, from what was read ahead or from the file. `None` after the last.
+    /// Loads the current block from the read-ahead buffer or from the file. Returns `None` after the last block.
     async fn load(&mut self) -> Result<Option<Rc<Block>>, Unreadable> {
         let Some(handle) = self.table.index().handle(self.number) else {
             return Ok(None);
@@ -181,7 +184,8 @@ impl TableCursor {
         let bytes = self.ahead.get(handle).unwrap_or_default();
         let block = self.table.parse(bytes, handle)?;
         if u64::from(handle.bytes) > AHEAD_BYTES_MAX {
-            // A long value, read alone. The block is a copy of it, and a merge holds one of each table.
+            // A large value was read alone. Free the buffer, because the block is a copy of it, and a merge holds one
+            // block of each table.
             self.ahead.bytes = Vec::new();
         }
         if let Some(cache) = &self.cache {
@@ -214,7 +218,8 @@ impl TableCursor {
         Ok(())
     }
 
-    /// Begins to read what follows the window. A long value waits for its turn: a merge holds one of each table anyway.
+    /// Starts to read the next window. A large value is not read in advance, because a merge already holds one of each
+    /// table.
     fn begin_next(&mut self, start: u64) {
         let index = self.table.index();
         let mut number = self.number;
@@ -280,7 +285,7 @@ mod tests {
         compression: Compression::Off,
     };
 
-    /// Reads a table from end to end; (rows, file operations).
+    /// Reads a table from start to end. Returns the numbers of rows and of file operations.
     fn sweep(world: &World, cache: Option<&Rc<Cache>>) -> (usize, u64) {
         let rt = world.boot(0, 1).remove(0);
         let entry = Entry {
@@ -322,7 +327,7 @@ mod tests {
         })
     }
 
-    /// A merge has a cursor on each of many tables: their next long values would fill the memory.
+    /// A merge has cursors on many tables, so reading a large value ahead in each would use too much memory.
     #[test]
     fn long_values_are_read_one_at_a_time() {
         let world = World::new(6);

@@ -1,4 +1,4 @@
-//! Writes a table: sorted entries in, a complete synced file out.
+//! Writes sorted entries to a complete, synced table file.
 //!
 //! ```text
 //! add ─▶ block being built ─cut─▶ extent being filled ─full─▶ waiting extents ─drain─▶ file
@@ -7,12 +7,12 @@
 //!        index rows, hashes of all keys (the filter is sized when their number is known)
 //! ```
 //!
-//! `add` only copies bytes, so a merge can call it in a loop without suspending; the caller awaits `drain` when
-//! `is_full` says so. A block is cut before the entry that would make it too large, so a value larger than a block
-//! lies alone in its own.
+//! `add` only copies bytes, so a merge can call it in a loop without suspending. The caller awaits `drain` when
+//! `is_full` returns true. A block is cut before the entry that would make it too large, so a value that is larger than
+//! a block gets a block of its own.
 //!
-//! What it does not do: rename the file, sync its directory or tell the manifest; remove the file after an error or
-//! when dropped unfinished. All of that is left to the caller, which knows what the table is for.
+//! The writer does not rename the file, sync its directory or update the manifest. Nor does it remove the file after an
+//! error, or when it is dropped unfinished. All of that is left to the caller, which knows what the table is for.
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,9 +37,9 @@ use crate::rt::file::{Buf, File, Mode};
 /// How a table is laid out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TablePolicy {
-    /// SPARSE_INDEX_INTERVAL: most entries of a block, at least one.
+    /// SPARSE_INDEX_INTERVAL: the maximum number of entries in a block, which is at least one.
     pub keys_per_block_max: usize,
-    /// Most bytes of a block with more than one entry.
+    /// The maximum size of a block with more than one entry.
     pub block_bytes_max: usize,
     pub bloom: BloomSize,
     pub compression: Compression,
@@ -60,7 +60,7 @@ pub(crate) struct TableWriter {
     compressed: bool,
 }
 
-/// Keys put into the filter between two yields: about 100 µs.
+/// The number of keys that are added to the Bloom filter between two yields, which takes about 100 µs.
 const FILTER_SLICE_KEYS: usize = 8192;
 
 impl TableWriter {
@@ -96,7 +96,7 @@ impl TableWriter {
         })
     }
 
-    /// Adds an entry. Keys strictly ascend (panics otherwise). `late`: see `Held::late`.
+    /// Adds an entry. Panics unless keys are strictly ascending. For `late`, see `Held::late`.
     pub(crate) fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) {
         if self.block.entries() >= self.policy.keys_per_block_max
             || self.block.bytes_with(key, &entry) > self.policy.block_bytes_max
@@ -120,20 +120,20 @@ impl TableWriter {
         meta.max_version = meta.max_version.max(entry.version);
     }
 
-    /// Whether whole extents are waiting: `drain` should be awaited before adding more.
+    /// Returns true if full extents are waiting, in which case `drain` should be awaited before adding more.
     pub(crate) fn is_full(&self) -> bool {
         !self.out.waiting.is_empty()
     }
 
-    /// Begins to write the whole extents once those before them are written, and returns their length. After an error
-    /// the file is worthless: drop the writer, remove the file.
+    /// Starts to write each full extent once the previous one is written, and returns their total length. After an
+    /// error the file is unusable, so the caller must drop the writer and remove the file.
     pub(crate) async fn drain(&mut self) -> io::Result<u64> {
         let before = self.out.written;
         self.out.drain().await?;
         Ok(self.out.written - before)
     }
 
-    /// Bytes of all blocks so far; index and filter are added at the end.
+    /// Returns the size of all data blocks so far. The index and the filter are added at the end.
     pub(crate) fn bytes(&self) -> u64 {
         self.out.end + self.block.bytes() as u64
     }
@@ -206,16 +206,16 @@ impl TableWriter {
         self.out.append(&payload);
         BlockHandle {
             offset,
-            bytes: u32::try_from(payload.len()).expect("seal saw its length"),
+            bytes: u32::try_from(payload.len()).expect("seal has checked the length"),
         }
     }
 }
 
-/// A stream of bytes on its way to a file in writes of whole extents.
+/// A buffer that writes a stream of bytes to a file in whole extents.
 struct Extents {
     rt: Rt,
     file: Rc<File>,
-    /// The write under way.
+    /// The write that is in flight.
     writing: Option<Begun<io::Result<()>>>,
     waiting: VecDeque<Buf>,
     filling: Option<Buf>,
@@ -264,7 +264,7 @@ impl Extents {
         self.append(&[0; DISK_PAGE_BYTES][..pad as usize]);
     }
 
-    /// Queues the last extent too, cut to its content, which must be whole pages.
+    /// Queues the partly filled last extent, truncated to its content, which must be whole pages.
     fn close_extent(&mut self) {
         if let Some(buf) = self.filling.take() {
             let mut last = self.file.alloc(self.filled);
@@ -285,7 +285,7 @@ impl Extents {
         Ok(())
     }
 
-    /// Waits for the write under way.
+    /// Waits for the write that is in flight.
     async fn settle(&mut self) -> io::Result<()> {
         match self.writing.take() {
             Some(writing) => writing.end().await,
@@ -305,7 +305,7 @@ pub(super) mod fixture {
     use crate::base::record::{OwnedEntry, OwnedState};
     use crate::base::version::Version;
 
-    /// What a table should say: key -> entry, late.
+    /// The expected content of a table: the entry and the `late` flag of each key.
     pub(crate) type Rows = BTreeMap<Vec<u8>, (OwnedEntry, bool)>;
 
     pub(crate) const SMALL_BLOCKS: TablePolicy = TablePolicy {
@@ -333,7 +333,8 @@ pub(super) mod fixture {
         writer.finish().await
     }
 
-    /// Keys with long common prefixes, keys that are prefixes of each other, tombstones, values of all sizes.
+    /// Returns random rows with long common prefixes, keys that are prefixes of each other, tombstones, and values of
+    /// all sizes.
     pub(crate) fn random_rows(rng: &mut Rng, count: usize) -> Rows {
         let prefix = [&b""[..], b"user:", b"a/rather/long/prefix/of/every/key/"][rng.usize(..3)];
         (0..count)
@@ -399,7 +400,7 @@ mod tests {
         writer.add(key, entry, false);
     }
 
-    /// The table of a golden file, which leaves its zeros out.
+    /// Reconstructs a table from a golden file, which omits the zero padding.
     fn golden_table(file: &str) -> Vec<u8> {
         let golden = golden::bytes(file);
         let (golden, crc) = golden.split_last_chunk::<4>().unwrap();
@@ -441,7 +442,7 @@ mod tests {
         assert!(bytes == want, "the format of tables changed");
     }
 
-    /// LZ4 leaves it to the writer how a block is compressed, so the golden table is read and not compared.
+    /// LZ4 does not define a unique encoding, so the golden table is read instead of being compared byte by byte.
     #[test]
     fn golden_bytes_of_a_compressed_table() {
         let world = World::new(3);

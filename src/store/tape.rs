@@ -1,13 +1,13 @@
-//! A log file being written, WAL segment or manifest: groups are appended, each on stable storage before the next
-//! begins.
+//! The writer of a log file, which is a WAL segment or a manifest. It appends groups, and each group is on stable
+//! storage before the next one is written.
 //!
 //! ```text
 //! |header|DATA|DATA DATA|SEAL|DATA|...|ROLL|
 //!                                  ^at
 //! ```
 //!
-//! Two pages stay free after every DATA group, for the SEAL and the ROLL that may have to follow it. After an error
-//! nothing more may be written: what lies at `at` is unknown.
+//! Two pages stay free after every DATA group, for the SEAL and ROLL markers that may have to follow it. After an error
+//! nothing more may be written, because the content of the file at `at` is unknown.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,25 +21,27 @@ use crate::rt::file::File;
 
 const PAGE: u64 = DISK_PAGE_BYTES as u64;
 
-/// The log file being written: a segment of the WAL, or a manifest.
+/// Appends groups and markers to a WAL segment or a manifest.
 pub(crate) struct Tape {
     pub(crate) id: u64,
+    /// The length of the file.
     pub(crate) bytes: u64,
     pub(crate) path: PathBuf,
     pub(crate) file: File,
+    /// The offset at which the next group or marker is written.
     pub(crate) at: u64,
     pub(crate) chain: Chain,
-    /// No DATA group since the last SEAL, or since the start.
+    /// True if no DATA group has been written since the last marker, or since the start.
     pub(crate) sealed: bool,
 }
 
 impl Tape {
-    /// Length a segment must have to take a group with this body.
+    /// Returns the length that a segment needs for a group with a body of this length.
     pub(crate) fn bytes_for(body_len: usize) -> u64 {
         PAGE + group_bytes(body_len) as u64 + 2 * PAGE
     }
 
-    /// Begins a segment: its header, with a fresh salt, is durable when this returns.
+    /// Starts a WAL segment. Its header, with a fresh salt, is durable when this returns.
     pub(crate) async fn start(
         rt: &Rt,
         owner: Owner,

@@ -1,31 +1,31 @@
-//! Pure. Slows writers down before they have to stand still.
+//! Pure. Write throttling: slows writers down as level 0 grows, before they have to stall.
 //!
 //! ```text
-//! tables in level 0:   0 ............. 2 × MAX_L0_FILES ............ half-way ............ L0_FILES_WAIT: nobody writes
-//! rate of writes:      as they come  | twice what compactions take | the same            | a thirtieth
+//! tables in level 0:   0 ............. 2 × MAX_L0_FILES ............ half-way ............ stall threshold
+//! rate of writes:      unlimited     | twice the compaction rate   | the compaction rate | a thirtieth of it
 //! ```
 //!
-//! The rate falls evenly to half-way, and from there by the same factor with each table: the last tables must outlast
-//! a compaction that takes several times as long as those before it.
+//! The rate falls linearly up to the half-way point, and from there by a constant factor per table. The last tables
+//! before the stall must outlast a compaction that takes several times as long as the previous ones.
 //!
-//! So a level 0 that grows finds the length at which as much comes as goes, and each write waits a little instead of a
-//! few for a whole compaction. What waits in memory for its flush counts as tables. Without a measurement, and while level
-//! 0 is short, nothing is slowed down.
+//! A growing level 0 thus settles at the length at which writes and compactions balance. Each write waits a little,
+//! instead of a few writes waiting for a whole compaction. Frozen memtables count as tables. Writes are not throttled
+//! while level 0 is short, or before the compaction rate has been measured.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// The part that half-way and the end have of what compactions take, and the start.
+/// The write rate as a multiple of the compaction rate: where throttling starts, half-way, and at the stall threshold.
 const RATES: [f64; 3] = [2.0, 1.0, 1.0 / 30.0];
-/// How much an older measurement counts beside the one after it.
+/// The weight of a measurement relative to the one after it.
 const MEMORY: f64 = 0.5;
-/// Shorter pauses are saved up: timers are no more exact than this.
+/// Shorter delays are accumulated, because timers are no more precise than this.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Longer ones are taken in parts, because the rate may change meanwhile.
+/// Longer delays are split up, because the rate may change in the meantime.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// A mean of ratios in which the latest counts most.
+/// An exponentially weighted mean of ratios, in which the latest counts most.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mean {
     sum: f64,
@@ -43,29 +43,29 @@ impl Mean {
     }
 }
 
-/// What a shard has measured of its level 0.
+/// The measurements from which a shard computes its write rate limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Throttle {
-    /// Tables that left level 0, per second in which there were some to take.
+    /// The tables compacted out of level 0 per second, counting only the time during which there were some to compact.
     left: Mean,
-    /// Bytes of log per table.
+    /// The WAL bytes per level 0 table.
     log: Mean,
-    /// Since when compactions could have taken tables.
+    /// The time since which level 0 has had tables to compact.
     since: Option<Instant>,
 }
 
 impl Throttle {
-    /// A memtable was filled with `log_bytes` of log.
+    /// Records that filling a memtable took `log_bytes` of WAL.
     pub(crate) fn filled(&mut self, log_bytes: u64) {
         self.log.add(log_bytes as f64, 1.0);
     }
 
-    /// A compaction of level 0 begins.
+    /// Records the start of a compaction of level 0.
     pub(crate) fn begin(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    /// It has taken so many `tables`; `more` says whether there is another to do.
+    /// Records that a compaction has removed `tables` from level 0. `more` is true if another compaction is due.
     pub(crate) fn end(&mut self, now: Instant, tables: usize, more: bool) {
         if let Some(since) = self.since.take() {
             self.left.add(tables as f64, now.since(since).as_secs_f64());
@@ -73,8 +73,8 @@ impl Throttle {
         self.since = more.then_some(now);
     }
 
-    /// Bytes of log per second that may be written with so many `tables`, if that is limited: between the numbers
-    /// where slowing down begins and where nobody may write.
+    /// Returns the limit in WAL bytes per second when level 0 has this many `tables`, or `None` if there is no limit.
+    /// Throttling starts at `from` tables, and writes stall at `upto`.
     pub(crate) fn rate(&self, tables: usize, (from, upto): (usize, usize)) -> Option<f64> {
         let along = tables.checked_sub(from)? as f64 / (upto.saturating_sub(from)).max(1) as f64;
         let [start, middle, end] = RATES;
@@ -87,12 +87,12 @@ impl Throttle {
     }
 }
 
-/// Keeps a log to a rate.
+/// Limits the rate at which the WAL is written.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Brake {
     /// Bytes per second.
     rate: Option<f64>,
-    /// Bytes that were written before their time, at `now`.
+    /// The number of bytes by which the writes were ahead of the rate at the time `now`.
     ahead: f64,
     now: Instant,
 }
@@ -106,7 +106,7 @@ impl Brake {
         self.rate.is_some()
     }
 
-    /// How long to wait before another write. Ask again then.
+    /// Returns how long to wait before the next write. The caller must call this again after waiting.
     pub(crate) fn pause(&mut self, now: Instant) -> Option<Duration> {
         let passed = now.since(std::mem::replace(&mut self.now, now));
         let rate = self.rate?;
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(Throttle::default().rate(20, (8, 20)), None);
     }
 
-    /// Level 0 stays at the length where as much comes as goes, until a compaction is late.
+    /// Level 0 stays at the length at which writes and compactions balance, until a compaction is late.
     #[test]
     fn the_last_tables_outlast_three_compactions() {
         let throttle = measured();

@@ -1,4 +1,4 @@
-//! Why a file of the store could not be read, and how callers are told: as one line that names the file.
+//! The error for a file of the store that could not be read, and its conversion into one line that names the file.
 
 use std::fmt;
 use std::io;
@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 use super::{OpenError, ReadError};
 
-/// A file that could not be read: a log, a manifest or a table.
+/// An error in reading a WAL segment, a manifest or a table.
 #[derive(Debug)]
 pub struct Unreadable {
     pub file: PathBuf,
-    /// Where the damage is, or where the read began.
+    /// The offset of the corruption, or of the start of the read.
     pub offset: u64,
-    /// The disk refused, and the bytes may be fine. `None`: they are damaged, missing or not ours. At open an operator
-    /// must decide, because starting anyway would lose data; later the request fails and is never answered "not found".
+    /// The kind of the I/O error, after which the data may be intact. `None` means that the data is corrupt, missing or
+    /// belongs to another shard or node. At startup an operator must then decide, because starting anyway would lose
+    /// data. Later the request fails, and is never answered with "not found".
     pub io: Option<io::ErrorKind>,
     pub why: String,
 }
@@ -28,7 +29,7 @@ impl Unreadable {
         }
     }
 
-    /// For `map_err`: an I/O error on `file`.
+    /// Returns a function for `map_err` that wraps an I/O error on `file`.
     pub(crate) fn io(file: &Path) -> impl FnOnce(io::Error) -> Unreadable {
         |error| Unreadable {
             file: file.to_path_buf(),
@@ -38,7 +39,8 @@ impl Unreadable {
         }
     }
 
-    /// A later program wrote the file, so this one cannot tell whether it is whole. `why`: what it does not know.
+    /// Returns the error for a file from a newer version of the program, whose integrity this version cannot check.
+    /// `why` names what is unknown.
     pub(crate) fn newer(file: &Path, why: &str) -> Unreadable {
         Unreadable::io(file)(io::Error::new(
             io::ErrorKind::Unsupported,
@@ -46,7 +48,7 @@ impl Unreadable {
         ))
     }
 
-    /// The same error, with the path below the data directory `dir`, which is short and still names the shard.
+    /// Makes the path relative to the data directory `dir`. Such a path is short, and still names the shard.
     pub(crate) fn below(mut self, dir: &Path) -> Unreadable {
         if let Ok(short) = self.file.strip_prefix(dir) {
             self.file = short.to_path_buf();

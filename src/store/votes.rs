@@ -1,4 +1,5 @@
-//! What a shard does for the order of writes to one key: it tells its newest version, and makes promises.
+//! The Paxos acceptor of a shard: it makes durable promises, and reports its newest version and the promises that
+//! preempt a read or a write.
 
 use super::background::JobError;
 use super::format::edit::{Edit, OpenPromises};
@@ -12,7 +13,7 @@ impl Store {
         with(&mut self.state.borrow().promises.borrow_mut())
     }
 
-    /// No row and no promise here is above this version.
+    /// Returns an upper bound on the versions of all rows and the ballots of all promises in this shard.
     #[must_use]
     pub fn newest_version(&self) -> Version {
         self.state
@@ -21,8 +22,8 @@ impl Store {
             .max(self.promises(|it| it.highest()))
     }
 
-    /// Promises that no row of this key below `ballot` counts here any more. That holds at once; when it is durable,
-    /// and all that was written before, `ticket` is completed as for a write.
+    /// Promises that no row of this key with a version below `ballot` counts on this replica any more. The promise
+    /// takes effect at once. `ticket` is completed as for a write when the promise and all earlier writes are durable.
     pub fn promise(&self, key: &[u8], ballot: Version, ticket: u64) -> Result<(), Refused> {
         if !self.promises(|it| it.has_room_for(key)) {
             return Err(Refused::Busy);
@@ -33,7 +34,7 @@ impl Store {
         Ok(())
     }
 
-    /// What may have been promised above any of these rows, which arrive now.
+    /// Returns the highest ballot that may have been promised above any of these rows, which are being written now.
     #[must_use]
     pub fn promised_against(&self, rows: &[Row<'_>]) -> Option<Version> {
         self.promises(|it| {
@@ -43,39 +44,42 @@ impl Store {
         })
     }
 
-    /// What is promised above the newest row of a key, which has just been read.
+    /// Returns the ballot that is promised above `newest`, the version of the key's newest row, which has just been
+    /// read.
     #[must_use]
     pub fn promised_above(&self, key: &[u8], newest: Version) -> Option<Version> {
         self.promises(|it| it.above(key, newest))
     }
 
-    /// Whether anything may ever have been promised here.
+    /// Returns true if this shard may ever have made a promise.
     #[must_use]
     pub fn has_promised(&self) -> bool {
         self.promises(|it| it.highest()) > Version::ZERO
     }
 
-    /// To be called every few seconds. Returns keys for which no row has followed a promise since the call before.
+    /// Returns the keys whose promises have stayed open since the previous call. It should be called every few seconds.
     #[must_use]
     pub fn sweep_promises(&self) -> Vec<Box<[u8]>> {
         self.promises(Promises::sweep)
     }
 
-    /// The keys for which more may have been promised than is here, each with its ballot.
+    /// Returns the keys whose promised ballot may be above their stored row, each with that ballot.
     #[must_use]
     pub fn promises_open(&self) -> Vec<(Box<[u8]>, Version)> {
         self.promises(|it| it.listed())
     }
 
-    /// What the manifest must list before the log is let go.
+    /// Returns the open promises, which the manifest must list before WAL segments are released. Returns `None` if the
+    /// manifest does not have the format with row metadata.
     pub(super) fn open_promises(&self) -> Option<OpenPromises> {
         self.has_fields
             .get()
             .then(|| self.promises(|it| it.listed()))
     }
 
-    /// Gives the manifest the format of shards with fields, before the first of them enters the log: an earlier
-    /// program would show them as part of the value. Returns whether it has that format now.
+    /// Upgrades the manifest to the format that allows row metadata. This must happen before the first such row enters
+    /// the WAL, because an older version of the program would return the metadata as part of the value. Returns true if
+    /// the manifest has that format now.
     pub(super) async fn admit_fields(&self) -> bool {
         if !self.has_fields.get() {
             let edit = Edit {

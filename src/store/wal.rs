@@ -1,23 +1,24 @@
-//! The write-ahead log of one shard: many writers, one committer, one synced write per group.
+//! The write-ahead log (WAL) of one shard. Many writers append records, and one commit task makes each group of records
+//! durable with one synced write.
 //!
 //! ```text
 //!  append ─┐                  queue: groups being filled
 //!  append ─┼─> | group | group |..          run(): take the front group
-//!  append ─┘                                  -> one durable write (tape.rs)
+//!  append ─┘                                  -> one durable write (log writer)
 //!      (goes on while the write is in flight) -> durable(group)      or, on error, failed(tickets)
 //! ```
 //!
-//! Group commit is natural: whatever gathered while the last write ran is the next group. A lone writer waits
-//! for one device write and for no timer; a thousand writers share one.
+//! Group commit needs no timer: the records that arrive during one write form the next group. A single writer waits for
+//! only one device write, and a thousand writers share one.
 //!
-//! Invariants
-//! - `durable` is called once per group, in order, only after the group is on stable storage.
-//! - A write error poisons the log: nothing is written after it, nothing is retried, and every waiting record
-//!   is reported as failed with an unknown outcome. What is on disk is judged at the next open (walk.rs).
-//! - A segment is released only when every group in it is in durable tables.
+//! Invariants:
+//! - `durable` is called once per group, in order, and only after the group is on stable storage.
+//! - A write error poisons the WAL. Nothing is written after it, nothing is retried, and every waiting record is
+//!   reported as failed with an unknown outcome. The next recovery validates what is on disk (see `Walk`).
+//! - A segment is released only when all its groups are in durable tables.
 //!
-//! What it does not do: apply records (the store does, in `durable`), read (replay.rs), make segments
-//! (segments.rs).
+//! The store applies the records, in its `durable` callback. Reading the WAL is done in `replay`, and segment files are
+//! created in `segments`.
 
 mod shrink;
 
@@ -46,18 +47,19 @@ use crate::base::planted::{self, Bug};
 use crate::base::record::Row;
 use crate::rt::Rt;
 
-/// An idle log is sealed after this long: from then on rot of the last group cannot pass for a torn tail.
+/// An idle WAL gets a SEAL marker after this long. From then on, corruption of the last group cannot be mistaken for a
+/// torn write.
 const SEAL_AFTER: Duration = Duration::from_millis(10);
 
-/// How often a full log looks whether there is room again.
+/// The interval at which a WAL that cannot get a new segment checks again for free space.
 const RELIEF_POLL: Duration = Duration::from_millis(5);
 
-/// How a log is written.
+/// The size limits of a WAL.
 #[derive(Clone, Copy, Debug)]
 pub struct WalPolicy {
-    /// WAL_MAX_BATCH_SIZE: most records of one group.
+    /// WAL_MAX_BATCH_SIZE: the maximum number of records in one group.
     pub records_per_group_max: usize,
-    /// Length of a segment, whole pages.
+    /// The length of a segment, which is a multiple of the page size.
     pub segment_bytes: u64,
 }
 
@@ -65,9 +67,9 @@ pub struct WalPolicy {
 #[derive(Clone, Copy, Debug)]
 pub struct Group<'a> {
     pub seq: u64,
-    /// Its records, for `format::record::Ops`.
+    /// The encoded records of the group, which `format::record::Ops` decodes.
     pub body: &'a [u8],
-    /// One per record, in order.
+    /// The ticket of each record, in order.
     pub tickets: &'a [u64],
 }
 
@@ -84,7 +86,7 @@ impl<'a> Group<'a> {
 /// Counters since the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WalStats {
-    /// Durable writes: groups, marks and headers.
+    /// The number of durable writes, which are groups, markers and segment headers.
     pub syncs: u64,
     /// Bytes written in groups, padding included.
     pub bytes: u64,
@@ -92,7 +94,9 @@ pub struct WalStats {
     pub sync_times: Durations,
 }
 
+/// A callback that starts to free disk space, and returns true if space can be expected soon.
 type Relief = Rc<dyn Fn() -> bool>;
+/// A callback that runs before a marked group is written. If it returns false, the group is rejected.
 type Leave = Box<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
 
 /// The log of one shard.
@@ -103,25 +107,26 @@ pub struct Wal {
     pool: Rc<Pool>,
     queue: RefCell<Queue>,
     gate: Cell<Gate>,
-    /// What the disk has room for: no put makes the queue longer.
+    /// The limit that the free disk space sets on the queue. A put that would make the queue longer is rejected.
     put_bytes_max: Cell<u64>,
     brake: Cell<Brake>,
-    /// Rung when `queue` or `gate` changes.
+    /// Notified when `queue` or `gate` changes.
     work: Bell,
-    /// Where `run` starts; it owns the tape from then on.
+    /// The writer of the first segment, until `run` takes it over.
     tape: Cell<Option<Tape>>,
-    /// Asks for the release of segments, because there is no room for another. False: none can be expected.
+    /// Called when there is no space for another segment, to have old segments released.
     relief: RefCell<Option<Relief>>,
-    /// Asked before a group that needs it is written. False: there is no room for what has to come first.
+    /// Called before a group that needs it is written. It returns false if there is no space for the write that must
+    /// come first.
     leave: RefCell<Option<Leave>>,
-    /// Set while a request to shrink waits for the committer.
+    /// Set while a request to shrink waits for the commit task.
     on_shrunk: Cell<Option<shrink::OnShrunk>>,
-    /// Segments no longer written to, oldest first.
+    /// The segments that are no longer written to and wait for their release, oldest first.
     held: RefCell<VecDeque<OldSegment>>,
     stats: Cell<WalStats>,
 }
 
-/// What the committer does next.
+/// The next action of the commit task.
 enum Work {
     Group(Pending),
     Refuse(Pending),
@@ -131,8 +136,8 @@ enum Work {
 }
 
 impl Wal {
-    /// Starts a fresh segment in `dir`; what replay found there is never appended to. `resume` comes from replay,
-    /// `log` gets what an operator should know.
+    /// Opens a WAL with a new segment in `dir`. Segments that replay found there are never appended to. `resume` comes
+    /// from replay, and `log` receives messages for the operator.
     pub async fn open(
         rt: Rt,
         dir: PathBuf,
@@ -148,7 +153,7 @@ impl Wal {
         Ok(wal)
     }
 
-    /// A log that refuses all records until it has begun.
+    /// Creates a WAL that rejects all records until it has been started.
     pub(crate) fn new(
         rt: &Rt,
         dir: PathBuf,
@@ -179,8 +184,8 @@ impl Wal {
         })
     }
 
-    /// Starts the first segment: `run` may be called. After an error nothing was lost; it may be tried again if there
-    /// was no room, or the disk was read-only.
+    /// Starts the first segment, after which `run` may be called. An error loses nothing, and the call may be retried
+    /// if the disk was full or read-only.
     pub(crate) async fn begin(&self, resume: &mut Resume) -> io::Result<()> {
         self.rt.create_dir(&self.dir).await?;
         resume.clear(&self.rt, &self.dir).await?;
@@ -196,14 +201,16 @@ impl Wal {
         self.tape.set(Some(begun?));
         self.count(|stats| stats.syncs += 1);
         for path in &resume.hollow {
-            // The header just written promises the same. A file that stays only costs space.
+            // The new header records the same position as these empty segments. A file that cannot be removed only
+            // costs space.
             self.rt.remove(path).await.ok();
         }
         self.held.borrow_mut().extend(resume.old_segments.drain(..));
         Ok(())
     }
 
-    /// Copies `rows` as one atomic record into the queue; `run` reports `ticket` once. Refused: nothing was queued.
+    /// Copies `rows` into the queue as one atomic record. `run` reports `ticket` exactly once. After an error nothing
+    /// was queued.
     pub fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
         let gate = self.gate.get();
         let adds_data = !rows.iter().all(|row| row.entry.adds_no_data());
@@ -228,16 +235,18 @@ impl Wal {
         Ok(())
     }
 
-    /// The record that was appended last is written only with leave.
+    /// Makes the pre-write hook run before the last appended record is written. The store uses the hook to upgrade the
+    /// manifest format first.
     pub(crate) fn ask_leave_for_last(&self) {
         self.queue.borrow_mut().ask_leave_for_last();
     }
 
-    /// To be called before [`Wal::run`].
+    /// Sets the pre-write hook. Must be called before [`Wal::run`].
     pub(crate) fn set_leave(&self, leave: Leave) {
         self.leave.replace(Some(leave));
     }
 
+    /// Runs the pre-write hook, if there is one, and returns true if the group may be written.
     async fn has_leave(&self) -> bool {
         let asked = self.leave.borrow().as_ref().map(|leave| leave());
         match asked {
@@ -277,12 +286,12 @@ impl Wal {
         self.brake.set(brake);
     }
 
-    /// Whether records wait for background work.
+    /// Returns true if records are stalled or throttled until background work catches up.
     pub(crate) fn holds_back(&self) -> bool {
         self.gate.get().waits() || self.brake.get().is_on()
     }
 
-    /// Waits as long as the rate demands. What comes meanwhile is written together.
+    /// Waits as long as the rate limit requires. Records that arrive meanwhile are written together.
     async fn keep_rate(&self) {
         loop {
             let mut brake = self.brake.get();
@@ -295,12 +304,14 @@ impl Wal {
         }
     }
 
-    /// The committer: call it once, in a task of its own.
+    /// Runs the commit task. Call it once, in a task of its own.
     ///
-    /// `durable` gets every group in order. `failed` gets the tickets of records whose outcome is unknown, or, with
-    /// `ErrorKind::StorageFull`, of records that were certainly not written (no segment could be made ready, or the
-    /// gate is `Full`; the log goes on). After a write error everything waiting has failed and the error is returned.
-    /// Returns `Ok` after [`Wal::close`], once the queue is empty and the log is sealed.
+    /// `durable` receives every group in order. `failed` receives the tickets of records whose outcome is unknown. With
+    /// `ErrorKind::StorageFull`, it instead receives those of records that were certainly not written, because no
+    /// segment could be prepared or the write stall is [`Gate::Full`]; the WAL then continues.
+    ///
+    /// After a write error, all waiting records fail and the error is returned. After [`Wal::close`], it returns `Ok`
+    /// when the queue is empty and the WAL is sealed.
     pub async fn run(
         self: Rc<Self>,
         mut durable: impl FnMut(Group<'_>),
@@ -345,7 +356,7 @@ impl Wal {
         }
     }
 
-    /// The front group, however small it is; or what to do when there is none.
+    /// Waits for the next action. That is the front group, however small it is, if one may be taken.
     async fn next(&self, sealed: bool) -> Work {
         let idle = async {
             match sealed {
@@ -356,7 +367,8 @@ impl Wal {
         let mut idle = pin!(idle);
         poll_fn(|cx| {
             let mut queue = self.queue.borrow_mut();
-            // A closing log writes everything it has accepted: replay will take what memory could not.
+            // A closing WAL writes everything that it has accepted, even if the memtables are full. Replay can apply it
+            // later.
             let gate = if queue.is_closed() {
                 Gate::Open
             } else {
@@ -385,7 +397,8 @@ impl Wal {
         .await
     }
 
-    /// Makes one group durable and reports it. `Err`: the log is poisoned and the group was reported as failed.
+    /// Makes one group durable and reports it. After an error the WAL is poisoned, and the group has been reported as
+    /// failed.
     async fn commit(
         &self,
         mut tape: Tape,
@@ -442,7 +455,8 @@ impl Wal {
         }
     }
 
-    /// A segment for a group with this body. An error says that there is no room, and that none is being made.
+    /// Returns a segment for a group with a body of this length. An error means that there is no disk space, and that
+    /// none is being freed.
     async fn next_segment(&self, body_len: usize) -> io::Result<Ready> {
         loop {
             let taken = self.pool.take(Tape::bytes_for(body_len)).await;
@@ -454,13 +468,13 @@ impl Wal {
         }
     }
 
-    /// To be called before [`Wal::run`].
+    /// Sets the hook that frees disk space. Must be called before [`Wal::run`].
     pub(crate) fn set_relief(&self, relief: Relief) {
         self.relief.replace(Some(relief));
     }
 
-    /// Continues the log in `ready`. Its header becomes durable before the old segment gets its ROLL: a segment that
-    /// ends with a ROLL therefore has a successor, and a missing one is noticed.
+    /// Continues the WAL in the segment `ready`. The new header is durable before the old segment gets its ROLL marker.
+    /// A segment that ends with ROLL therefore has a successor, and a missing one is detected.
     async fn roll(&self, mut old: Tape, ready: Ready) -> io::Result<Tape> {
         let tape = Tape::start(&self.rt, self.owner, ready, old.seq() + 1, old.id)
             .await
@@ -511,23 +525,25 @@ impl Wal {
         Ok(())
     }
 
-    /// Says how many bytes of puts may wait, and whether the pool must be frugal ([`Pool::set_frugal`]).
+    /// Sets how many bytes of puts may be queued, and whether the segment pool is in low-space mode
+    /// ([`Pool::set_frugal`]).
     pub(crate) fn set_room(&self, put_bytes_max: u64, frugal: bool) {
         self.put_bytes_max.set(put_bytes_max);
         self.pool.set_frugal(frugal);
     }
 
-    /// Whether there is no room for a further segment.
+    /// Returns true if no further segment can be prepared.
     pub(crate) fn is_at_its_end(&self) -> bool {
         self.pool.is_refusing()
     }
 
-    /// The same, or whether there is none for the tables that would free this one.
+    /// Returns true if puts are rejected, because there is no space for a further segment or for the tables that would
+    /// free the current ones.
     pub(crate) fn is_refusing(&self) -> bool {
         self.is_at_its_end() || self.gate.get().refuses_puts()
     }
 
-    /// Length of all segments that wait for a release.
+    /// Returns the total size of the segments that wait for their release.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.held.borrow().iter().map(|held| held.bytes).sum()
     }
@@ -540,7 +556,7 @@ impl Wal {
         }
     }
 
-    /// Refuses new records; `run` commits what is queued, seals the log and returns.
+    /// Rejects new records. `run` then commits what is queued, seals the WAL and returns.
     pub fn close(&self) {
         self.queue.borrow_mut().close();
         self.work.ring();
@@ -564,7 +580,8 @@ impl Drop for Wal {
     }
 }
 
-/// Adds the file to a write error. The kind is never `StorageFull`, which promises "not written".
+/// Adds the file name to a write error. The resulting kind is never `StorageFull`, which would mean "certainly not
+/// written".
 fn poison(tape: &Tape, error: &io::Error) -> io::Error {
     io::Error::other(format!("WAL write to {}: {error}", tape.path.display()))
 }

@@ -1,13 +1,14 @@
-//! Pure. Records waiting for the committer, already divided into the groups they will be written in.
+//! Pure. The queue of records that wait for the commit task, already divided into the groups in which they will be
+//! written.
 //!
 //! ```text
 //! push -> | body: record record ..   tickets: t t .. | body ..   |     -> take (front, however full)
 //!                                                      ^ the back one is being filled
 //! ```
 //!
-//! A group is complete at `records_per_group_max` records or at 1 MiB; a larger record is a group of its own. Bytes
-//! count from `push` to `done`, so the records in flight count too. Buffers are reused: in steady state nothing is
-//! allocated.
+//! A group is complete at `records_per_group_max` records or at 1 MiB, and a larger record forms a group of its own.
+//! Bytes are counted from `push` until `done`, so they include the records that are being written. Buffers are reused,
+//! so nothing is allocated in steady state.
 
 use std::collections::VecDeque;
 
@@ -18,20 +19,23 @@ use crate::base::record::Row;
 
 /// A group holds at most this many bytes of records, unless one record alone is larger.
 const GROUP_BYTES_MAX: usize = 1 << 20;
-/// Emptied groups kept for use again.
+/// The maximum number of empty groups that are kept for reuse.
 const IDLE_GROUPS_MAX: usize = 2;
 
-/// Whether the committer may go on: how a store that cannot flush slows its writers down.
+/// The write stall state, which says whether records are accepted and whether they may be committed. It is how a store
+/// that cannot flush fast enough applies backpressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gate {
+    /// Records are accepted and written.
     Open,
-    /// Memory is full and being flushed, or space is being freed: records wait in the queue.
+    /// The memtables are full and being flushed, or disk space is being freed. Records wait in the queue.
     Wait,
-    /// There is no room for more data: puts are refused. What was accepted before is written.
+    /// There is no space for more data, so new puts are rejected. Records that were already accepted are written.
     Deletions,
-    /// Both: puts are still refused, and deletions wait in the queue.
+    /// New puts are rejected, and deletions wait in the queue.
     DeletionsWait,
-    /// Memory is full and cannot be flushed: all records, even waiting ones, are refused as certainly not written.
+    /// The memtables are full and cannot be flushed. All records, even queued ones, are rejected as certainly not
+    /// written.
     Full,
 }
 
@@ -45,12 +49,12 @@ impl Gate {
     }
 }
 
-/// A group in the making, or being written.
+/// A group that is being filled or written.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     pub(crate) body: Vec<u8>,
     pub(crate) tickets: Vec<u64>,
-    /// It may be written only when the owner of the log has agreed.
+    /// True if the pre-write hook must succeed before the group is written.
     pub(crate) needs_leave: bool,
 }
 
@@ -62,7 +66,7 @@ pub(crate) struct Queue {
     records_per_group_max: usize,
     /// A record that would make `bytes` more than this is refused, unless it is alone.
     bytes_max: usize,
-    /// Bytes of records pushed and not yet done.
+    /// The bytes of records that have been pushed and are not yet done.
     bytes: usize,
     closed: bool,
 }
@@ -83,7 +87,7 @@ impl Queue {
         self.bytes_max = bytes;
     }
 
-    /// Adds one record. Refused: nothing was added.
+    /// Adds one record. After an error nothing was added.
     pub(crate) fn push(&mut self, rows: &[Row<'_>], ticket: u64) -> Result<(), Refused> {
         if self.closed {
             return Err(Refused::Closed);
@@ -113,12 +117,12 @@ impl Queue {
         }
     }
 
-    /// The oldest group, however full it is.
+    /// Removes and returns the oldest group, however full it is.
     pub(crate) fn take(&mut self) -> Option<Pending> {
         self.groups.pop_front()
     }
 
-    /// A taken group has been answered.
+    /// Returns a taken group to the queue's buffers, after its outcome has been reported.
     pub(crate) fn done(&mut self, group: Pending) {
         self.bytes -= group.body.len();
         self.recycle(group);
@@ -129,7 +133,7 @@ impl Queue {
         self.closed = true;
     }
 
-    /// Bytes of records pushed and not yet done.
+    /// Returns the bytes of records that have been pushed and are not yet done.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

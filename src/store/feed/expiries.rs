@@ -1,13 +1,13 @@
-//! Pure. The keys of a shard that will expire, for the ranges that streams subscribe to.
+//! Pure. An index of the keys of a shard that will expire, for the key ranges that watch streams subscribe to.
 //!
-//! Nothing is written when a value expires. This index tells the feed when to add such a key as a change. A scan fills
-//! the index when a range is first subscribed to, and writes keep it current.
+//! Nothing is written when a value expires, so this index tells the change feed when to add such a key as a change. A
+//! scan fills the index when a range is first subscribed to, and writes keep it current.
 //!
 //! When its memory is used up, the index evicts the latest expiries. Each range remembers the earliest expiry that it
-//! has lost, its *horizon*, and is scanned again shortly before the clock gets there.
+//! has lost, its *horizon*, and is scanned again shortly before the clock reaches it.
 //!
-//! The index may hold an expiry that a later write has cancelled. That only repeats a line, because the feed looks up
-//! what a key holds.
+//! The index may hold an expiry that a later write has cancelled. That only repeats an event, because the feed looks up
+//! the current row of each key.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,29 +19,30 @@ use crate::base::record::Row;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
-/// The memory of an expiry and of a range, besides their keys.
+/// The estimated memory of one expiry and of one range, in addition to their keys.
 const EXPIRY_OVERHEAD_BYTES: usize = 144;
 const RANGE_OVERHEAD_BYTES: usize = 320;
 /// A range is scanned again this long before its horizon, if there is memory for the result.
 const RESCAN_LEAD_MS: u64 = 5000;
-/// The pause after a scan has failed.
+/// The delay before a failed scan is retried.
 const RETRY_PAUSE_MS: u64 = 1000;
 
-/// When a key expires, in milliseconds since 1970, and the key. The key orders expiries of the same millisecond.
+/// The expiry time of a key, in milliseconds since 1970, and the key. The key orders expiries of the same millisecond.
 pub(super) type Expiry = (u64, Rc<[u8]>);
 
-/// Keys that streams subscribe to.
+/// A key range that watch streams subscribe to.
 struct Range {
     keys: Keys,
-    /// The feed has every expiry of this range from this number on.
+    /// The feed has every expiry of this range from this sequence number on.
     since: u64,
+    /// The time at which the subscription was last renewed.
     asked_at: Cell<Instant>,
     /// Expiries from this one on may be missing from the index.
     horizon: RefCell<Option<Expiry>>,
     scan: RefCell<Option<Scan>>,
 }
 
-/// A scan that has begun.
+/// The progress of a running scan.
 #[derive(Clone)]
 struct Scan {
     /// Earlier expiries are in the index, or have been reported.
@@ -51,7 +52,7 @@ struct Scan {
     paused_until_ms: u64,
 }
 
-/// Asks for the next page of a scan.
+/// A request for the next page of a scan.
 pub(super) struct PageRequest {
     range: Weak<Range>,
     pub keys: Keys,
@@ -68,21 +69,22 @@ pub(super) struct FoundPage {
     pub resume: Option<Box<[u8]>>,
 }
 
+/// The expiry index of one shard, with its subscribed ranges.
 #[derive(Default)]
 pub(super) struct Expiries {
     by_key: BTreeMap<Rc<[u8]>, (u64, Version)>,
     by_time: BTreeSet<Expiry>,
-    /// The ranges by their prefix: first those for a prefix, then those for one key.
+    /// The subscribed ranges by prefix. The first map has those for a prefix, and the second those for one exact key.
     ranges: [BTreeMap<Box<[u8]>, Rc<Range>>; 2],
-    /// The lengths of the prefixes. A write costs a lookup for each, however many ranges there are.
+    /// The distinct lengths of the prefixes. A write costs one lookup for each length, however many ranges there are.
     prefix_lengths: BTreeSet<usize>,
-    /// The ranges that have a horizon or a scan. Scans take turns in this order.
+    /// The ranges that have a horizon or a running scan. Scans are served round-robin in this order.
     incomplete: VecDeque<Weak<Range>>,
     expiry_bytes: usize,
     range_bytes: usize,
-    /// A quarter is for the ranges, and the rest for the expiries.
+    /// The memory limit. A quarter is for the ranges, and the rest for the expiries.
     bytes_max: usize,
-    /// The time by which values expire. It never goes back.
+    /// The time against which expiry is evaluated. It never goes back while there are subscriptions.
     pub clock_ms: u64,
 }
 
@@ -102,7 +104,7 @@ impl Range {
             .is_none_or(|it| (ends_ms, key) < (it.0, &it.1))
     }
 
-    /// The scan, unless there is none or it pauses after a failure.
+    /// Returns the running scan, unless it is waiting to retry after a failure.
     fn runnable_scan(&self, now_ms: u64) -> Option<Scan> {
         let scan = self.scan.borrow().clone();
         scan.filter(|scan| scan.paused_until_ms <= now_ms)
@@ -129,8 +131,8 @@ impl Expiries {
         self.range_bytes > 0
     }
 
-    /// Begins or renews the subscription to a range. `next_number` is the present position of the feed. Returns the
-    /// number from which the feed has the range's expiries; `None` if there is no memory for another range.
+    /// Starts or renews the subscription to a range. `next_number` is the current position of the feed. Returns the
+    /// sequence number from which the feed has the range's expiries, or `None` if there is no memory for another range.
     pub(super) fn subscribe(&mut self, keys: &Keys, next_number: u64, now: Instant) -> Option<u64> {
         let ranges = &mut self.ranges[usize::from(keys.exact)];
         if let Some(range) = ranges.get(&keys.prefix) {
@@ -155,7 +157,7 @@ impl Expiries {
         Some(next_number)
     }
 
-    /// Ends the subscriptions that no stream has renewed for long. Returns whether there were any.
+    /// Ends the subscriptions that no stream has renewed recently. Returns true if there were any.
     pub(super) fn drop_idle_ranges(&mut self, now: Instant) -> bool {
         let before = self.range_bytes;
         let linger = match before > self.bytes_max / 8 {
@@ -182,7 +184,8 @@ impl Expiries {
         prefixes.chain(self.ranges[1].get(key))
     }
 
-    /// Takes note of a write. One that has expired on arrival is reported as the write that it is.
+    /// Updates the index for a write. A value that has already expired on arrival is not indexed, because the write
+    /// itself is reported.
     pub(super) fn note_write(&mut self, row: Row<'_>) {
         let ends_ms = row.entry.unwrapped().0.ends_ms;
         let ends_ms = ends_ms.filter(|ends_ms| *ends_ms > self.clock_ms);
@@ -248,7 +251,7 @@ impl Expiries {
         self.remove(&Rc::clone(&first.1))
     }
 
-    /// The earliest time at which a value may expire that a scan has yet to find.
+    /// Returns a lower bound on the expiry times that scans have yet to find.
     pub(super) fn unindexed_from_ms(&self) -> Option<u64> {
         let ranges = self.incomplete.iter().filter_map(Weak::upgrade);
         let times = ranges.flat_map(|range| {
@@ -258,8 +261,8 @@ impl Expiries {
         times.flatten().min()
     }
 
-    /// Begins a scan of each range whose horizon is near, once half of the memory is free for what the scan finds.
-    /// Returns whether any scan has a page to read.
+    /// Starts a scan of each range whose horizon is near, once half of the memory is free for the results. Returns true
+    /// if any scan has a page to read.
     pub(super) fn begin_scans(&mut self) -> bool {
         self.incomplete.retain(|range| range.strong_count() > 0);
         let ranges: Vec<_> = self.incomplete.iter().filter_map(Weak::upgrade).collect();
@@ -285,7 +288,7 @@ impl Expiries {
         ranges.any(|range| range.runnable_scan(self.clock_ms).is_some())
     }
 
-    /// The next page of the scan whose turn it is.
+    /// Returns the request for the next page, choosing among the running scans round-robin.
     pub(super) fn next_page(&mut self) -> Option<PageRequest> {
         for _ in 0..self.incomplete.len() {
             self.incomplete.rotate_left(1);
@@ -303,7 +306,7 @@ impl Expiries {
         None
     }
 
-    /// Takes in the page that was asked for; `None` if it could not be read.
+    /// Adds the result of a page request to the index. `page` is `None` if the read failed.
     pub(super) fn add_page(&mut self, request: &PageRequest, page: Option<FoundPage>) {
         let Some(range) = request.range.upgrade() else {
             return;

@@ -1,6 +1,6 @@
-//! Reads the expiries of subscribed ranges from the shard into its index, in the background.
+//! Background scans that fill the expiry index for the subscribed ranges.
 //!
-//! Tables in which no row has fields are not read, so a range without expiring values costs only a pass over the
+//! Tables in which no row has metadata are not read, so a range without expiring values costs only a pass over the
 //! memtables.
 
 use std::rc::Rc;
@@ -17,13 +17,13 @@ use crate::store::unreadable::Unreadable;
 
 /// The most keys that one page examines.
 const PAGE_KEYS: usize = 1024;
-/// The number of pages after which other shards get their turn.
+/// The maximum number of pages per call, after which other shards are served.
 const PAGES_PER_TURN: usize = 32;
 /// The number of entries that a cursor reads ahead.
 const READ_AHEAD: usize = 128;
 
 impl Store {
-    /// Reads some pages of the scans that the index of expiries has begun.
+    /// Reads some pages of the scans that the expiry index has started.
     pub(crate) async fn scan_for_expiries(&self) {
         let pace = Pace::new(&self.rt);
         let pages = async {
@@ -70,8 +70,8 @@ impl Store {
         Ok(page)
     }
 
-    /// Cursors over the memtables and the tables with fields between two keys, and the last key that the cursors cover.
-    /// Each sorted level contributes only its first such table.
+    /// Returns cursors over the memtables and over the tables with row metadata between two keys, and the last key that
+    /// the cursors cover. Each level below level 0 contributes only its first such table.
     fn sources_with_fields(&self, from: &[u8], last: &[u8]) -> (Vec<Source>, Box<[u8]>) {
         let state = self.state.borrow();
         let is_needed = |table: &&Rc<Table>| {

@@ -1,4 +1,4 @@
-//! Tests of [`super`] on the simulated disk: rolls, crashes, full disks and damage.
+//! Tests of [`super`] on the simulated disk: rollovers, crashes, full disks and corruption.
 
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ const OWNER: Owner = Owner { node: 7, shard: 1 };
 const DIR: &str = "/data/shards/0001";
 const NODE: u16 = 1;
 
-/// A world with a shard that was made and not opened.
+/// Returns a simulation with a shard that has been created, but never opened.
 fn made(seed: u64) -> World {
     let world = World::new(seed);
     let current = Path::new(DIR).join(CURRENT);
@@ -39,7 +39,7 @@ fn table(id: u64, key_len: usize) -> TableMeta {
     }
 }
 
-/// Edit number `n` of a history: adds table `n`, removes the one before from level 0 and puts it into level 1.
+/// Returns edit number `n` of a history. It adds table `n`, and moves the previous table from level 0 to level 1.
 fn edit(n: u64, key_len: usize) -> Edit {
     let mut edit = Edit {
         added: vec![(0, table(n, key_len))],
@@ -55,7 +55,7 @@ fn edit(n: u64, key_len: usize) -> Edit {
     edit
 }
 
-/// What must be recovered after edits 1 to `n`.
+/// Returns the state that must be recovered after edits 1 to `n`.
 fn expected(n: u64, key_len: usize) -> Contents {
     let mut state = Contents::default();
     for n in 1..=n {
@@ -231,7 +231,8 @@ fn a_failed_write_leads_to_a_new_manifest_or_an_error_and_never_to_a_damaged_one
     }
 }
 
-/// Opens, appends large edits so that the file rolls, and counts the acknowledged ones in `acked`.
+/// Simulates one process run: opens the manifest, appends large edits so that it rolls over, and counts the
+/// acknowledged edits in `acked`.
 async fn life(rt: &Rt, acked: &Cell<u64>) {
     let (manifest, recovered) = open(rt).await.unwrap();
     let in_force = recovered.next_file_id.saturating_sub(1);
@@ -328,7 +329,7 @@ fn a_shard_is_empty_only_when_its_current_says_so_and_nothing_else_is_there() {
         let refused = refusal(&world);
         assert!(refused.contains("CURRENT says that"), "{refused}");
     }
-    // Nothing at all, not even the folder; then a folder that lost its CURRENT.
+    // First the directory is missing entirely, and then it exists but has lost its CURRENT.
     let missing = "shards/0001/CURRENT at offset 0: the file is missing";
     let refused = refusal(&World::new(7));
     assert!(refused.contains(missing), "{refused}");

@@ -69,7 +69,7 @@ fn keys_with_equal_heads_are_told_apart() {
     }
 }
 
-/// A cursor returns what it has seen, whatever happens to the table meanwhile.
+/// A cursor returns the entries that it has read ahead, whatever happens to the memtable meanwhile.
 #[test]
 fn a_cursor_outlives_writes_and_the_table_itself() {
     let table = Rc::new(RefCell::new(Memtable::default()));
@@ -84,7 +84,8 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
     let mut cursor = MemtableCursor::new(&table, 8);
     assert!(cursor.head().is_none());
     cursor.seek(Bound::Included(&key(2)));
-    // A new key between two already read ahead; a new value of one already read ahead; a key not read ahead yet.
+    // Insert a new key between two that were read ahead, overwrite one that was read ahead, and insert a key beyond
+    // those.
     put(3, 1, b"too late");
     put(4, 2, &[99; 3000]);
     put(21, 1, b"in time");
@@ -115,7 +116,7 @@ fn agrees_with_a_map_of_owned_bytes() {
         let mut table = Memtable::default();
         let mut model: BTreeMap<Vec<u8>, OwnedEntry> = BTreeMap::new();
         for _ in 0..2_000 {
-            // Some keys differ in their prefixes, some after them, some at the border.
+            // Keys may differ within their prefixes, after them, or at the boundary.
             let mut key = vec![b'a'; 10 * rng.usize(0..3)];
             key.extend((0..rng.usize(0..8)).map(|_| b"ab\0\xff"[rng.usize(0..4)]));
             let value = vec![rng.u8(..); rng.usize(0..3_000)];

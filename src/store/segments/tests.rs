@@ -112,7 +112,7 @@ fn a_segment_that_gets_no_name_gives_its_space_back() {
     }
 }
 
-/// A small disk gives segments any whole number of pages, and a quarter of that may not be a whole number.
+/// On a small disk a segment may have any number of pages, and a quarter of that number may not be an integer.
 #[test]
 fn a_smaller_segment_for_a_nearly_full_disk_has_whole_pages() {
     run(async |rt, disk| {

@@ -1,11 +1,11 @@
-//! The log's part in giving back disk space: it continues in a small segment, so that the large ones can be released.
+//! Shrinks the WAL of an idle shard: the WAL continues in a small segment, so that the large ones can be released.
 
 use std::io;
 
 use super::Wal;
 use crate::store::tape::Tape;
 
-/// Called between two groups, with the number of the last group in the segments that the log has left.
+/// Called between two groups, with the number of the last group in the old segments.
 pub(crate) type OnShrunk = Box<dyn FnOnce(u64)>;
 
 impl Wal {
@@ -19,8 +19,8 @@ impl Wal {
         self.pool.set_base(bytes);
     }
 
-    /// Asks the committer to remove the unused segments and to continue in a segment of the base size. `on_shrunk` is
-    /// not called if a write arrives first, or if that segment cannot be made.
+    /// Asks the commit task to remove the unused segments, and to continue in a segment of the base size. `on_shrunk`
+    /// is not called if a write arrives first, or if that segment cannot be created.
     pub(crate) fn shrink(&self, on_shrunk: OnShrunk) {
         self.on_shrunk.set(Some(on_shrunk));
         self.work.ring();

@@ -21,7 +21,7 @@ fn policy(segment_pages: usize) -> WalPolicy {
     }
 }
 
-/// What the committer reported, and what the tables of a store would hold by now.
+/// Records what the commit task has reported, and up to which group the tables of a store would hold the data.
 #[derive(Default)]
 struct Seen {
     /// (seq, ticket) of durable records.
@@ -85,7 +85,7 @@ fn start(rt: &Rt, wal: &Rc<Wal>, seen: &Rc<Seen>) {
     });
 }
 
-/// One put whose key is its ticket.
+/// Appends one put whose key is its ticket.
 fn append(wal: &Wal, ticket: u64, value: &[u8]) -> Result<(), Refused> {
     let op = Row {
         key: &ticket.to_be_bytes(),
@@ -129,7 +129,7 @@ async fn reopen(rt: &Rt, policy: WalPolicy, flushed_seq: u64) -> (Rc<Wal>, Vec<u
     (wal.await.unwrap(), tickets)
 }
 
-/// A log with `count` one-page records, one per group, closed.
+/// Writes a WAL with `count` one-page records, one per group, and closes it.
 async fn write_and_close(rt: &Rt, policy: WalPolicy, count: u64) {
     let (wal, _) = reopen(rt, policy, 0).await;
     let seen = Rc::new(Seen::default());
@@ -325,7 +325,7 @@ fn a_log_that_does_not_open_leaves_nothing_running() {
         let (found, _) = world.run(&rt, read(&rt, 0)).unwrap();
         let disk = world.disk(NODE);
         disk.fail_at(disk.ops() + op, Fault::Io);
-        // So large that the segment made ahead takes longer than the attempt.
+        // The segments are so large that preallocating the next one takes longer than the attempt to open.
         let opened = open(&rt, policy(4096), found.resume, Rc::new(|_: &str| ()));
         let failed = world.run(&rt, opened).is_err();
         world.run(&rt, rt.sleep(Duration::from_secs(60)));
@@ -363,7 +363,8 @@ fn released_segments_are_used_again_and_old_boots_are_removed() {
     });
 }
 
-/// One boot of the crash matrix: replay, check, write, release, close.
+/// Simulates one process run of the crash test: replays, writes, releases segments and closes. Returns the replayed
+/// tickets.
 async fn life(rt: &Rt, seen: &Rc<Seen>, seed: u64, first: u64) -> Vec<u64> {
     let flushed_seq = seen.flushed_seq.get();
     let (wal, replayed) = reopen(rt, policy(8), flushed_seq).await;
@@ -391,13 +392,13 @@ async fn life(rt: &Rt, seen: &Rc<Seen>, seed: u64, first: u64) -> Vec<u64> {
     replayed
 }
 
-/// The group of some durable record; sometimes none.
+/// Returns the group of a random durable record, or sometimes `None`.
 fn pick(rng: &mut fastrand::Rng, durable: &[(u64, u64)]) -> Option<u64> {
     let (seq, _) = durable.get(rng.usize(0..40))?;
     Some(*seq)
 }
 
-/// Acknowledged records are there, in order, once; beyond them at most records that were appended.
+/// Checks that the acknowledged records were replayed once and in order, followed only by records that were appended.
 fn check(tickets: &[u64], seen: &Seen, flushed_seq: u64, what: &str) {
     let acked = seen.durable.borrow();
     let kept = acked.iter().filter(|(seq, _)| *seq > flushed_seq);
@@ -424,7 +425,8 @@ fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// The first boot crashes at operation `at`, the next one somewhere too; the third must find everything.
+/// Crashes the first run at operation `at`, and the second run at another one. The third run must find every
+/// acknowledged record.
 fn crash_twice(seed: u64, at: u64) {
     let what = format!("seed {seed}, crash at {at}");
     let world = World::new(seed);

@@ -1,4 +1,4 @@
-//! The index of expiries beside a model of its shard.
+//! Tests of the expiry index against a model of its shard.
 
 use super::*;
 use crate::base::fields::Fields;
@@ -50,7 +50,8 @@ impl Shard {
     }
 }
 
-/// Writes come late and between the reading of a page and its use, pages fail, and many keys share one expiry.
+/// Writes arrive late, and between the reading of a page and its use. Page reads fail, and many keys share one expiry
+/// time.
 #[test]
 fn every_expiry_in_a_subscribed_range_is_reported_however_little_memory_there_is() {
     for seed in 0..40 {
