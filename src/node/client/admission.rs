@@ -1,10 +1,9 @@
-//! Pure. Which `Host` a loopback client may name, as the guard against DNS rebinding, and which other sites' pages may
-//! send requests.
+//! Pure. The access policy of the client API: the `Host` check against DNS rebinding, and the origins that CORS allows.
 //!
-//! A web page of `evil.example` whose name suddenly resolves to 127.0.0.1 counts as our own origin for the browser, and
-//! only `Host` still gives it away. A request from a loopback address must therefore name us by an IP address, by a
-//! loopback name, or by a configured one. Clients from the network may use any name: there the attacker gains nothing
-//! that a direct request would not give.
+//! If the name `evil.example` suddenly resolves to 127.0.0.1, a browser treats this node as the origin of that site's
+//! page, and only `Host` reveals the attack. A request from a loopback address must therefore name the node by an IP
+//! address, a loopback name or a configured name. Clients on the network may use any name, because there an attacker
+//! gains nothing over a direct request.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -12,18 +11,18 @@ use std::str::FromStr;
 use super::tokens::Tokens;
 use crate::http::fields;
 
-/// Which clients this node lets in.
+/// The rules for which clients may use this node: host names, CORS origins and tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Admission {
-    /// Host names clients may use besides loopback names and IP addresses (no port).
+    /// The host names, without a port, that clients may use in addition to loopback names and IP addresses.
     pub host_names: Vec<String>,
-    /// Other sites whose pages may send requests and read the answers.
+    /// The other origins whose pages may send requests and read the responses.
     pub origins: Vec<Origin>,
-    /// Clients must show one of these, if there are any.
+    /// The tokens of which a client must present one, if there are any.
     pub tokens: Tokens,
 }
 
-/// Another site, and the header fields that allow its pages to read our answers.
+/// An allowed CORS origin, with the header fields that let its pages read responses.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     name: &'static str,
@@ -31,8 +30,8 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// `name` is written as browsers write it: `https://app.example`. Its texts are leaked, so that every request can
-    /// carry them; there are only as many as the settings name.
+    /// Creates an origin from `name` in the form that browsers send, such as `https://app.example`. The strings are
+    /// leaked so that every request can refer to them. Their number is bounded by the settings.
     #[must_use]
     pub fn new(name: &str) -> Origin {
         let fields = format!(
@@ -47,20 +46,22 @@ impl Origin {
 }
 
 impl Admission {
-    /// Whether pages of this origin may send requests although they belong to another site.
+    /// Returns true if pages of this origin may send cross-site requests.
     pub(super) fn lists(&self, origin: Option<&[u8]>) -> bool {
         self.listed(origin).is_some()
     }
 
-    /// The header fields that an answer gets because of the page that asks, if any origin is listed.
+    /// Returns the CORS header fields of the response to a request from `origin`, or `None` if no origins are
+    /// configured.
     pub(super) fn fields_for(&self, origin: Option<&[u8]>) -> Option<&'static str> {
         let listed = self.listed(origin).map(|ours| ours.fields);
-        // A cache must not give this answer to a page that may read it.
+        // Other origins get `Vary` too, so that a cache does not serve this response, which lacks the CORS fields, to
+        // an allowed origin.
         listed.or((!self.origins.is_empty()).then_some("Vary: Origin\r\n"))
     }
 
-    /// As [`Admission::fields_for`], for a request whose head is refused before it has been read, because it is too long
-    /// or makes no sense: the page should see why.
+    /// Like [`Admission::fields_for`], for a head that is refused before it is parsed because it is too long or
+    /// malformed. The fields let the page read the error.
     pub(super) fn fields_for_unread(&self, head: &[u8]) -> Option<&'static str> {
         const NAME: &[u8] = b"origin:";
         let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
@@ -80,8 +81,8 @@ impl Admission {
     }
 }
 
-/// The header fields that a page of another site wants to send, as its browser names them before it sends any. Without a
-/// word from the browser, those that a page has a use for.
+/// Returns the header fields that a CORS preflight request asks to send. If it names none, returns those that a page is
+/// likely to need.
 pub(super) fn fields_wanted(fields: &[u8]) -> &[u8] {
     let pairs = fields::pairs(fields).into_iter();
     let mut wanted =
@@ -90,13 +91,13 @@ pub(super) fn fields_wanted(fields: &[u8]) -> &[u8] {
     wanted.next().map_or(usual, |(_, names)| names)
 }
 
-/// Whether these fields ([`Admission::fields_for`]) let a page read the answer.
+/// Returns true if these fields from [`Admission::fields_for`] let a page read the response.
 pub(super) fn lets_read(fields: &str) -> bool {
     fields.starts_with("Access-Control-Allow-Origin")
 }
 
-/// Whether `host` (with or without a port) is a name of ours. No browser sends an absent or empty one, so that is
-/// allowed.
+/// Returns true if `host`, with or without a port, is an IP address, a loopback name or one of `names`. An absent or
+/// empty `Host` is allowed, because no browser sends one.
 pub(crate) fn is_ours(host: Option<&[u8]>, names: &[String]) -> bool {
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         return true;
@@ -123,7 +124,7 @@ fn is_address<A: FromStr>(text: &[u8]) -> bool {
     std::str::from_utf8(text).is_ok_and(|text| text.parse::<A>().is_ok())
 }
 
-/// Whether a client at this address is on this machine.
+/// Returns true if `client` is a loopback address, including an IPv4-mapped one.
 pub(crate) fn is_loopback(client: IpAddr) -> bool {
     client.to_canonical().is_loopback()
 }

@@ -1,8 +1,8 @@
-//! Pure. What a request asks for, by the table in `routes`.
+//! Pure. Decodes an HTTP request into an operation ([`Op`]), using the route table in `routes`.
 //!
-//! A request is judged as a whole before any of it is carried out. The order is: who asks (Host, Origin, token), where
-//! (path), how (method), what (parameters, body). The `Content-Type` of a request is ignored: curl and hey send
-//! misleading ones.
+//! A request is validated completely before any part of it is executed. The checks run in this order: access (Host,
+//! Origin, token), path, method, parameters, body. The `Content-Type` of a request is ignored, because curl and hey
+//! send misleading ones.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -33,14 +33,15 @@ use crate::node::router::batch::{Change, Content};
 mod many;
 mod watching;
 
-/// What a request asks for.
+/// The operation that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
     Get {
         key: Cow<'a, [u8]>,
         level: Level,
-        /// Only this version or a later one is good enough.
+        /// The minimum version that the read must return (`X-KV-After`).
         after: Version,
+        /// The versions in the conditional headers, if a header lists several.
         tags: Option<Box<TagLists>>,
     },
     Put(Item<'a>, Terms),
@@ -61,64 +62,64 @@ pub(crate) enum Op<'a> {
         rows_max: Option<u64>,
         level: Level,
         shown: Shown,
-        /// From the last key down; only with a limit.
+        /// True to return the rows in descending key order. This requires a limit.
         reverse: bool,
     },
-    /// Reads of some keys, which are in byte order.
+    /// A multi-get. The keys are sorted in byte order, without duplicates.
     Several {
         keys: Vec<Vec<u8>>,
         level: Level,
         shown: Shown,
     },
-    /// A stream of changes, or a read that waits for one.
+    /// A watch stream or a long poll.
     Watch(Box<Wanted>),
     Backup(Box<Order>),
-    /// Of the API, as OpenAPI.
+    /// The OpenAPI description of the API.
     Description,
     /// A file of the status page.
     Page(&'static ui::File),
-    /// A member dials: the connection is to become its link.
+    /// A peer's request to upgrade the connection to a link.
     Peer,
     Metrics {
-        /// In Prometheus' text format; otherwise as JSON.
+        /// True for the Prometheus text format, and false for JSON.
         prometheus: bool,
     },
-    /// The members, and how each is.
+    /// The list of members, with the status of each.
     Cluster,
-    /// Of members; `None`: to cancel the one under way.
+    /// A membership change. `None` cancels the change in progress.
     Change(Option<Box<change::Order>>),
     Health,
     Ready,
-    /// The state in a word. `endpoints`: and what else can be asked for.
+    /// `GET /`: the node's state in one word. If `endpoints` is true, the list of endpoints follows.
     Front {
         endpoints: bool,
     },
-    /// Which methods are allowed, and to a page of another site which header fields.
+    /// `OPTIONS`: the allowed methods, and for a CORS preflight the header fields that the page wants to send.
     Options {
         allow: &'static str,
         wanted: Cow<'a, [u8]>,
     },
 }
 
-/// How much of an unknown parameter's name an error shows.
+/// The maximum number of bytes of an unknown parameter's name that an error message shows.
 const PARAMETER_BYTES_SHOWN: usize = 64;
 
-/// What a head asks for: a complete operation, or one whose body is still to come.
+/// The result of decoding a request head: a complete operation, or one that still needs its body.
 enum Asked<'a> {
     Whole(Op<'a>),
     Put(Terms),
     PutBytes(Cow<'a, [u8]>, Terms),
     Batch(Terms),
-    /// Without a key here, the key is in the body.
+    /// A deletion. If the key is `None`, it is in the body.
     Delete(Option<Cow<'a, [u8]>>, Terms),
     Change,
 }
 
-/// Bodies up to this length are allowed after any head: what [`judge`] returns is not less.
+/// A body length that is allowed after any head. [`judge`] never returns less.
 pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
 
-/// The longest body the parser may take in after this head; `None`: [`decode`] refuses the request whatever its body
-/// says.
+/// Returns the maximum body length that the parser may accept after this head, or `None` if [`decode`] will refuse the
+/// request regardless of its body.
 pub(crate) fn judge(request: &Request<'_>, admission: &Admission, guarded: bool) -> Option<usize> {
     match decode_head(request, admission, guarded).ok()? {
         Asked::Whole(_) | Asked::Delete(..) => Some(UNWANTED_BODY_BYTES_MAX),
@@ -129,7 +130,8 @@ pub(crate) fn judge(request: &Request<'_>, admission: &Admission, guarded: bool)
     }
 }
 
-/// Judges a request. `guarded`: `Host` must be a name of ours (see `admission.rs`).
+/// Validates a complete request and returns its operation. If `guarded` is true, `Host` must name this node (see
+/// [`admission::is_ours`]).
 pub(crate) fn decode<'a>(
     request: &Request<'a>,
     admission: &Admission,
@@ -141,7 +143,7 @@ pub(crate) fn decode<'a>(
             let order = serde_json::from_str(&text::decode(request.body).text);
             let bad = |error| {
                 Refusal::Change(Declined::Bad(format!(
-                    "the body is no order: {:.300}",
+                    "the body is not a valid membership change: {:.300}",
                     format!("{error}")
                 )))
             };
@@ -194,13 +196,14 @@ fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
     Cow::Owned(key.into_owned().into_bytes())
 }
 
+/// Checks access, finds the route, and decodes everything that does not depend on the body.
 fn decode_head<'a>(
     request: &Request<'a>,
     admission: &Admission,
     guarded: bool,
 ) -> Result<Asked<'a>, Refusal> {
-    // Behind a proxy on this machine `Host` is often the proxy's name for us. A page that wants to pass for ours cannot
-    // know a token.
+    // Behind a proxy on the same host, `Host` is often the proxy's name for this node. A valid token therefore
+    // overrides the check, since a page that uses DNS rebinding cannot know one.
     let is_ours = |host| admission::is_ours(host, &admission.host_names);
     if guarded && !is_ours(request.host) && !admission.tokens.knows(request.authorization) {
         return Err(Refusal::ForeignHost);
@@ -225,8 +228,8 @@ fn decode_head<'a>(
     asked(route, request)
 }
 
-/// The parameters of a request for data. Others are refused: a misspelt `consistency` would otherwise promise less than
-/// was asked for, without a word.
+/// Returns the values of the `known` query parameters. Any other parameter is refused, because a misspelt `consistency`
+/// would otherwise silently weaken the request's guarantee.
 fn parameters<'a, const N: usize>(
     request: &Request<'a>,
     known: &'static [&'static str; N],
@@ -246,7 +249,7 @@ fn bad_query(bad: BadQuery<'_>, known: &'static [&'static str]) -> Refusal {
     }
 }
 
-/// What an admitted request asks for.
+/// Decodes the method and the parameters of a request that has passed the access checks.
 fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal> {
     if matches!(request.method, Method::Post | Method::Put | Method::Delete) {
         may_write(request)?;
@@ -271,7 +274,7 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
         }
         (Target::Bytes, Method::Put) => {
             let key = in_path(request.path)?;
-            // Otherwise a scan, whose answer is JSON, could not name it.
+            // A scan could not return any other key, because its response is JSON.
             if std::str::from_utf8(&key).is_err() {
                 return Err(BadBody::new("a key must be UTF-8").into());
             }
@@ -310,7 +313,7 @@ fn asked<'a>(route: &Route, request: &Request<'a>) -> Result<Asked<'a>, Refusal>
     Ok(Asked::Whole(op))
 }
 
-/// Refuses writes that would be carried out in another way than they are meant.
+/// Refuses a write with header fields that would not be honoured: an unsupported condition, or a content encoding.
 fn may_write(request: &Request<'_>) -> Result<(), Refusal> {
     if request.is_conditional {
         terms::judge_fields(request)?;
@@ -334,12 +337,13 @@ fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
     }
 }
 
-/// Below `/kv/` the rest of the path is the key, slashes included.
+/// Returns the key of a path below `/kv/`, which is the rest of the path including any slashes.
 fn in_path(path: &[u8]) -> Result<Cow<'_, [u8]>, Refusal> {
     let key = query::decode_path(&path[BYTES_PATH.len()..])?;
     judge_key(key, "missing key: it must follow /kv/")
 }
 
+/// Checks the length of a key. `missing` is the error text for an empty key.
 fn judge_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a, [u8]>, Refusal> {
     match key.len() {
         0 => Err(Refusal::MissingKey(missing)),
@@ -348,9 +352,9 @@ fn judge_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a, [u
     }
 }
 
-/// Whether the answer is to be in Prometheus' format. `?format=` decides; without it, an `Accept` that names
-/// `text/plain` or OpenMetrics, but not JSON, asks for it. Wildcards name nothing, so curl and browsers get JSON, as
-/// from the original.
+/// Returns true if the metrics are requested in the Prometheus format. `?format=` decides. Without it, that format is
+/// used if `Accept` names `text/plain` or OpenMetrics but not JSON. Wildcards do not count, so curl and browsers get
+/// JSON, as from the original Go program.
 fn wants_prometheus(request: &Request<'_>) -> Result<bool, Refusal> {
     match query::get(request.query, "format")?.as_deref() {
         None => {
@@ -363,7 +367,7 @@ fn wants_prometheus(request: &Request<'_>) -> Result<bool, Refusal> {
     }
 }
 
-/// Of a write whose key and value are elsewhere.
+/// Returns the write options in the head of a put, whose key and value are in the path or the body.
 fn terms_of_put(request: &Request<'_>) -> Result<Terms, Refusal> {
     let [word, copies, ttl, ends, condition] = parameters(request, &routes::OF_PUT)?;
     Terms::of_head(
@@ -373,7 +377,7 @@ fn terms_of_put(request: &Request<'_>) -> Result<Terms, Refusal> {
     )
 }
 
-/// `key`: `None` if it is in the body.
+/// Decodes the head of a deletion. `key` is `None` if the key is in the body.
 fn delete<'a>(
     request: &Request<'_>,
     key: Option<Cow<'a, [u8]>>,
@@ -384,7 +388,8 @@ fn delete<'a>(
     Ok(Asked::Delete(key, terms))
 }
 
-/// `?consistency=one|quorum|all`, or a number of copies: `w` for writes, `r` for reads.
+/// Parses the consistency level from either `?consistency=one|quorum|all` or a number of replicas (`w` for writes, `r`
+/// for reads).
 fn level(word: Option<Cow<'_, [u8]>>, copies: Option<Cow<'_, [u8]>>) -> Result<Level, Refusal> {
     let level = match (word, copies) {
         (None, None) => Some(Level::Default),
@@ -395,13 +400,14 @@ fn level(word: Option<Cow<'_, [u8]>>, copies: Option<Cow<'_, [u8]>>) -> Result<L
     level.ok_or(Refusal::BadLevel)
 }
 
-/// Digits and nothing else: Rust's parser would take a sign.
+/// Parses a number that consists of digits only. Rust's parser alone would accept a sign.
 fn number<T: FromStr>(text: &[u8]) -> Option<T> {
     let text = str::from_utf8(text).ok()?;
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| text.parse().ok())?
 }
 
+/// Decodes a read of one key, which is a long poll if it has `wait`.
 fn get<'a>(
     request: &Request<'_>,
     key: Cow<'a, [u8]>,
@@ -439,7 +445,7 @@ fn backup(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
 }
 
 impl Op<'_> {
-    /// Returns a copy that outlives the request's bytes, for an operation that has to wait for others.
+    /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
     pub(crate) fn into_owned(self) -> Op<'static> {
         let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
         let own_item = |item: Item<'_>| Item {
@@ -505,7 +511,7 @@ impl Op<'_> {
         }
     }
 
-    /// The key and the terms of a write of one key.
+    /// Returns the key and the write options if this is a write of one key.
     pub(crate) fn single(&self) -> Option<(&[u8], &Terms)> {
         match self {
             Op::Put(item, terms) => Some((item.key.as_bytes(), terms)),
@@ -514,12 +520,12 @@ impl Op<'_> {
         }
     }
 
-    /// Whether it reads or writes keys.
+    /// Returns true if the operation reads or writes keys.
     pub(crate) fn is_for_data(&self) -> bool {
         self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
     }
 
-    /// How the operation accesses stored data.
+    /// Returns how the operation accesses stored data.
     pub(crate) fn access(&self) -> Access {
         match self {
             Op::Get { .. } | Op::Metrics { .. } => Access::Read,
@@ -538,7 +544,7 @@ impl Op<'_> {
     }
 }
 
-/// Kinds of access to stored data: they decide which requests of one connection must not overtake each other.
+/// The kind of access to stored data. It determines which requests of one connection must not overtake each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,

@@ -1,5 +1,5 @@
-//! The answers of `/backup`. An archive leaves piece by piece, as fast as the client reads; if a piece cannot be read,
-//! the connection is cut without the last chunk.
+//! The responses of `/backup`. An archive is streamed in pieces, as fast as the client reads it. If a piece cannot be
+//! read, the connection is closed without the final chunk, so that the archive does not look complete.
 
 use super::context::Context;
 use super::encode::Form;
@@ -10,12 +10,12 @@ use crate::http::status::Status;
 use crate::node::backups::{Done, Order, Report};
 use crate::node::mailbox::Place;
 
-/// The answer to an order, as far as it has left.
+/// The state of the response to a backup request.
 pub(crate) struct BackupAnswer {
     place: Place,
-    /// What has come and not left.
+    /// The result or archive piece that has arrived and has not been sent yet.
     pub report: Option<Box<Report>>,
-    /// Set once a first piece has left.
+    /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
 }
 
@@ -28,7 +28,8 @@ impl BackupAnswer {
         }
     }
 
-    /// Appends what is ready to the out buffer. Only for a connection's first unanswered request.
+    /// Appends the part of the response that is ready to the out buffer. It must be called only for the first request
+    /// in a connection's pipeline.
     pub(super) fn take(&mut self, context: &mut Context<'_>, form: Form) -> Taken {
         let Some(report) = self.report.take() else {
             return Taken::Waiting;

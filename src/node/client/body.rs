@@ -1,4 +1,5 @@
-//! Pure. JSON bodies of `POST /put` and `POST /batch`, and the texts with which bad ones are refused.
+//! Pure. Parses the JSON bodies of `POST /put`, `POST /batch` and `POST /delete`, and produces the error messages for
+//! invalid ones.
 //!
 //! ```text
 //! put:    {"key":"a","value":"x"}                     -> Item
@@ -6,11 +7,11 @@
 //! delete: {"key":"a"}                                 -> its key
 //! ```
 //!
-//! A string without escapes is borrowed from the body. What may be a parameter in the query may stand beside `key` or
-//! `items`, and would not be ignored there. Some misspellings are refused (`names`). Other fields are read and ignored,
-//! but like everything else they must be valid JSON nested at most 128 deep (serde_json's recursion limit; its own
-//! `IgnoredAny` has none, hence [`Skip`]). Errors of content are noted while parsing and reported after it: a serde
-//! error could carry our text, but would add a line and a column to it.
+//! A string without escapes is borrowed from the body. The write options of the query may also appear next to `key` or
+//! `items`, and are honoured there. Some misspelt field names are refused (`names`). Other fields are ignored, but must
+//! still be valid JSON that is nested at most 128 deep. That is serde_json's recursion limit, which its `IgnoredAny`
+//! does not enforce, so [`Skip`] is used instead. Validation errors are recorded during parsing and reported
+//! afterwards, because a serde error would append a line and a column to the message.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -39,7 +40,7 @@ pub struct Item<'a> {
     pub value: Cow<'a, str>,
 }
 
-/// A body we refuse: answer with this status and text.
+/// The error for an invalid body: the status and the message of the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadBody {
     pub status: Status,
@@ -63,7 +64,8 @@ pub fn put(body: &[u8]) -> Result<Item<'_>, BadBody> {
     }
 }
 
-/// Parses any body of `POST /put`: the key, the value from `value` or else from `base64`, and the terms.
+/// Parses any body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
+/// options.
 pub(super) fn put_at(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, Terms), BadBody> {
     let fields: Fields<'_> = object(body, r#"{"key":...,"value":...}"#)?;
     let terms = fields.said.terms(names::OF_VALUE)?;
@@ -80,7 +82,7 @@ pub(super) fn put_at(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, Terms), 
     Ok((key, content, terms))
 }
 
-/// Parses the body of `POST /delete`: the key, and the terms.
+/// Parses the body of `POST /delete`. Returns the key and the write options.
 pub(super) fn delete_at(body: &[u8]) -> Result<(Cow<'_, str>, Terms), BadBody> {
     let fields: Fields<'_> = object(body, r#"{"key":...}"#)?;
     let misspellings = fields.said.misspellings;
@@ -90,7 +92,7 @@ pub(super) fn delete_at(body: &[u8]) -> Result<(Cow<'_, str>, Terms), BadBody> {
     Ok((key, terms))
 }
 
-/// The condition in the body of a deletion whose key is in the URL. Everything else in that body is ignored.
+/// Returns the condition in the body of a deletion whose key is in the URL. Everything else in that body is ignored.
 pub(super) fn delete_terms(body: &[u8]) -> Result<Terms, BadBody> {
     let fields = (!body.is_empty()).then(|| object::<Fields<'_>>(body, ""));
     let Some(Ok(Fields { said, .. })) = fields else {
@@ -104,7 +106,7 @@ pub(super) fn delete_terms(body: &[u8]) -> Result<Terms, BadBody> {
     only_condition.terms(&["if"])
 }
 
-/// Parses the one JSON object a body consists of.
+/// Parses a body that must be a single JSON object. `expected` is the example that error messages show.
 fn object<'a, T: Shape<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadBody> {
     match document(body, expected)? {
         Value::Good(object) => Ok(object),
@@ -115,12 +117,12 @@ fn object<'a, T: Shape<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadBody
     }
 }
 
-/// Parses the one JSON value a body consists of.
+/// Parses a body that must be a single JSON value.
 fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadBody> {
     if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] = body {
         return Err(BadBody::new("body is UTF-16; save it as UTF-8"));
     }
-    // Editors on Windows begin a file with this mark.
+    // Editors on Windows begin a file with a UTF-8 byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let text = std::str::from_utf8(body).map_err(|error| {
         BadBody::new(format!(
@@ -155,18 +157,19 @@ fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T,
     }
 }
 
-/// What stands there, counted from 1: it shows that a comment, a table or typographic quotes are in the way.
+/// Returns an excerpt of `text` at a line and a column, both counted from 1. In an error message it reveals a comment,
+/// a table or typographic quotes.
 fn text_at(text: &str, line: usize, column: usize) -> String {
     const CHARS_SHOWN: usize = 20;
     let line = text.split('\n').nth(line.saturating_sub(1)).unwrap_or("");
-    // A column counts bytes, and may lie within a character.
+    // The column counts bytes, so it may point into a multi-byte character.
     let mut chars = line.char_indices();
     let begin = chars.find(|(at, char)| at + char.len_utf8() >= column);
     let rest = begin.map_or("", |(at, _)| &line[at..]).trim_end();
     rest.chars().take(CHARS_SHOWN).collect()
 }
 
-/// Whether this looks like `key=a&value=b` or like parts between boundaries: web forms, `curl -d` and `curl -F` send that.
+/// Returns true if `text` looks like a URL-encoded or multipart form, as web forms, `curl -d` and `curl -F` send.
 fn is_form(text: &str) -> bool {
     const PART: &str = "content-disposition: form-data";
     let second = text.lines().nth(1).and_then(|line| line.get(..PART.len()));
@@ -178,12 +181,14 @@ fn is_form(text: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(is_name)
 }
 
-/// A JSON value where a `T` should be.
+/// A JSON value in a position where a `T` is expected. Other JSON types are kept for validation instead of causing a
+/// serde error.
 #[derive(Debug, Default)]
 enum Value<'a, T> {
     #[default]
     Absent,
     Null,
+    /// An object or array that was parsed as a `T`.
     Good(T),
     Text(Cow<'a, str>),
     Flag(bool),
@@ -205,7 +210,7 @@ impl<T> Value<'_, T> {
     }
 }
 
-/// How a `T` is read from an object or an array; all other JSON is handled by [`Value`].
+/// Parses a `T` from a JSON object or array. [`Value`] handles all other JSON types.
 trait Shape<'de>: Sized {
     fn object<A: MapAccess<'de>>(map: A) -> Result<Value<'de, Self>, A::Error> {
         skip_object(map).map(|()| Value::Other("object"))
@@ -276,8 +281,8 @@ fn skip_array<'de, A: SeqAccess<'de>>(mut seq: A) -> Result<(), A::Error> {
     Ok(())
 }
 
-/// What stands beside `key` or `items` and may also be a parameter of the query. Ignored, it would promise less than was
-/// asked for.
+/// The unvalidated fields next to `key` or `items`, mostly write options that the query can carry too. Ignoring them
+/// would silently weaken the request's guarantee.
 #[derive(Default)]
 struct Said<'a> {
     consistency: Value<'a, Skip>,
@@ -285,16 +290,17 @@ struct Said<'a> {
     ttl: Value<'a, Skip>,
     ends: Value<'a, Skip>,
     condition: Value<'a, Skip>,
-    /// A field that belongs to another request, and what to do instead.
+    /// The error message for a field that belongs to another kind of request.
     strange: Option<&'static str>,
-    /// `"delete":true`, which only an item of a batch may say.
+    /// True for `"delete":true`, which is valid only in an item of a batch.
     deletes: bool,
-    /// `"deleted":true`, as a watch prints a deletion.
+    /// True for `"deleted":true`, which is how a watch prints a deletion.
     is_deleted: bool,
     misspellings: Misspellings,
 }
 
 impl<'a> Said<'a> {
+    /// Records one field of the object.
     fn take(&mut self, name: FieldName, value: Value<'a, Skip>) {
         match (name, value) {
             (FieldName::Consistency, value) => self.consistency = value,
@@ -303,11 +309,11 @@ impl<'a> Said<'a> {
             (FieldName::Ends, value) => self.ends = value,
             (FieldName::If, value) => self.condition = value,
             (FieldName::R, value) if !matches!(value, Value::Null) => {
-                self.strange = Some("r counts the copies of a read; of a write it is w");
+                self.strange = Some("r counts the replicas of a read; of a write it is w");
             }
             (FieldName::Delete, Value::Flag(true)) => self.deletes = true,
             (FieldName::Deleted, Value::Flag(true)) => self.is_deleted = true,
-            // These values ask for nothing, so nothing is lost if the field is ignored.
+            // `null` and `false` request nothing, so a misspelt field with such a value can be ignored.
             (FieldName::Misspelt(_), Value::Null | Value::Flag(false)) => {}
             (FieldName::Misspelt(found), _) => self.misspellings.add(found),
             _ => {}
@@ -323,7 +329,7 @@ impl<'a> Said<'a> {
         }
     }
 
-    /// `known`: the fields that this body may have.
+    /// Validates the fields and returns the write options. `known` lists the optional fields of this kind of body.
     fn terms(&self, known: &[&str]) -> Result<Terms, BadBody> {
         self.misspellings.check(known)?;
         let bad = || BadBody::new(BAD_IF);
@@ -351,8 +357,8 @@ impl<'a> Said<'a> {
 
     fn level(&self) -> Result<Level, BadBody> {
         const LEVELS: &str =
-            "consistency is one, quorum or all; instead of it, w may be a number of copies";
-        const DELETE: &str = "delete is no field of a write; send the key to /delete";
+            "consistency is one, quorum or all; instead of it, w may be a number of replicas";
+        const DELETE: &str = "delete is not a field of a write; send the key to /delete";
         if let Some(strange) = self.strange.or(self.deletes.then_some(DELETE)) {
             return Err(BadBody::new(strange));
         }
@@ -381,12 +387,13 @@ fn number<T>(value: &Value<'_, Skip>, parse: fn(&[u8]) -> Option<T>) -> Option<O
     }
 }
 
-/// `{"key":...,"value":...}` before its fields are checked.
+/// The fields of `{"key":...,"value":...}` before they are validated.
 struct Fields<'a> {
     key: Value<'a, Skip>,
     value: Value<'a, Skip>,
     base64: Value<'a, Skip>,
     said: Said<'a>,
+    /// The name of a field that appears more than once.
     twice: Option<&'static str>,
 }
 
@@ -419,7 +426,7 @@ impl<'de> Shape<'de> for Fields<'de> {
     }
 }
 
-/// What is wrong with one item, and in which field.
+/// A validation error of one item, with the field that caused it.
 struct Fault {
     field: &'static str,
     bad: BadBody,

@@ -1,23 +1,25 @@
-//! One HTTP connection as a plain state machine: bytes in, requests to the router, answers out in order.
+//! One HTTP connection as a state machine. It parses requests, passes them to the coordinator, and sends the responses
+//! in order.
 //!
 //! ```text
-//!  socket ─read─▶ core's buffer ─▶ Parser ─▶ api ─▶ Router ─┬─ at once ──▶ core's out buffer ─write─▶ socket
-//!                     │ rest                                └─ later ──▶ Pipeline slot ─▶ (its context) ─┘  │
-//!                     ▼                                                                             rest ▼
-//!                  leftover                                                                          output
+//!  socket ─read─▶ core's buffer ─▶ parser ─▶ coordinator ─┬─ at once ──▶ core's out buffer ─write─▶ socket
+//!                     │ unparsed                          └─ later ──▶ pipeline slot ──────┘     │
+//!                     ▼                                                                   unsent ▼
+//!                  leftover                                                                   output
 //! ```
 //!
-//! Promises to the client
-//! * Answers leave in the order of the requests.
-//! * A read sees every write that came before it on this connection and none that came after it: reads and
-//!   writes wait for each other. Consecutive reads, and consecutive writes, are in flight together.
-//! * A request is carried out only when it has arrived completely; a client that stops sending still gets its answers.
+//! Guarantees to the client:
+//! * Responses are sent in the order of the requests.
+//! * A read sees every earlier write of this connection and no later one, because reads and writes wait for each other.
+//!   Consecutive reads run concurrently, and so do consecutive writes.
+//! * A request is executed only once it has arrived completely. A client that closes its sending side still gets its
+//!   responses.
 //!
-//! Bounds: parsing stops at `PIPELINE_REQUESTS_MAX` requests in progress or `OUTPUT_BYTES_HIGH` unsent bytes, and the
-//! socket is not read meanwhile. An idle connection holds no buffer at all: it reads into the core's buffer and answers
-//! from the core's, and keeps only what the socket did not take.
+//! Parsing stops at `PIPELINE_REQUESTS_MAX` requests in progress or `OUTPUT_BYTES_HIGH` unsent bytes, and the socket is
+//! not read meanwhile. An idle connection holds no buffer. It reads into and writes from the core's shared buffers, and
+//! keeps only the bytes that it could not yet parse or send.
 //!
-//! No task, no timer and no allocation per request on the hot path; deadlines are checked by the core's sweep.
+//! The hot path needs no task, timer or allocation per request. The core's periodic sweep checks the deadlines.
 
 use super::admission;
 use super::api::{self, Op};
@@ -42,29 +44,33 @@ use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 
-/// One per accepted socket, owned by its core.
+/// The state of one accepted client connection. The core that serves the socket owns it.
 pub(crate) struct Conn {
     pub(super) parser: Parser,
-    /// Bytes read but not yet consumed by the parser: an unfinished head, or what waits while parsing is stopped.
+    /// Bytes that were read but not yet consumed by the parser: an incomplete head, or requests that arrived while
+    /// parsing is stopped.
     leftover: Vec<u8>,
-    /// Parsing stopped although the leftover may hold a whole request.
+    /// True if parsing is stopped although `leftover` may hold a complete request.
     stalled: bool,
-    /// `Host` must be one of ours: the client is on this machine (see `admission.rs`).
+    /// True if the client connects from a loopback address, so that `Host` must name this node (see
+    /// [`admission::is_ours`]).
     guarded: bool,
     pub(super) responder: Responder,
-    /// The fields for the page whose request is still arriving.
+    /// The CORS response fields for the request whose body is still arriving.
     pub(super) cors: Option<&'static str>,
+    /// The memory that is reserved for a large request body.
     pub(super) room: Room,
     stage: Stage,
-    /// When the stage began or last made the progress it must make.
+    /// When the current stage began, or when it last made the required progress.
     since: Instant,
-    /// [`Conn::arrived`] at `since`.
+    /// The value of [`Conn::arrived`] at the time `since`.
     mark: usize,
-    /// What this connection holds according to the core's last count ([`Conn::held_bytes`]).
+    /// The value of [`Conn::held_bytes`] that the core last included in its memory accounting.
     pub(crate) counted: usize,
-    /// What TLS holds for it.
+    /// The memory that the TLS session holds.
     tls_bytes: u32,
-    /// Set when a member has dialled: the core that takes over its connection, and what that core must know.
+    /// Set once a peer has completed its upgrade: the core that takes over the connection, and the state that this core
+    /// needs.
     guest: Option<Box<(usize, Guest)>>,
 }
 
@@ -87,7 +93,7 @@ impl Conn {
         }
     }
 
-    /// The socket is ready. `input`: the core's read buffer.
+    /// Handles a readiness event of the socket. `input` is the core's shared read buffer.
     pub(crate) fn on_ready(
         &mut self,
         context: &mut Context<'_>,
@@ -98,7 +104,7 @@ impl Conn {
         if writable && self.responder.send_rest(context) == Fate::Close {
             return Fate::Close;
         }
-        // Neither: something else has happened, such as an error or a hang-up; reading tells what.
+        // An event that is neither readable nor writable is an error or a hang-up, which a read reveals.
         if (readable || !writable) && self.read(context, input) == Fate::Close {
             return Fate::Close;
         }
@@ -108,20 +114,21 @@ impl Conn {
         self.settle(context)
     }
 
-    /// As [`Pipeline::since`](super::pipeline::Pipeline::since).
+    /// Returns when request `seq` started; see [`Pipeline::since`](super::pipeline::Pipeline::since).
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
         self.responder.pipeline.since(seq)
     }
 
-    /// The outcome of request `seq` is known; [`Conn::settle`] sends the answer when its turn comes.
+    /// Records the outcome of request `seq`. [`Conn::settle`] sends its response after all earlier ones.
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
         self.responder.fill(seq, outcome);
     }
 
-    /// Does everything that has become possible, sends what there is, and decides how to go on.
+    /// Makes all progress that is possible: starts held requests, resumes parsing and sends the responses that are
+    /// ready. Returns what to do with the connection.
     pub(crate) fn settle(&mut self, context: &mut Context<'_>) -> Fate {
         if self.responder.eof && !self.stalled {
-            // No request will follow, so the answer to the last one may say that it is the last.
+            // No further request will arrive, so the last response can carry `Connection: close`.
             self.responder.pipeline.mark_last();
         }
         let owes = !self.responder.pipeline.is_empty();
@@ -130,7 +137,8 @@ impl Conn {
             && self.leftover.is_empty()
             && self.parser.phase() == Phase::Idle
         {
-            // The client has asked before the node was to stop, and hears of it with the answer.
+            // These requests arrived before the shutdown began. The last response tells the client to close the
+            // connection.
             self.responder.close_after_answers();
         }
         loop {
@@ -174,10 +182,10 @@ impl Conn {
         fate
     }
 
-    /// The node is stopping: finishes what has begun, then closes.
+    /// Handles the shutdown of the node: completes the requests that have begun, and then closes the connection.
     pub(crate) fn on_stop(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> Fate {
         if self.is_idle() {
-            // A request may lie in the socket: it gets its answer, with `Connection: close`.
+            // A request may be waiting unread in the socket. It still gets its response, with `Connection: close`.
             if self.read(context, input) == Fate::Close {
                 return Fate::Close;
             }
@@ -187,7 +195,7 @@ impl Conn {
         self.settle(context)
     }
 
-    /// Closes the connection, and frees what waits for it elsewhere.
+    /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
         let scans: Vec<u64> = self.responder.pipeline.scans().collect();
         for ticket in scans {
@@ -199,7 +207,7 @@ impl Conn {
         context.net.close(self.responder.token);
     }
 
-    /// Reads once and handles every whole request.
+    /// Reads from the socket once, and handles every complete request.
     fn read(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> Fate {
         if !self.responder.is_open() {
             return self.responder.discard(context, input);
@@ -229,7 +237,7 @@ impl Conn {
         Fate::Keep
     }
 
-    /// Keeps bytes for later; if there are none, frees the memory.
+    /// Saves unparsed bytes in `leftover`, or frees that buffer if there are none or no more requests are accepted.
     fn keep(&mut self, rest: &[u8]) {
         if rest.is_empty() || !self.responder.is_open() {
             self.leftover = Vec::new();
@@ -238,7 +246,7 @@ impl Conn {
         }
     }
 
-    /// Carries out the requests at the start of `input`; returns how many bytes have been consumed.
+    /// Parses and starts the requests at the beginning of `input`, and returns the number of bytes consumed.
     fn consume(&mut self, context: &mut Context<'_>, input: &[u8]) -> usize {
         let mut used = 0;
         let (admission, guarded) = (context.admission, self.guarded);
@@ -273,7 +281,7 @@ impl Conn {
                     self.room.carry_out();
                     self.responder.owes_continue = false;
                     let mut form = Form::of(&request);
-                    // What the client has sent behind it is answered too.
+                    // During a shutdown, the requests that are pipelined behind this one are still answered.
                     let is_last = context.closing || used == input.len();
                     form.frame.keep_alive &= !(context.stopping && is_last);
                     form.frame.cors = admission.fields_for(request.origin);
@@ -298,14 +306,15 @@ impl Conn {
         }
     }
 
-    /// Memory this connection makes the core hold beyond what it has taken room for: an incomplete body, bytes not
-    /// parsed yet, answers not sent.
+    /// Returns the memory that this connection uses beyond its reservation: an incomplete body, unparsed bytes, the TLS
+    /// session and unsent responses.
     pub(crate) fn held_bytes(&self) -> usize {
         let input = self.parser.memory_bytes() + self.leftover.len() + self.tls_bytes as usize;
         input.saturating_sub(self.room.bytes()) + self.responder.held_bytes()
     }
 
-    /// The core holds too much for its clients, and this one has just asked for more.
+    /// Sheds this connection, because it has just grown while the core is over its memory budget. It gets 503 if it is
+    /// receiving a body and has no pending responses. Otherwise it is closed.
     pub(crate) fn on_overload(&mut self, context: &mut Context<'_>) -> Fate {
         if self.parser.phase() != Phase::Body || !self.responder.is_quiet() {
             return Fate::Close;
@@ -314,14 +323,15 @@ impl Conn {
         self.settle(context)
     }
 
-    /// Drops what has come of a request that was refused.
+    /// Discards the input and the memory reservation of a refused request.
     pub(super) fn forget_input(&mut self) {
         self.leftover = Vec::new();
         self.parser = Parser::default();
         self.room = Room::None;
     }
 
-    /// Judges the Upgrade of a member that dials. True: the connection is no longer ours.
+    /// Validates the upgrade request of a connecting peer. Returns true if it is accepted, in which case the connection
+    /// must be transferred to become a link.
     fn welcome(
         &mut self,
         context: &mut Context<'_>,
@@ -356,17 +366,19 @@ impl Conn {
         }
     }
 
-    /// Returns which core takes over this connection, after [`Fate::HandOver`].
+    /// After [`Fate::HandOver`], returns the core that takes over this connection and the state of the peer's
+    /// handshake.
     pub(crate) fn take_guest(&mut self) -> Option<(usize, Guest)> {
         self.guest.take().map(|guest| *guest)
     }
 
-    /// Whether it is between requests, with nothing owed to the client.
+    /// Returns true if the connection is between requests and has no pending responses.
     fn is_idle(&self) -> bool {
         self.responder.is_quiet() && !self.stalled && self.parser.phase() == Phase::Idle
     }
 
-    /// `has_room`: the rest of the request may come.
+    /// Updates the stage and the time from which its deadline counts. `has_room` is true if there is memory to read the
+    /// rest of the request.
     fn note_stage(&mut self, now: Instant, has_room: bool, is_handshaking: bool) {
         let stage = self.responder.stage().unwrap_or(match self.parser.phase() {
             Phase::Idle if is_handshaking => Stage::Handshake,
@@ -387,13 +399,13 @@ impl Conn {
         self.stage = stage;
     }
 
-    /// Bytes of a body that have arrived, whether it is wanted or not.
+    /// Returns the number of body bytes that have arrived, whether they were parsed or discarded.
     fn arrived(&self) -> usize {
         let dropped = self.responder.dropped_bytes();
         dropped.unwrap_or_else(|| self.parser.body_bytes())
     }
 
-    /// When to look at this connection again, if the client does nothing.
+    /// Returns the time at which the current stage times out if the client does nothing.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let patience = match self.stage {
             Stage::Idle => IDLE_TIMEOUT,
@@ -401,13 +413,14 @@ impl Conn {
             Stage::Body => BODY_TIMEOUT,
             Stage::Output => WRITE_TIMEOUT,
             Stage::Linger => LINGER_TIMEOUT,
-            // It is the server's move.
+            // The connection is waiting for the server, so the client has no deadline.
             Stage::Working => return None,
         };
         Some(self.since + patience)
     }
 
-    /// The deadline has passed.
+    /// Handles an expired deadline: extends it if a body has made enough progress, and otherwise responds with 408 or
+    /// closes the connection.
     pub(crate) fn on_overdue(&mut self, context: &mut Context<'_>) -> Fate {
         match self.stage {
             Stage::Working => Fate::Keep,
@@ -418,7 +431,8 @@ impl Conn {
                 self.mark = self.arrived();
                 Fate::Keep
             }
-            // Between requests an error answer could be taken for the answer to the next one.
+            // No error is sent in these stages. Between requests, the client could take it for the response to its next
+            // request.
             Stage::Idle | Stage::Handshake | Stage::Output | Stage::Linger => Fate::Close,
             Stage::Head | Stage::Body => {
                 let text = "the request did not arrive in time";

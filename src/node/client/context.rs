@@ -1,4 +1,5 @@
-//! What a connection may use while the loop serves it: the core's sockets, router and shared buffers.
+//! The resources that a connection uses while the event loop serves it: the core's sockets, coordinator and shared
+//! buffers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,33 +14,35 @@ use crate::node::router::Router;
 use crate::node::sight::Reach;
 use crate::rt::net::Net;
 
-/// Lent to one connection at a time.
+/// The core's shared state, which the event loop passes to one connection at a time.
 pub(crate) struct Context<'a> {
     pub net: &'a mut Net,
     pub router: &'a mut Router,
     pub encoder: &'a Encoder,
-    /// Answers of the connection being served; empty again when its turn is over.
+    /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
+    /// is served.
     pub out: &'a mut Vec<u8>,
-    /// Empty pipeline queues that no connection uses now.
+    /// Empty pipeline queues that connections can reuse.
     pub spares: &'a mut Vec<VecDeque<Slot>>,
     pub admission: &'a Admission,
     pub now: Instant,
-    /// In this turn a scan has already got its first pages at once; those of further scans come through the core's
-    /// loop, which gives every connection its turn.
+    /// True if a scan has already received its first pages directly in this loop iteration. Further scans get theirs
+    /// through the event loop, which serves all connections fairly.
     pub scanned: bool,
-    /// Requests hold as much memory as they may: scans are refused.
+    /// True if requests have used up their memory budget. Scans are then refused.
     pub full: bool,
-    /// Which other members have been heard since the start. Before `Quorums` requests for data wait, and if the node
-    /// stops meanwhile they are refused: a write could be stamped like one of an earlier run.
+    /// Which peers this node has reached since it started. Data requests wait until it has reached a quorum, and are
+    /// refused if the node stops before that, because a write could otherwise reuse a version of an earlier run.
     pub reach: Reach,
-    /// The node is shutting down: every answer is the last of its connection.
+    /// True if the node is shutting down. Every response is then the last of its connection.
     pub stopping: bool,
-    /// And idle connections are closed.
+    /// True in the later phase of a shutdown, in which idle connections are closed too.
     pub closing: bool,
 }
 
 impl Context<'_> {
-    /// Whether a request is not begun yet, because members that it needs may be about to appear.
+    /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
+    /// `op` needs.
     pub(super) fn waits(&self, op: &Op<'_>) -> bool {
         if self.reach == Reach::Everybody || self.stopping || !op.is_for_data() {
             return false;
@@ -60,17 +63,18 @@ impl Context<'_> {
     }
 }
 
-/// What becomes of a connection.
+/// What the event loop must do with a connection after serving it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Keep,
     Close,
-    /// It has become the link of another member.
+    /// The connection has become a link from a peer, and must be transferred to the core that serves the link.
     HandOver,
 }
 
 impl Fate {
-    /// `WouldBlock` is not a failure; anything else ends the connection.
+    /// Returns the action after an I/O error. `WouldBlock` and `Interrupted` are not failures, and any other error
+    /// closes the connection.
     pub(crate) fn of(error: &io::Error) -> Fate {
         match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => Fate::Keep,

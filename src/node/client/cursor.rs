@@ -1,4 +1,5 @@
-//! Pure. `X-KV-Cursor` and `cursor=`: the key at which a paged scan continues, in characters that no client encodes.
+//! Pure. The cursor of a paged scan (`X-KV-Cursor` and `cursor=`). It holds the key at which the scan continues, and
+//! uses only characters that need no percent-encoding.
 //!
 //! ```text
 //! base64url without padding of: direction u8 (1 forward, 2 reverse), key, checksum u32

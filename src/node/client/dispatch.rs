@@ -1,4 +1,4 @@
-//! From what a request asks for to the router: one arm for each endpoint.
+//! Dispatches a decoded request to the coordinator, with one match arm for each endpoint.
 
 use super::api::Op;
 use super::backup::BackupAnswer;
@@ -27,7 +27,7 @@ use crate::node::router::survey::Purpose;
 use crate::node::sight::Reach;
 
 impl Responder {
-    /// Carries out a request, or starts it when its answer comes later.
+    /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
     pub(super) fn perform(&mut self, context: &mut Context<'_>, form: Form, op: Op<'_>) {
         let place = self.next_place();
         let encoder = context.encoder;
@@ -75,9 +75,9 @@ impl Responder {
                 let is_scan = matches!(state, State::Scan(_));
                 self.pipeline.push(Slot { form, state });
                 if is_scan && !std::mem::replace(&mut context.scanned, true) {
-                    // Pages that were in memory have arrived already. Taken now, they let the next connection's scan
-                    // reuse their memory while it is still in the cache; pages for a crowd of scans are more than the
-                    // allocator keeps, and getting new memory from the kernel is slow.
+                    // Pages that were in memory have already arrived. Consuming them now lets the next connection's
+                    // scan reuse their memory while it is still in the CPU cache. The pages of many scans together
+                    // exceed what the allocator keeps, and getting new memory from the kernel is slow.
                     context.router.take_arrivals();
                 }
             }
@@ -85,7 +85,8 @@ impl Responder {
         }
     }
 
-    /// Reads each key. Those that have to wait get slots of their own, in front of the one that is returned.
+    /// Starts a multi-get by reading each key. A read that has to wait gets its own slot, in front of the slot for the
+    /// returned state.
     fn several(
         &mut self,
         context: &mut Context<'_>,
@@ -114,6 +115,7 @@ impl Responder {
         Ok(State::Several(Box::new(several)))
     }
 
+    /// Returns the id by which the outcome of the next request finds its pipeline slot.
     fn next_place(&self) -> Place {
         Place {
             token: self.token,
@@ -121,6 +123,7 @@ impl Responder {
         }
     }
 
+    /// Reads one key. `wanted` is the required number of replicas and the minimum version.
     fn get(
         &mut self,
         context: &mut Context<'_>,
@@ -134,7 +137,8 @@ impl Responder {
         let mut later = Vec::new();
         let out = if first { &mut *context.out } else { &mut later };
         let encoder = context.encoder;
-        // Most reads are answered in this turn, so that its time does not tell how long they take.
+        // Most reads finish within this loop iteration, so their latency cannot be measured with the iteration's cached
+        // time.
         let since = encoder.counters.times_read().then(|| context.router.now());
         let found = context.router.get(key, wanted, place, |entry| {
             let form = tags.as_ref().map_or(form, |tags| tags.select(form, entry));
@@ -153,7 +157,7 @@ impl Responder {
     }
 }
 
-/// Starts a request whose answer comes later.
+/// Starts a request whose outcome arrives later, and returns the state of its slot.
 fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, Refusal> {
     let (router, now) = (&mut *context.router, context.now);
     let counters = &context.encoder.counters;
@@ -215,11 +219,12 @@ fn start(context: &mut Context<'_>, place: Place, op: Op<'_>) -> Result<State, R
         Op::Front { endpoints } => survey(router, place, Purpose::Front { endpoints }),
         Op::Metrics { prometheus: true } => survey(router, place, Purpose::Exposition),
         Op::Metrics { prometheus: false } => survey(router, place, Purpose::Metrics),
-        // The others have been answered before they could get here.
+        // `Responder::perform` handles all other operations itself.
         _ => Err(Refusal::UnknownPath),
     }
 }
 
+/// Starts collecting the node's status for `/health`, `/metrics` or `/`.
 fn survey(router: &mut Router, place: Place, purpose: Purpose) -> Result<State, Refusal> {
     router.survey(place, purpose)?;
     Ok(State::Read(None))
@@ -263,7 +268,7 @@ fn write(
         };
         router.decide_any_of(Asker::Client { place, written }, motion, terms.any_of);
     } else {
-        // Only a value that ends is copied, behind its fields.
+        // Only a value with an expiry is copied, in order to put the row metadata in front of it.
         let ending = terms.expiry.map(|_| terms.entry(state, now_ms));
         let entry = ending
             .as_ref()

@@ -1,4 +1,4 @@
-//! Pure. Answers of the API as bytes: exact bodies, fields and media types.
+//! Pure. Encodes the responses of the client API: their bodies, header fields and media types.
 
 use std::rc::Rc;
 
@@ -22,31 +22,33 @@ use crate::node::router::survey::{NodeStatus, Purpose};
 /// The name of the field that carries the version of a value.
 const VERSION_FIELD: &str = "X-KV-Version";
 
-/// The form in which a request wants its answer. Small, because it is kept while the answer is being made.
+/// The properties of a request that determine its response. It is small, because it is kept while the request is in
+/// progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Form {
     pub frame: Frame,
-    /// Errors as JSON objects.
+    /// True if errors are sent as JSON objects.
     pub json: bool,
     pub is_read: bool,
-    /// The value has an entity tag: it is asked for below `/kv/`.
+    /// True if the response carries an `ETag`, which is the case below `/kv/`.
     pub tagged: bool,
-    /// Of a read: conditions on the value that is found (RFC 9110 13.1).
+    /// The `If-Match` condition of a read (RFC 9110 13.1).
     pub only_if: Option<Tag>,
+    /// The `If-None-Match` condition of a read.
     pub unless: Option<Tag>,
 }
 
-/// What a condition names.
+/// The entity tag that a condition of a read matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tag {
-    /// This version; zero: none that a value could have.
+    /// This version. Zero stands for a tag that no value can have.
     Version(Version),
-    /// `*`: any value.
+    /// `*`, which matches any value.
     Any,
 }
 
 impl Form {
-    /// The last answer of a connection whose request could not be read.
+    /// The options for the last response of a connection whose request could not be read.
     pub(crate) const CLOSE: Form = Form {
         frame: Frame::CLOSE,
         json: false,
@@ -81,7 +83,7 @@ impl Tag {
     }
 }
 
-/// A version as an entity tag.
+/// A version in double quotes, which is the form of an entity tag.
 struct Quoted([u8; 27]);
 
 impl Quoted {
@@ -91,21 +93,22 @@ impl Quoted {
         Quoted(tag)
     }
 
-    /// The second is for answers below `/kv/` only.
+    /// Returns the fields `X-KV-Version` and `ETag`. Only responses below `/kv/` include the second.
     fn fields(&self) -> [(&'static str, &[u8]); 2] {
         [(VERSION_FIELD, &self.0[1..26]), ("ETag", &self.0)]
     }
 }
 
-/// Writes the answers, and counts them. One per core.
+/// Encodes responses and counts them in the metrics. Each core has one.
 pub(crate) struct Encoder {
     pub date: Date,
-    /// The time by which values end.
+    /// The wall-clock time against which expiries are checked.
     pub now_ms: u64,
     pub counters: Rc<Counters>,
 }
 
 impl Encoder {
+    /// Appends the response for `outcome` to `out`.
     pub(crate) fn answer(&self, out: &mut Vec<u8>, form: Form, outcome: &Outcome) {
         match outcome {
             Outcome::Found(entry) => {
@@ -143,7 +146,7 @@ impl Encoder {
                 }
                 Err(declined) => self.refused(out, form, &Refusal::Change(declined.clone())),
             },
-            Outcome::Backup(_) => unreachable!("its slot answers by itself"),
+            Outcome::Backup(_) => unreachable!("a backup slot encodes its own response"),
             Outcome::Status(Purpose::Health, status) => self.health(out, form, status),
             Outcome::Status(Purpose::Front { endpoints }, status) => {
                 self.front(out, form, status.word(), *endpoints);
@@ -164,13 +167,13 @@ impl Encoder {
                 Kind::Json
             }
         };
-        // Without it, a cache could give one format to a client that wants the other.
+        // Without `Vary`, a cache could serve one format to a client that wants the other.
         let extra: [(&str, &[u8]); 1] = [("Vary", b"Accept")];
         let (frame, date) = (form.frame, &self.date);
         frame.answer(out, date, Status::Ok, kind, &extra, &body);
     }
 
-    /// Writes a value, or the plain `Not Found` of the original.
+    /// Writes the response to a read: the value, or the plain `Not Found` of the original Go program.
     pub(crate) fn found(&self, out: &mut Vec<u8>, form: Form, entry: Option<Entry<'_>>) {
         let (entry, ends_ms) = entry.map(|entry| entry.shown(self.now_ms)).unzip();
         let live = entry.and_then(|entry| match entry.state {
@@ -193,7 +196,8 @@ impl Encoder {
             } else {
                 (Kind::Text, b"Not Found\n")
             };
-            // A deletion has a version too: a client may ask another node for that version or a later one.
+            // A tombstone's version is returned too, so that the client can ask another node for that version or a
+            // later one.
             let grave = entry
                 .map(|entry| entry.version)
                 .filter(|it| *it > Version::ZERO)
@@ -239,7 +243,7 @@ impl Encoder {
             .answer(out, date, Status::Ok, Kind::Text, extra, word);
     }
 
-    /// Writes an error, and counts it.
+    /// Writes an error response, and counts it in the metrics.
     pub(crate) fn refused(&self, out: &mut Vec<u8>, form: Form, refusal: &Refusal) {
         let problem = refusal.problem();
         self.count(problem.status);
@@ -318,7 +322,8 @@ impl Encoder {
         frame.answer(out, date, code, Kind::Json, &[], &body);
     }
 
-    /// `reasons`: why this node should get no requests; when empty, it is ready.
+    /// Writes the response of `/ready`. `reasons` lists why this node should get no requests, and is empty if it is
+    /// ready.
     pub(crate) fn ready(&self, out: &mut Vec<u8>, form: Form, reasons: &[&str]) {
         let (code, status) = match reasons {
             [] => (Status::Ok, "ready"),
@@ -339,12 +344,12 @@ impl Encoder {
         frame.answer(out, &self.date, Status::Ok, Kind::Json, &[], body);
     }
 
-    /// `wanted`: the header fields that a page of another site wants to send.
+    /// Writes the response to `OPTIONS`. `wanted` lists the header fields that a cross-origin page wants to send.
     pub(crate) fn options(&self, out: &mut Vec<u8>, form: Form, allow: &str, wanted: &[u8]) {
         let extra: [(&str, &[u8]); 4] = [
             ("Allow", allow.as_bytes()),
-            // The rest answers the preflight request of a browser, made for a page of a listed origin. Fields that mean
-            // nothing here do no harm.
+            // The remaining fields answer the CORS preflight request for an allowed origin. Allowing header fields that
+            // this server does not use is harmless.
             ("Access-Control-Allow-Methods", allow.as_bytes()),
             ("Access-Control-Allow-Headers", wanted),
             ("Access-Control-Max-Age", b"600"),
@@ -358,8 +363,8 @@ impl Encoder {
         frame.answer(out, date, Status::NoContent, Kind::Text, shown, b"");
     }
 
-    /// What curl and a balancer get for `/`; a browser goes on to the status page. `word`: the node's
-    /// state; `endpoints`: the client may know them.
+    /// Writes the response to `GET /` for curl and load balancers, with a field that sends a browser on to the status
+    /// page. `word` is the node's state, and `endpoints` is true if the client may see the list of endpoints.
     fn front(&self, out: &mut Vec<u8>, form: Form, word: &str, endpoints: bool) {
         let mut body = format!("kvstore {}: {word}\n", env!("CARGO_PKG_VERSION"));
         if endpoints {
@@ -380,7 +385,8 @@ impl Encoder {
     }
 }
 
-/// Formats a [`Version`] as its `Display` does; by hand, because every hot answer carries one.
+/// Formats a [`Version`] as its `Display` does. It is written by hand for speed, because every response on the hot path
+/// carries a version.
 pub(super) fn spell(version: Version) -> [u8; 25] {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'.'; 25];

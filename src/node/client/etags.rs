@@ -1,4 +1,5 @@
-//! Pure. The entity tags in `If-Match` and `If-None-Match` (RFC 9110 13.1). Our tags are versions in double quotes.
+//! Pure. Parses the entity tags in `If-Match` and `If-None-Match` (RFC 9110 13.1). The tags of kvstore are versions in
+//! double quotes.
 
 use super::encode::{Form, Tag};
 use super::refusal::Refusal;
@@ -29,10 +30,11 @@ const CHANGED_BY_PROXY: &str = "a proxy that compresses responses has probably c
 enum Element {
     Any,
     Ours(Version),
-    /// `W/"…"`, with its version if it is ours.
+    /// A weak tag (`W/"…"`), with its version if it contains one.
     Weak(Option<Version>),
-    /// Ours, with one of [`CODING_SUFFIXES`].
+    /// A version with one of the [`CODING_SUFFIXES`].
     Suffixed,
+    /// A well-formed tag that is not a version.
     Foreign,
     Empty,
     Malformed,
@@ -53,7 +55,8 @@ impl Element {
         }
     }
 
-    /// The version that this names in the header `name` of a read. Only `If-None-Match` accepts weak tags.
+    /// Returns the version that this element matches in the header `name` of a read. Only `If-None-Match` accepts weak
+    /// tags.
     fn version(self, name: &str) -> Option<Version> {
         match self {
             Element::Ours(version) => Some(version),
@@ -70,7 +73,8 @@ fn has_coding_suffix(tag: &[u8]) -> bool {
     stripped.any(|version| Version::parse(version).is_some())
 }
 
-/// The elements of all header lines with this name. A foreign tag may contain a comma.
+/// Returns the elements of all header lines with this name. Commas inside quotes do not separate elements, because a
+/// foreign tag may contain one.
 fn elements<'a>(fields: &'a [u8], name: &'a str) -> impl Iterator<Item = Element> + 'a {
     let texts = fields::values(fields, name).flat_map(|list| {
         let mut is_quoted = false;
@@ -91,7 +95,8 @@ pub(super) fn highest(fields: &[u8], name: &str) -> Option<Tag> {
     tags.max()
 }
 
-/// The versions in the conditional headers of a read. A [`Form`] has room for only one version from each header.
+/// The versions in the conditional headers of a read. They are kept separately because [`Form`] holds only one version
+/// from each header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TagLists {
     if_match: Vec<Version>,
@@ -125,7 +130,8 @@ impl TagLists {
 
 /// The condition in the `If-Match` of a write, and all accepted versions if there are several.
 ///
-/// A tag that a proxy has changed is a `400`: after a `412` the client would read the same tag and retry for ever.
+/// A tag that a proxy has changed gets `400`, because after a `412` the client would read the same tag again and retry
+/// forever.
 pub(super) fn if_match_of_write(
     fields: &[u8],
 ) -> Result<Option<(Condition, Vec<Version>)>, Refusal> {

@@ -1,7 +1,7 @@
 //! Pure. Writes JSON strings from bytes.
 
-/// Appends `bytes` as a JSON string with its quotes. Invalid UTF-8 becomes U+FFFD; text passes unchanged except for
-/// `"`, `\` and control characters (no HTML escapes: nothing here is ever served as HTML).
+/// Appends `bytes` as a JSON string with its quotes. Invalid UTF-8 becomes U+FFFD. Only quotes, backslashes and control
+/// characters are escaped. HTML needs no escapes, because the output is never served as HTML.
 pub(crate) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_lossy(out, bytes, put_escaped);
 }
@@ -68,8 +68,9 @@ fn put_escaped_for_line(out: &mut Vec<u8>, text: &[u8]) {
     put_escaped(out, &text[written..]);
 }
 
-/// Finds the first byte that is wanted. Whole chunks are checked without a branch per byte, which the compiler turns
-/// into vector instructions: a scan writes kilobytes, and nearly none of them needs an escape.
+/// Returns the position of the first byte for which `is_wanted` is true. Each chunk is checked without a branch per
+/// byte, which the compiler turns into vector instructions. This pays because a scan writes kilobytes, and almost no
+/// byte needs an escape.
 fn find_byte(text: &[u8], is_wanted: impl Fn(u8) -> bool + Copy) -> Option<usize> {
     let (chunks, _) = text.as_chunks::<32>();
     let clean = chunks.iter().take_while(|chunk| !any(chunk, is_wanted));
@@ -104,14 +105,15 @@ fn any_in_tail(tail: &[u8], is_wanted: impl Fn(u8) -> bool + Copy) -> bool {
     }
 }
 
-/// The number of bytes that are spelt one by one from an escape on.
+/// The number of bytes that are encoded by table lookup, starting at a byte that needs an escape.
 const NEAR: usize = 16;
 
 fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
     let mut rest = text;
     while let Some(at) = find_byte(rest, is_escaped) {
         out.extend_from_slice(&rest[..at]);
-        // Where one byte is escaped, others often are: those around it are spelt without a search for each.
+        // Escapes tend to cluster, so the following bytes are encoded by table lookup instead of with a search for
+        // each.
         let near;
         (near, rest) = rest[at..].split_at(NEAR.min(rest.len() - at));
         let (mut spelt, mut len) = ([0; 6 * NEAR + 8], 0);
@@ -125,7 +127,7 @@ fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(rest);
 }
 
-/// How each byte is spelt in a JSON string; the last byte is the length.
+/// The encoding of each byte in a JSON string. The last byte of an entry is the length of the encoding.
 static SPELLINGS: [[u8; 8]; 256] = {
     let mut all = [[0; 8]; 256];
     let mut byte = 0;

@@ -1,4 +1,4 @@
-//! Pure. `GET /metrics`: as JSON, and as Prometheus reads it (its text format, version 0.0.4).
+//! Pure. `GET /metrics`, as JSON and in the Prometheus text format (version 0.0.4).
 //!
 //! ```text
 //! # HELP kvstore_requests_total Data requests accepted.
@@ -6,9 +6,10 @@
 //! kvstore_requests_total{op="put"} 1523
 //! ```
 //!
-//! Both forms have the same values. In JSON the nine names of the original come first, in its order; more follow, all
-//! integers. Prometheus' names follow its conventions: counters end in `_total`, seconds and bytes are the only units.
-//! `deploy/` has rules and a dashboard that use these names; a test keeps them in step.
+//! Both formats have the same values. The JSON begins with the nine fields of the original Go program, in its order,
+//! and all its values are integers. The Prometheus names follow the usual conventions: counters end in `_total`, and
+//! the only units are seconds and bytes. The rules and the dashboard in `deploy/` use these names, and a test checks
+//! that they match.
 
 use crate::base::durations::Durations;
 use crate::node::counters::{METRICS, Metric, READS_PER_TIMED, Snapshot};
@@ -18,7 +19,7 @@ use crate::node::sight::Sight;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
-/// In JSON, by [`Metric`].
+/// The JSON field names, indexed by [`Metric`].
 const NAMES: [&str; METRICS] = [
     "writes",
     "reads",
@@ -76,14 +77,14 @@ const NAMES: [&str; METRICS] = [
     "shards_closed",
 ];
 
-/// Metrics that share a name: the name, a help text, and each metric with its label.
+/// A Prometheus metric family: its name, its help text, and each of its metrics with a label.
 type Family = (
     &'static str,
     &'static str,
     &'static [(&'static str, Metric)],
 );
 
-/// Every [`Metric`] once.
+/// The metric families, which contain every [`Metric`] exactly once.
 const FAMILIES: &[Family] = &[
     (
         "kvstore_requests_total",
@@ -98,7 +99,7 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_error_answers_total",
-        "Answers with an error status, except Not Found for a missing key.",
+        "Responses with an error status, except Not Found for a missing key.",
         &[
             ("class=\"4xx\"", Metric::BadRequests),
             ("class=\"5xx\"", Metric::Errors),
@@ -106,12 +107,12 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_overload_answers_total",
-        "Answers 503 because a queue was full.",
+        "Responses with status 503 because a queue was full.",
         &[("", Metric::RejectedOverload)],
     ),
     (
         "kvstore_failed_reads_total",
-        "Accepted reads and scans that were not answered, or not to their end.",
+        "Accepted reads and scans that failed or were cut off.",
         &[("", Metric::ReadsFailed)],
     ),
     (
@@ -136,12 +137,12 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_connections_refused_total",
-        "Connections turned away because a core had too many.",
+        "Connections refused because a core had too many.",
         &[("", Metric::ConnectionsRefused)],
     ),
     (
         "kvstore_certificate_end_timestamp_seconds",
-        "When the certificate in use ends; 0 without TLS.",
+        "When the certificate in use expires; 0 without TLS.",
         &[("", Metric::CertificateEnd)],
     ),
     (
@@ -151,17 +152,17 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_watches",
-        "Streams of /watch, and reads that wait.",
+        "Open /watch streams and long polls.",
         &[("", Metric::Watches)],
     ),
     (
         "kvstore_held_bytes",
-        "Request bodies in the making, answers not sent, and TLS sessions.",
+        "Memory of incomplete request bodies, unsent responses, and TLS sessions.",
         &[("", Metric::HeldBytes)],
     ),
     (
         "kvstore_memory_bytes",
-        "Memory in use, by what shares MEMORY_LIMIT.",
+        "Memory in use, for each share of MEMORY_LIMIT.",
         &[
             ("part=\"pinned\"", Metric::MemoryPinned),
             ("part=\"writing\"", Metric::MemoryWriting),
@@ -186,12 +187,12 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_shards_full",
-        "Shards that refuse writes for want of disk space.",
+        "Shards that refuse writes for lack of disk space.",
         &[("", Metric::ShardsFull)],
     ),
     (
         "kvstore_shards_closed",
-        "Shards that are not served because a file of them is damaged.",
+        "Shards that are not served because one of their files is damaged.",
         &[("", Metric::ShardsClosed)],
     ),
     (
@@ -226,7 +227,7 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_tombstones",
-        "Deletions in tables and memtables, and rows that a compaction has found ended.",
+        "Tombstones in tables and memtables, and rows that a compaction has found expired.",
         &[("", Metric::Tombstones)],
     ),
     (
@@ -241,17 +242,17 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_wal_syncs_total",
-        "Durable writes to the log, marks and headers among them.",
+        "Durable writes to the write-ahead log, including marks and headers.",
         &[("", Metric::WalSyncs)],
     ),
     (
         "kvstore_wal_written_bytes_total",
-        "Bytes written to the log.",
+        "Bytes written to the write-ahead log.",
         &[("", Metric::WalBytes)],
     ),
     (
         "kvstore_cache_lookups_total",
-        "Blocks looked for in the cache.",
+        "Lookups in the block cache.",
         &[
             ("result=\"hit\"", Metric::CacheHits),
             ("result=\"miss\"", Metric::CacheMisses),
@@ -259,7 +260,7 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_hints_kept_total",
-        "Writes kept for a member that has missed them.",
+        "Hints stored for members that have missed a write.",
         &[("", Metric::HintsKept)],
     ),
     (
@@ -269,37 +270,37 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_hints_dropped_total",
-        "Missed writes for which only the slice was recorded.",
+        "Missed writes that got no hint and only marked their slice as dirty.",
         &[("", Metric::HintsDropped)],
     ),
     (
         "kvstore_hint_bytes",
-        "Hints that wait for their member.",
+        "Bytes of hints that await delivery.",
         &[("", Metric::HintBytes)],
     ),
     (
         "kvstore_dirty_slices",
-        "Slices of the keys to be sent whole to a member.",
+        "Slices (token ranges) that must be sent to a member in full.",
         &[("", Metric::DirtySlices)],
     ),
     (
         "kvstore_epoch",
-        "The latest epoch of the list of members.",
+        "The latest membership epoch.",
         &[("", Metric::Epoch)],
     ),
     (
         "kvstore_moved_bytes",
-        "Rows handed over in this epoch.",
+        "Bytes of rows streamed to their new replicas in this epoch.",
         &[("", Metric::MovedBytes)],
     ),
     (
         "kvstore_moving_bytes",
-        "Rows still to be handed over, an estimate.",
+        "Estimated bytes of rows still to be streamed to their new replicas.",
         &[("", Metric::MovingBytes)],
     ),
     (
         "kvstore_cleaning_bytes",
-        "Tables with rows that this node no longer keeps.",
+        "Bytes of tables with rows that this node no longer replicates.",
         &[("", Metric::CleaningBytes)],
     ),
     (
@@ -309,12 +310,12 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_repair_passes_total",
-        "Comparisons of a core with all other replicas.",
+        "Anti-entropy passes of a core with all other replicas.",
         &[("", Metric::RepairPasses)],
     ),
     (
         "kvstore_repair_passes_cut_total",
-        "Comparisons in which some replica could not be compared.",
+        "Anti-entropy passes in which some replica could not be compared.",
         &[("", Metric::RepairPassesCut)],
     ),
     (
@@ -324,7 +325,7 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_rows_refilled_total",
-        "Rows that other replicas have sent for such ranges.",
+        "Rows that other replicas have sent to restore damaged key ranges.",
         &[("", Metric::RowsRefilled)],
     ),
 ];
@@ -353,7 +354,7 @@ pub(super) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     );
 }
 
-/// Appends the whole page for Prometheus.
+/// Appends all metrics in the Prometheus text format.
 pub(super) fn write_exposition(out: &mut Vec<u8>, status: &NodeStatus) {
     for (name, help, samples) in FAMILIES {
         let samples = samples.iter();
@@ -376,18 +377,18 @@ fn put_times(out: &mut Vec<u8>, sum: &Snapshot) {
     head(
         out,
         name,
-        "Durable write of one group of records to the log.",
+        "Durable write of one group of records to the write-ahead log.",
         "histogram",
     );
     histogram(out, name, "", &sum.wal_syncs);
     let name = "kvstore_write_duration_seconds";
-    let help = "From a write that was taken up to its answer of success; exact to a turn of the core's loop, up to 1 ms.";
+    let help = "Latency of successful writes; the resolution is one event loop iteration, up to 1 ms.";
     head(out, name, help, "histogram");
     for (op, times) in ["put", "delete", "batch"].iter().zip(&sum.writes) {
         histogram(out, name, &format!("op=\"{op}\""), times);
     }
     let name = "kvstore_read_duration_seconds";
-    let help = format!("From a read to its answer. One in {READS_PER_TIMED} is timed.");
+    let help = format!("Latency of reads. One in {READS_PER_TIMED} is timed.");
     head(out, name, &help, "histogram");
     histogram(out, name, "", &sum.reads);
 }
@@ -398,7 +399,7 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
     let ready = f64::from(u8::from(status.is_ready()));
     gauge("kvstore_ready", "1 while /ready answers 200.", ready);
     let uptime = status.uptime.as_secs_f64();
-    gauge("kvstore_uptime_seconds", "Since the start.", uptime);
+    gauge("kvstore_uptime_seconds", "Time since the start.", uptime);
     gauge("kvstore_cores", "Cores that serve.", status.cores as f64);
     let shards = f64::from(status.shards);
     gauge("kvstore_shards", "Shards of the data directory.", shards);
@@ -419,7 +420,7 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
     let help = "How far this node's clock is ahead of most members'.";
     let ahead = members.view.ahead_tenths as f64 / 10.0;
     put(out, "kvstore_clock_ahead_seconds", help, [("", ahead)]);
-    let help = "1 while a change of members removes this node.";
+    let help = "1 while a membership change removes this node.";
     let leaving = f64::from(u8::from(members.view.leaving));
     put(out, "kvstore_leaving", help, [("", leaving)]);
     let peers = members.names.iter().map(|(node, name)| {
@@ -428,7 +429,7 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
     });
     let peers: Vec<(String, f64)> = peers.collect();
     let peers = peers.iter().map(|(label, up)| (&**label, *up));
-    let help = "1 while this member can be asked.";
+    let help = "1 while this member is up or suspect.";
     put(out, "kvstore_peer_up", help, peers);
 }
 
@@ -460,11 +461,11 @@ fn put_process(out: &mut Vec<u8>, usage: &Usage) {
     if let Some(open) = usage.descriptors {
         gauge("process_open_fds", "Open files, sockets among them.", open);
     }
-    let help = "Most files that may be open.";
+    let help = "Maximum number of open files.";
     gauge("process_max_fds", help, usage.descriptors_max);
-    let help = "Free on the disk of the data directory.";
+    let help = "Free space on the disk of the data directory.";
     gauge("kvstore_disk_free_bytes", help, usage.disk.free_bytes);
-    let help = "Size of that disk.";
+    let help = "Size of the disk of the data directory.";
     gauge("kvstore_disk_bytes", help, usage.disk.total_bytes);
 }
 

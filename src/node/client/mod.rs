@@ -1,17 +1,17 @@
-//! The door for clients: the bytes of a socket become requests, and their outcomes become bytes.
+//! The client API: the HTTP server that turns the bytes of a socket into requests, and their outcomes into responses.
 //!
 //! ```text
-//!  socket ─▶ conn ─▶ api: what is asked for, who asks (admission, tokens), is it sound (body) ─▶ dispatch ─▶ Router
-//!     ▲                                                                                                       │
-//!     └─── responder ◀── encode (json, metrics, refusal), scan ◀── pipeline: in the order of the requests ◀───┘
+//!  socket ─▶ conn ─▶ request: check access (auth), find the route, validate the body ─▶ dispatch ─▶ coordinator
+//!     ▲                                                                                                 │
+//!     └─── responder ◀── response, endpoints: encode ◀── pipeline: restore the request order ◀──────────┘
 //! ```
 //!
-//! All of it runs within a turn of the core's loop, which lends it sockets, router and buffers (`context`): there are no
-//! tasks and no timers here.
+//! All of this runs within one iteration of the core's event loop, which provides the sockets, the coordinator and the
+//! buffers. There are no tasks and no timers here.
 //!
-//! Absent: where a key is stored and how many copies must agree (`router`); the loop that finds out which sockets are
-//! ready (`core`); the links of other members, which begin as connections here and are handed over at their Upgrade
-//! (`replica`).
+//! Other modules decide where a key is stored and how many replicas must agree (the coordinator), and find out which
+//! sockets are ready (the event loop). A link from a peer begins as a connection here, and is transferred to the
+//! `replica` module after its HTTP upgrade.
 
 pub mod admission;
 pub(super) mod api;

@@ -1,7 +1,7 @@
 //! Pure. `/openapi.json`: the route table as OpenAPI 3.1.
 //!
-//! Which paths, methods and parameters of the query there are, and where a token is needed, comes from `routes`. The
-//! words for them and the shapes of bodies are in `openapi.json` beside this file, where limits stand by their names.
+//! The paths, methods, query parameters and token requirements come from `routes`. Their descriptions and the body
+//! schemas come from `openapi.json` next to this file, in which limits appear as the names of their constants.
 
 use std::sync::LazyLock;
 
@@ -13,10 +13,10 @@ use crate::base::limits::{
 };
 use crate::http::request::Method;
 
-/// The answer, made when it is first asked for.
+/// The response body, which is built on first use.
 pub(super) static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", describe()));
 
-/// `HEAD` and `OPTIONS` go without saying.
+/// The methods that are described. `HEAD` and `OPTIONS` are implied.
 const METHODS: [(&str, Method); 4] = [
     ("GET", Method::Get),
     ("POST", Method::Post),
@@ -24,6 +24,7 @@ const METHODS: [(&str, Method); 4] = [
     ("DELETE", Method::Delete),
 ];
 
+/// Parses `openapi.json`, with the names of limits replaced by their values.
 fn words() -> Value {
     let mut text = include_str!("openapi.json").to_owned();
     for (name, limit) in [
@@ -35,7 +36,7 @@ fn words() -> Value {
     ] {
         text = text.replace(&format!("\"{name}\""), &limit.to_string());
     }
-    serde_json::from_str(&text).expect("a test reads this file")
+    serde_json::from_str(&text).expect("a test checks that openapi.json is valid")
 }
 
 fn describe() -> Value {
@@ -61,7 +62,7 @@ fn describe() -> Value {
 fn operation(words: &Value, route: &Route, path: &str, (verb, method): (&str, Method)) -> Value {
     let request = format!("{verb} {path}");
     let mut operation = words["operations"][&request].clone();
-    // A second method for the same thing names the first.
+    // An entry that is a string is an alias: it names another method's operation with the same meaning.
     if let Some(same) = operation.as_str() {
         operation = words["operations"][same].clone();
         let id = operation["operationId"].as_str().unwrap_or_default();
@@ -85,7 +86,7 @@ fn operation(words: &Value, route: &Route, path: &str, (verb, method): (&str, Me
     operation["parameters"] = parameters.collect();
     operation["responses"]["default"] = json!({"$ref": "#/components/responses/Error"});
     operation["security"] = match needs(Some(route), method) {
-        // Only where the node has tokens.
+        // The token is optional, because a node requires one only if tokens are configured.
         Some(_) => json!([{"token": []}, {}]),
         None => json!([]),
     };

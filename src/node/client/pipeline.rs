@@ -1,14 +1,14 @@
-//! Pure. The requests of one connection that are being worked on, in the order they came.
+//! Pure. HTTP pipelining: the requests of one connection that are in progress, in order of arrival.
 //!
 //! ```text
 //!  first                                  next
-//!    │ Waiting │ Answered │ Waiting │ Held │       answers leave from the left only
+//!    │ Waiting │ Answered │ Waiting │ Held │       responses are sent from the left only
 //!    └ seq 41    42         43        44   45
 //! ```
 //!
-//! A number (`seq`) names a request for the life of its connection, so that an answer finds its request whatever has
-//! left the queue meanwhile. Numbers wrap; at most `PIPELINE_REQUESTS_MAX` of them are in use at once, and those
-//! for the keys of one `/mget`.
+//! A sequence number (`seq`) identifies a request within its connection, so that an outcome finds its slot even if
+//! earlier slots have been removed. The numbers wrap around. At most `PIPELINE_REQUESTS_MAX` are in use at once, plus
+//! those for the keys of one `/mget`.
 
 use std::collections::VecDeque;
 
@@ -24,34 +24,36 @@ use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::node::router::outcome::Outcome;
 
-/// The queue of one connection. Between requests it is empty and holds no memory.
+/// The request queue of one connection. Between requests it is empty and holds no memory.
 #[derive(Default)]
 pub(crate) struct Pipeline {
     slots: VecDeque<Slot>,
-    /// Number of the first slot.
+    /// The sequence number of the first slot.
     first: u32,
-    /// Writes and reads (scans among them) that are not answered yet: each kind must wait for the other, or a
-    /// read could miss an earlier write or see a later one.
+    /// The number of unanswered writes. Reads wait for them, because a read could otherwise miss an earlier write.
     writes: u32,
+    /// The number of unanswered reads and scans. Writes wait for them, because a read could otherwise see a later
+    /// write.
     reads: u32,
-    /// One of these writes may have a claim.
+    /// True if one of the unanswered writes may have a [`Claim`].
     is_claimed: bool,
-    /// Bytes of answers that wait for slots in front of them.
+    /// The bytes of finished responses that wait for earlier slots.
     parked_bytes: usize,
 }
 
-/// One request.
+/// One request in the pipeline.
 pub(crate) struct Slot {
     pub form: Form,
     pub state: State,
 }
 
-/// The keys of a write that gets its version only later. The next write of any of them waits for its answer, or it might
-/// get the lower version.
+/// The keys of a write whose version is assigned only later. The next write to any of these keys waits until this one
+/// is answered, because it could otherwise get the lower version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// By its hash.
+    /// One key, identified by its token.
     Key(u64),
+    /// All keys, for a batch.
     All,
 }
 
@@ -61,35 +63,36 @@ impl Claim {
     }
 }
 
-/// What a request is waiting for.
+/// The state of a request in the pipeline.
 pub(crate) enum State {
-    /// A write in progress, asked for in the turn that began at this time.
+    /// A write in progress, with the start time of the loop iteration in which it began.
     Write(Instant, Option<Claim>),
-    /// The answer to a read, asked for at this time if the read is one of those that are timed.
+    /// A read in progress, with its start time if its latency is sampled. Status and membership requests use this state
+    /// too.
     Read(Option<Instant>),
-    /// The same for a read whose conditions list several versions.
+    /// A read in progress whose conditional headers list several versions.
     ListedRead(Box<TagLists>),
-    /// A read that may not start before the writes in front of it are done, a write behind reads, or a request to a node
-    /// that has just started. Always the last slot.
+    /// A request that has not started: a read behind writes, a write behind reads, or a request to a node that has not
+    /// reached its peers yet. It is always the last slot.
     Held(Op<'static>),
-    /// A scan; it sends its answer in pieces once it is first.
+    /// A scan. It sends its response in pieces once it is the first slot.
     Scan(ScanAnswer),
-    /// The same for an order about backups.
+    /// A backup request. It sends its response in pieces once it is the first slot.
     Backup(Box<BackupAnswer>),
-    /// And for changes.
+    /// A watch or a long poll. It sends its response in pieces once it is the first slot.
     Watch(Box<WatchAnswer>),
-    /// The read of key number `.0` for the next `Several` behind it.
+    /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `Several` slot behind it.
     OneOf(usize),
-    /// Its reads, which stand in front of it.
+    /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it.
     Several(Box<Several>),
-    /// The slots in front of it.
+    /// A finished request whose response waits for the slots in front of it.
     Answered(Outcome),
-    /// The same, but the answer is already encoded.
+    /// A finished request whose response is already encoded, and waits for the slots in front of it.
     Encoded(Vec<u8>),
 }
 
 impl State {
-    /// The size of an answer that has come; small ones count as 0.
+    /// Returns the size of the response data that this slot holds. Small responses count as 0.
     fn bytes(&self) -> usize {
         match self {
             State::Encoded(bytes) => bytes.len(),
@@ -106,7 +109,7 @@ impl State {
         }
     }
 
-    /// Whether it counts as a read until it leaves the queue.
+    /// Returns true if the request counts as an unanswered read until its slot is removed.
     fn reads_to_the_end(&self) -> bool {
         matches!(
             self,
@@ -124,7 +127,7 @@ impl Pipeline {
         self.slots.len()
     }
 
-    /// Reads and scans that are not answered yet.
+    /// Returns the number of unanswered reads and scans.
     pub(crate) fn reads(&self) -> usize {
         self.reads as usize
     }
@@ -133,23 +136,23 @@ impl Pipeline {
         self.parked_bytes
     }
 
-    /// The number the next request will get.
+    /// Returns the sequence number that the next request will get.
     pub(crate) fn next_seq(&self) -> u32 {
         self.first.wrapping_add(self.slots.len() as u32)
     }
 
-    /// Whether this operation must wait for requests in front of it.
+    /// Returns true if `op` must wait for earlier requests.
     pub(crate) fn must_wait(&self, op: &Op<'_>) -> bool {
         match op.access() {
             Access::Read => self.writes > 0,
-            // Each scan holds a page of every shard: one at a time.
+            // A scan holds a page of every shard, so a connection runs only one at a time.
             Access::Scan => self.writes > 0 || self.reads > 0,
             Access::Write => self.reads > 0 || self.writes > 0 && self.might_overtake(op),
             Access::None => false,
         }
     }
 
-    /// Whether a write might take effect before one of the same key in front of it.
+    /// Returns true if the write `op` might take effect before an earlier write to the same key.
     fn might_overtake(&self, op: &Op<'_>) -> bool {
         let is_conditional = op
             .single()
@@ -177,7 +180,7 @@ impl Pipeline {
         self.slots.push_back(slot);
     }
 
-    /// When this request was made, if it has not been answered yet. Of reads only some are timed.
+    /// Returns when request `seq` started, if it is still unanswered. Only sampled reads have a start time.
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
         let place = seq.wrapping_sub(self.first) as usize;
         match self.slots.get(place)?.state {
@@ -187,7 +190,7 @@ impl Pipeline {
         }
     }
 
-    /// Puts an answer into its slot; false when there is no such request, or not any more.
+    /// Stores an outcome in the slot of request `seq`. Returns false if no such request is waiting.
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) -> bool {
         let place = seq.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(place) else {
@@ -209,7 +212,7 @@ impl Pipeline {
         true
     }
 
-    /// The same for an answer that is only a part of what the client gets.
+    /// Like [`Pipeline::fill`], for an outcome that is only a part of a backup, watch or multi-get response.
     fn fill_part(&mut self, place: usize, outcome: Outcome) -> bool {
         match (&mut self.slots[place].state, outcome) {
             (State::Backup(answer), Outcome::Backup(report)) => answer.report = Some(report),
@@ -242,13 +245,13 @@ impl Pipeline {
         Some(slot)
     }
 
-    /// Whether the last request is a held one.
+    /// Returns true if the last request is held and has not started.
     pub(crate) fn is_held(&self) -> bool {
         matches!(self.slots.back(), Some(slot) if matches!(slot.state, State::Held(_)))
     }
 
-    /// Takes the held request out once nothing holds it up; it gets the same number again when pushed. `waits`: whether
-    /// it waits for something else than requests in front of it.
+    /// Removes and returns the held request if it can start now. It gets the same sequence number when it is pushed
+    /// again. `waits` returns true if the request must wait for something other than earlier requests.
     pub(crate) fn take_startable(
         &mut self,
         waits: impl FnOnce(&Op<'_>) -> bool,
@@ -263,14 +266,14 @@ impl Pipeline {
         }
     }
 
-    /// Makes the last answer say `Connection: close`, if it is not encoded yet.
+    /// Makes the last response carry `Connection: close`, unless it is already encoded.
     pub(crate) fn mark_last(&mut self) {
         if let Some(slot) = self.slots.back_mut() {
             slot.form.frame.keep_alive = false;
         }
     }
 
-    /// The tickets of scans that must be ended when the connection closes.
+    /// Returns the tickets of the scans that must be ended when the connection closes.
     pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
         self.slots.iter().filter_map(|slot| match &slot.state {
             State::Scan(scan) => Some(scan.ticket),
@@ -278,7 +281,7 @@ impl Pipeline {
         })
     }
 
-    /// The id of its stream of changes; there is one at most.
+    /// Returns the id of the connection's watch. There is at most one.
     pub(crate) fn watch(&self) -> Option<u64> {
         self.slots.iter().find_map(|slot| match &slot.state {
             State::Watch(answer) => Some(answer.id),
@@ -286,7 +289,8 @@ impl Pipeline {
         })
     }
 
-    /// Gets memory for the next burst: a connection borrows a queue while it works and gives it back when idle.
+    /// Takes an allocated queue from `spares` if this pipeline has none. A connection holds a queue only while it has
+    /// requests.
     pub(crate) fn borrow_from(&mut self, spares: &mut Vec<VecDeque<Slot>>) {
         if self.slots.capacity() == 0
             && let Some(spare) = spares.pop()
@@ -295,7 +299,7 @@ impl Pipeline {
         }
     }
 
-    /// Gives the memory of an empty queue back.
+    /// Returns the allocation of an empty queue to `spares`.
     pub(crate) fn return_to(&mut self, spares: &mut Vec<VecDeque<Slot>>) {
         const SPARES_MAX: usize = 64;
         if self.slots.is_empty() && self.slots.capacity() > 0 {

@@ -1,4 +1,4 @@
-//! Pure. Every error answer: the one mapping from what went wrong to status, code and text.
+//! Pure. The errors of the client API, and the single mapping from each error to its status, code and message.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ const FULL: &str =
 
 const LIMIT: &str = "limit must be a whole number above 0";
 
-const AFTER: &str = "X-KV-After must be a version as X-KV-Version spells it";
+const AFTER: &str = "X-KV-After must be a version in the form of X-KV-Version";
 
 const UNMATCHED: &str = "the key has no value of the version that If-Match names";
 
@@ -36,38 +36,39 @@ const ENCODED: &str = "compressed bodies are not supported, because the value wo
 
 const CONDITIONAL: &str = "writes under If-Unmodified-Since or of a part (Content-Range) are not supported; nothing was done";
 
-/// Why a request gets an error answer.
+/// The reason for an error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
     UnknownPath,
     Method {
         allow: &'static str,
     },
-    /// Says where the key should have been.
+    /// The key is missing. The text says where it was expected.
     MissingKey(&'static str),
     KeyTooLong {
         bytes: usize,
     },
-    /// A write under a condition that is not supported.
+    /// A write has a condition that is not supported.
     Conditional,
-    /// One under a condition that is malformed; the text says what is allowed.
+    /// A write has a malformed condition. The text says what is allowed.
     BadCondition(&'static str),
-    /// A read under a condition that the value does not meet.
+    /// The value does not meet the `If-Match` condition of a read.
     Unmatched,
-    /// A body that is compressed, or encoded in another way.
+    /// The body is compressed or has another content encoding.
     Encoded,
     BadLimit,
-    /// These two say what is allowed.
+    /// The value of `format` is invalid. The text says what is allowed.
     BadFormat(&'static str),
+    /// The value of another parameter is invalid. The text says what is allowed.
     BadParameter(&'static str),
-    /// A read of several keys is beyond one of its limits.
+    /// A multi-get exceeds its limit of keys or bytes.
     TooManyKeys,
     TooManyWatches,
     Backup(Trouble),
     Change(Declined),
-    /// A consistency that cannot be met anywhere.
+    /// The consistency level is malformed.
     BadLevel,
-    /// An unknown parameter, refused rather than ignored: it is usually a known one, misspelt.
+    /// An unknown parameter. It is refused rather than ignored, because it is usually a misspelling of a known one.
     Parameter {
         name: String,
         known: &'static [&'static str],
@@ -75,13 +76,15 @@ pub(crate) enum Refusal {
     /// A parameter that is given more than once.
     Repeated(&'static str),
     BadAfter,
-    /// A member that dials and may not come in.
+    /// The upgrade request of a connecting peer is rejected.
     Peer(TurnedAway),
+    /// The coordinator has refused to start the request.
     Denied(Denied),
+    /// The path or the query has invalid percent-encoding.
     Percent,
     /// The request could not be read to its end.
     Unread(Reject),
-    /// The body is longer than there can ever be memory for.
+    /// The body is longer than the node's memory limit can ever allow.
     BodyBeyondMemory {
         bytes_max: usize,
     },
@@ -94,7 +97,7 @@ pub(crate) enum Refusal {
     Unencrypted,
     Token(BadToken),
     Store(Failure),
-    /// Some shards took their part of a batch, others did not.
+    /// Only some items of a batch were written.
     Partly(Partly),
 }
 
@@ -134,16 +137,17 @@ impl From<Failure> for Refusal {
     }
 }
 
-/// What an error answer says.
+/// The content of an error response.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Problem<'a> {
     pub status: Status,
-    /// For programs: the `error` of the JSON form.
+    /// The error code for programs, which is the field `error` of the JSON form.
     pub code: &'static str,
-    /// For people; of the request it shows at most the name of a parameter.
+    /// The message for people. It echoes at most the name of a parameter from the request.
     pub text: Cow<'a, str>,
 }
 
+/// Returns the status, code and message for a failed read or write.
 fn words_of(failure: Failure) -> (Status, &'static str, Cow<'static, str>) {
     match failure {
         Failure::NotApplied { alive, needed } => (
@@ -206,6 +210,7 @@ fn words_of_left(left: Left) -> Cow<'static, str> {
     }
 }
 
+/// Returns the status, code and message for a failure whose message has no variable part.
 fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
     let unavailable = Status::ServiceUnavailable;
     match failure {
@@ -222,12 +227,12 @@ fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
         Failure::Contended | Failure::Outbid(_) => (
             unavailable,
             "contended",
-            "too many write this key at once; nothing was done, try again",
+            "too many concurrent writes to this key; nothing was done, try again",
         ),
         Failure::Undecided => (
             unavailable,
             "unknown",
-            "outcome: unknown; the replicas were disturbed while they agreed on this write; it may or may not be in effect",
+            "outcome: unknown; a failure or a concurrent write interrupted consensus on this write; it may or may not be in effect",
         ),
         Failure::Busy => (
             unavailable,
@@ -249,7 +254,8 @@ fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
             "unreadable",
             "stored data cannot be read; see the node's log",
         ),
-        // All but the first count something or name a file, and `words_of` has put that into their text.
+        // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `words_of` handles
+        // them.
         Failure::Lost
         | Failure::Full(_)
         | Failure::Damaged(_)
@@ -259,12 +265,12 @@ fn fixed_words(failure: Failure) -> (Status, &'static str, &'static str) {
         | Failure::TimedOut { .. } => (
             unavailable,
             "unavailable",
-            "a replica was lost on the way; try again",
+            "a replica was lost during the request; try again",
         ),
     }
 }
 
-/// What the client is told about the fate of its write.
+/// Returns the `outcome` of a failed write: `unknown` if it may have been applied, and otherwise `not_applied`.
 fn outcome_of(failure: Failure) -> &'static str {
     match failure {
         Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided => "unknown",
@@ -272,9 +278,11 @@ fn outcome_of(failure: Failure) -> &'static str {
     }
 }
 
-const LEVELS: &str = "consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of copies";
+const LEVELS: &str = "consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of \
+    replicas";
 
-/// `failure`: that of the first item that failed.
+/// Returns the status, code and message for a partly written batch. They are based on the failure of the first item
+/// that failed.
 fn words_of_part(partly: &Partly) -> (Status, &'static str, Cow<'static, str>) {
     let (failed, items, failure) = (partly.failed.len(), partly.items, partly.failure);
     let (status, code, text) = words_of(failure);
@@ -321,7 +329,7 @@ fn words_of_change(declined: &Declined) -> (Status, &'static str, Cow<'_, str>) 
         Declined::Unknown => (
             Status::ServiceUnavailable,
             "unknown",
-            "not known yet: look again with kvstore cluster".into(),
+            "the outcome is not known yet: check it with kvstore cluster".into(),
         ),
     }
 }
@@ -329,7 +337,7 @@ fn words_of_change(declined: &Declined) -> (Status, &'static str, Cow<'_, str>) 
 fn words_of_backup(trouble: &Trouble) -> (Status, &'static str, Cow<'_, str>) {
     let text = match trouble {
         Trouble::Exists => "a backup of this name exists; remove it, or take another name".into(),
-        Trouble::Absent => "there is no whole backup of this name".into(),
+        Trouble::Absent => "there is no complete backup of this name".into(),
         Trouble::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
         Trouble::InUse => "a node has been started on this backup, so it is left alone".into(),
         Trouble::Busy => "a backup is being made or removed; try again after that".into(),
@@ -353,7 +361,7 @@ fn beyond_memory(bytes_max: usize) -> Cow<'static, str> {
 }
 
 impl Refusal {
-    /// The one mapping from errors to answers.
+    /// Returns the status, code and message of this error.
     pub(crate) fn problem(&self) -> Problem<'_> {
         let bad = Status::BadRequest;
         let (status, code, text): (_, _, Cow<'_, str>) = match self {
@@ -395,7 +403,7 @@ impl Refusal {
                 "bad_body",
                 beyond_memory(*bytes_max),
             ),
-            // Whoever gets the code has sent a good head.
+            // The code appears only in the JSON form, which requires a valid head, so the error concerns the body.
             Refusal::Unread(reject) => (reject.status, "bad_body", reject.text.into()),
             Refusal::Body(bad) => (bad.status, "bad_body", bad.text.as_str().into()),
             Refusal::Unencrypted => (Status::BadRequest, "tls_required", USE_TLS.into()),
@@ -424,7 +432,7 @@ impl Refusal {
         Problem { status, code, text }
     }
 
-    /// The `WWW-Authenticate` field.
+    /// Returns the value of the `WWW-Authenticate` field, if the response has one.
     pub(crate) fn challenge(&self) -> Option<&'static str> {
         match self {
             Refusal::Token(bad) => bad.challenge(),
@@ -432,7 +440,7 @@ impl Refusal {
         }
     }
 
-    /// The version of which a condition is false, if the key has one.
+    /// Returns the key's current version after a false condition, if the key has a version.
     pub(crate) fn version_in_force(&self) -> Option<Version> {
         match self {
             Refusal::Store(Failure::Unmet(version)) if *version > Version::ZERO => Some(*version),
@@ -440,7 +448,7 @@ impl Refusal {
         }
     }
 
-    /// The `Allow` field of a 405.
+    /// Returns the value of the `Allow` field of a 405 response.
     pub(crate) fn allow(&self) -> Option<&'static str> {
         match self {
             Refusal::Method { allow } => Some(allow),
@@ -448,8 +456,8 @@ impl Refusal {
         }
     }
 
-    /// What has become of the write: `not_applied` or `unknown`. A read that fails in the store says `not_applied` too.
-    /// `None`: the status tells enough.
+    /// Returns the outcome of the write: `not_applied` or `unknown`. A read that fails in the store has `not_applied`
+    /// too. `None` means that the status is sufficient.
     pub(crate) fn outcome(&self) -> Option<&'static str> {
         match self {
             Refusal::Store(failure) | Refusal::Partly(Partly { failure, .. }) => {
@@ -470,7 +478,7 @@ impl Refusal {
         }
     }
 
-    /// Whether the client should try again soon (`Retry-After`).
+    /// Returns true if the client should retry soon, in which case the response has `Retry-After`.
     pub(crate) fn is_overload(&self) -> bool {
         matches!(
             self,

@@ -1,11 +1,11 @@
-//! The answering half of a connection: its pipeline, the output the socket has not taken yet, and how it closes.
+//! The sending half of a connection: its pipeline, its unsent output, and the steps by which it closes.
 //!
 //! ```text
-//!  Open ──(Connection: close, bad framing, node stops)──▶ Closing ──(all answers sent)──▶ Lingering ──▶ closed
+//!  Open ──(Connection: close, bad framing, node stops)──▶ Closing ──(all output sent)──▶ Lingering ──▶ closed
 //! ```
 //!
-//! Lingering (RFC 9112 9.6): FIN is sent and input is read and dropped for a while. Closing at once with unread
-//! input would send a reset, and that may destroy the last answer before the client has read it.
+//! In a lingering close (RFC 9112 9.6), the server sends FIN and then reads and discards input for a while. Closing at
+//! once with unread input would send a reset, which can destroy the last response before the client has read it.
 
 use super::api::Op;
 use super::context::{Context, Fate};
@@ -22,58 +22,60 @@ use crate::node::outgoing::Outgoing;
 use crate::node::router::outcome::Outcome;
 use crate::rt::net::Token;
 
-/// The least a waiting read counts as; otherwise, after a small value, a burst of reads of large ones would be let
-/// through.
+/// The minimum assumed response size of a waiting read. Without it, one small value would let a burst of reads of large
+/// values through.
 const READ_BYTES_MIN: usize = 8 << 10;
 
-/// What a connection waits for; each stage but `Working` has a deadline.
+/// What a connection is waiting for. Every stage except `Working` has a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The next request.
+    /// Waiting for the next request.
     Idle,
-    /// The rest of a TLS handshake.
+    /// Waiting for the rest of a TLS handshake.
     Handshake,
-    /// The rest of a head.
+    /// Waiting for the rest of a request head.
     Head,
-    /// The rest of a body.
+    /// Waiting for the rest of a request body.
     Body,
-    /// The store.
+    /// Waiting for the server to execute a request or to grant memory.
     Working,
-    /// The client to read its answers.
+    /// Waiting for the client to read its responses.
     Output,
-    /// The client to close.
+    /// Waiting for the client to close the connection.
     Linger,
 }
 
+/// How far a connection has got in closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Life {
     Open,
-    /// No further request is read; outstanding answers are still sent.
+    /// No further requests are read, but pending responses are still sent.
     Closing,
-    /// FIN has been sent; this many more bytes of input are read and dropped.
+    /// FIN has been sent. Up to `left` more bytes of input are read and discarded.
     Lingering {
         left: usize,
     },
 }
 
+/// Starts the requests of one connection, and sends their responses in order.
 pub(crate) struct Responder {
     pub token: Token,
     pub pipeline: Pipeline,
-    /// Answer bytes the socket did not take.
+    /// The response bytes that the socket has not accepted yet.
     output: Outgoing,
-    /// Whether bytes have left since the stage was last noted.
+    /// True if bytes have been sent since the connection's stage was last updated.
     pub sent_some: bool,
     life: Life,
-    /// The client has closed its sending side.
+    /// True if the client has closed its sending side.
     pub eof: bool,
-    /// A client waits for `100 Continue`, but answers in front of it come first.
+    /// True if the client waits for `100 Continue`, which must follow all earlier responses.
     pub owes_continue: bool,
-    /// Answers are ready for which there was no room. The socket may have taken all output so far at once, which leaves
-    /// nothing unsent to wake us, so writability must be asked for even then.
+    /// True if responses are ready that did not fit into the output limit. The connection must then wait for
+    /// writability even if the socket has accepted all output so far, because nothing else would wake it.
     has_more: bool,
-    /// The assumed length of the answer to a waiting read: that of the last value that had to be waited for.
+    /// The assumed response size of a waiting read, which is the size of the last value that had to be waited for.
     read_guess: usize,
-    /// (readable, writable) as last set on the socket.
+    /// The (readable, writable) interest that was last registered for the socket.
     interest: (bool, bool),
 }
 
@@ -97,12 +99,12 @@ impl Responder {
         self.life == Life::Open
     }
 
-    /// Whether nothing is owed to the client.
+    /// Returns true if there are no requests in progress and no unsent output.
     pub(crate) fn is_quiet(&self) -> bool {
         self.pipeline.is_empty() && self.output.is_empty()
     }
 
-    /// Once the last answer has been sent: how much input has been dropped since.
+    /// Returns the number of input bytes discarded so far, if the connection is in its lingering close.
     pub(crate) fn dropped_bytes(&self) -> Option<usize> {
         match self.life {
             Life::Lingering { left } => Some(LINGER_BYTES_MAX - left),
@@ -110,7 +112,7 @@ impl Responder {
         }
     }
 
-    /// Whether no further request may be started now.
+    /// Returns true if no further request may be started now.
     pub(crate) fn is_blocked(&self, context: &Context<'_>) -> bool {
         !self.is_open()
             || self.pipeline.is_held()
@@ -119,12 +121,12 @@ impl Responder {
             || self.pipeline.reads() * self.read_guess >= OUTPUT_BYTES_HIGH
     }
 
-    /// Bytes of answers that have not left.
+    /// Returns the bytes of responses that have not been sent.
     pub(crate) fn held_bytes(&self) -> usize {
         self.output.len() + self.pipeline.parked_bytes()
     }
 
-    /// The outcome of request `seq` is known.
+    /// Records the outcome of request `seq`.
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
         if let Outcome::Found(found) = &outcome {
             let value = found.as_ref().and_then(|entry| entry.as_entry().value());
@@ -133,6 +135,7 @@ impl Responder {
         self.pipeline.fill(seq, outcome);
     }
 
+    /// Returns the connection's stage if the sending half determines it, and `None` if the parser does.
     pub(crate) fn stage(&self) -> Option<Stage> {
         match self.life {
             Life::Lingering { .. } => Some(Stage::Linger),
@@ -142,10 +145,10 @@ impl Responder {
         }
     }
 
-    /// Takes a request that has just come.
+    /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut form: Form, op: Op<'_>) {
         if form.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
-            // To HTTP/1.0, the end of a long scan can be shown only by closing the connection.
+            // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
             form.frame.keep_alive = false;
         }
         if !form.frame.keep_alive {
@@ -159,6 +162,7 @@ impl Responder {
         self.perform(context, form, op);
     }
 
+    /// Responds to a request with an error.
     pub(crate) fn refuse(&mut self, context: &mut Context<'_>, form: Form, refusal: &Refusal) {
         if !form.frame.keep_alive {
             self.life = Life::Closing;
@@ -167,8 +171,8 @@ impl Responder {
         self.put(context, form, |out| encoder.refused(out, form, refusal));
     }
 
-    /// Sends the last answer: what follows on the connection cannot be trusted. `cors`: the fields for the page that has
-    /// asked, if that much could be read.
+    /// Responds with an error to a request that could not be read, and closes the connection, because further input
+    /// cannot be parsed reliably. `cors` holds the CORS response fields, if the request's origin could be read.
     pub(crate) fn reject(
         &mut self,
         context: &mut Context<'_>,
@@ -191,7 +195,8 @@ impl Responder {
         self.owes_continue = false;
     }
 
-    /// Writes an answer that is known at once: to the out buffer, or into a slot behind those that still wait.
+    /// Appends a response that is known immediately. It goes to the out buffer, or into a slot if earlier requests are
+    /// still in progress.
     pub(super) fn put(
         &mut self,
         context: &mut Context<'_>,
@@ -208,7 +213,7 @@ impl Responder {
         }
     }
 
-    /// Stops reading requests; the last answer says so.
+    /// Stops reading requests, and makes the last response carry `Connection: close`.
     pub(crate) fn close_after_answers(&mut self) {
         if self.is_open() {
             self.life = Life::Closing;
@@ -217,7 +222,7 @@ impl Responder {
         }
     }
 
-    /// Moves the answers whose turn has come to the out buffer.
+    /// Encodes the finished responses at the front of the pipeline into the out buffer.
     pub(crate) fn drain(&mut self, context: &mut Context<'_>) -> Fate {
         self.has_more = false;
         while let Some(slot) = self.pipeline.front() {
@@ -274,8 +279,8 @@ impl Responder {
         Fate::Keep
     }
 
-    /// Sends what there is, tells the socket what to wait for, and closes when all is done. `has_room`: there is memory
-    /// for what the client sends.
+    /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_room`
+    /// is true if there is memory for further input.
     pub(crate) fn flush(
         &mut self,
         context: &mut Context<'_>,
@@ -310,11 +315,12 @@ impl Responder {
         }
         let readable = match self.life {
             Life::Open => !self.eof && has_room && !self.is_blocked(context),
-            // Only reading tells that a watcher has left.
+            // Only a read reveals that a watching client has disconnected.
             Life::Closing => !self.eof && self.pipeline.watch().is_some(),
             Life::Lingering { .. } => true,
         };
-        // Likewise for requests that waited for room: there is some now, and nothing unsent that would wake us.
+        // Stalled requests that can now be parsed need a writability event too, because there may be no unsent output
+        // to cause one.
         let has_more = self.has_more || (stalled && !self.is_blocked(context));
         let interest = (readable, has_more || !self.output.is_empty());
         if interest != self.interest {
@@ -327,20 +333,20 @@ impl Responder {
         Fate::Keep
     }
 
-    /// Sends unsent output, now that the socket takes bytes again.
+    /// Sends the unsent output after the socket has become writable.
     pub(crate) fn send_rest(&mut self, context: &mut Context<'_>) -> Fate {
         match self.output.send(context.net, self.token) {
             Ok(sent_some) => self.sent_some |= sent_some,
             Err(_) => return Fate::Close,
         }
         if self.output.is_empty() {
-            // Frees its memory: most clients never leave anything unsent again.
+            // The buffer is freed, because most clients never have unsent output again.
             self.output = Outgoing::default();
         }
         Fate::Keep
     }
 
-    /// Reads input and drops it unseen.
+    /// Reads and discards input after the connection has stopped accepting requests.
     pub(crate) fn discard(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> Fate {
         let read = match context.net.read(self.token, input) {
             Ok(read) => read,

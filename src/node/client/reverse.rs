@@ -1,14 +1,15 @@
-//! Pure. A scan from the last key down, made of short scans upwards (probes).
+//! Pure. A reverse scan, which is built from short forward scans called probes.
 //!
 //! ```text
 //!  from ─────────────────────────────────────────── to
-//!  ├─page─┤ ..                                          more than a page: probe higher up
-//!                                ├────── nothing ────┤  all of it is known: `to` comes down
-//!                      ├─ rows ─┤                       the same, and they leave, last first
+//!  ├─page─┤ ..                                          more than a page: the next probe starts higher
+//!                                ├────── nothing ────┤  the range is read completely, so `to` is lowered
+//!                      ├─ rows ─┤                       likewise, and the rows are output in reverse
 //! ```
 //!
-//! Tables, the merge and the messages between members know one direction only. A search over the keys needs nothing
-//! else of them: it works with members of any version, and takes some dozens of probes however long the range is.
+//! Tables, the merge and the messages between nodes support only forward scans. Searching the key space for the end of
+//! the range needs nothing more, so it works with members of any version. It takes a few dozen probes, however long the
+//! range is.
 
 use super::rows::Shown;
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_ROWS};
@@ -16,40 +17,43 @@ use crate::base::record::Row;
 use crate::node::router::streams::RowWriter;
 use crate::store::format::record::{self, Ops};
 
-/// Rows of a probe, however few are wanted: with fewer the search takes more steps.
+/// The minimum row limit of a probe, even if the client wants fewer rows. Smaller probes would make the search take
+/// more steps.
 const PROBE_ROWS_MIN: u64 = 32;
 
-/// How a probe writes its rows: so that they can be read again.
+/// The row writer of a probe. It uses the WAL's record encoding, so that the rows can be decoded again.
 pub(super) const PROBE: RowWriter = RowWriter {
     row: |out, row, _| record::encode(&[row], out),
     end: |_, _, _| {},
     growth: 2,
 };
 
-/// One answer in the making.
+/// The state of one reverse scan, with the response body so far.
 pub(super) struct Reverse {
-    /// The range of the next probe. All above it is in the answer.
+    /// The lower bound of the next probe.
     from: Vec<u8>,
+    /// The upper bound of the next probe. All rows above it are already in the response.
     to: Vec<u8>,
-    /// So is `to` itself.
+    /// True if the row at `to` itself has already been handled.
     is_to_done: bool,
-    /// The probes below `from` that found more than a page, lowest first.
+    /// The earlier probes below `from` that found more than a page, lowest first. Their ranges must still be read.
     crowded: Vec<Crowded>,
-    /// The number of probes in a row that found nothing.
+    /// The number of consecutive probes that found nothing.
     misses: u32,
     shown: Shown,
     rows: u64,
     rows_max: u64,
     pub body: Vec<u8>,
-    /// The first key that the answer had no room for.
+    /// The first key that did not fit into the response, at which the next page begins.
     pub next: Option<Vec<u8>>,
 }
 
+/// A probe whose range had more rows than fit into one page.
 struct Crowded {
     from: Vec<u8>,
-    /// The last key of its page.
+    /// The last key of the probe's page.
     last: Vec<u8>,
-    /// The number of bytes with which all keys of the page begin alike.
+    /// The length of the common prefix of all keys of the page.
     alike: usize,
 }
 
@@ -57,7 +61,7 @@ impl Reverse {
     pub(super) fn new([from, to]: [Option<&[u8]>; 2], rows_max: u64, shown: Shown) -> Reverse {
         Reverse {
             from: from.unwrap_or_default().to_vec(),
-            // Above every key: keys are UTF-8, in which this byte never occurs.
+            // This bound is above every key, because keys are UTF-8, in which the byte 0xff never occurs.
             to: to.unwrap_or(b"\xff").to_vec(),
             is_to_done: false,
             crowded: Vec::new(),
@@ -70,15 +74,16 @@ impl Reverse {
         }
     }
 
-    /// The next probe: its ends, both included, and its limit.
+    /// Returns the inclusive bounds and the row limit of the next probe.
     pub(super) fn probe(&self) -> ([&[u8]; 2], u64) {
         let rows_max = self.rows_max.clamp(PROBE_ROWS_MIN, SCAN_PAGE_ROWS as u64);
         ([&self.from, &self.to], rows_max)
     }
 
-    /// Takes in the rows of that probe; `after`: more may follow this key. Returns whether the answer is complete.
+    /// Processes the rows of the current probe. `after` is set if more rows may follow that key. Returns true if the
+    /// response is complete.
     pub(super) fn take(&mut self, rows: &[u8], after: Option<&[u8]>) -> bool {
-        let mut rows = Ops::new(rows).map(|row| row.expect("PROBE has written them"));
+        let mut rows = Ops::new(rows).map(|row| row.expect("the rows were encoded by PROBE"));
         if let Some(last) = after.filter(|last| !self.ends_with(last)) {
             self.crowded.push(Crowded {
                 from: std::mem::take(&mut self.from),
@@ -107,6 +112,7 @@ impl Reverse {
         false
     }
 
+    /// Appends `rows` to the body in reverse order, until the row limit or the size limit is reached.
     fn put(&mut self, rows: &[Row<'_>]) {
         for row in rows.iter().rev() {
             if self.rows == self.rows_max || self.body.len() >= SCAN_BUFFER_BYTES {
@@ -118,13 +124,14 @@ impl Reverse {
         }
     }
 
-    /// Whether no key above this one is still to be read.
+    /// Returns true if no key above `key` remains to be read.
     fn ends_with(&self, key: &[u8]) -> bool {
         *key >= *self.to || self.is_to_done && self.to.strip_suffix(b"\0") == Some(key)
     }
 
-    /// Where to probe above a page: halfway to `to` in the first byte that leaves a choice. After misses, ever nearer to
-    /// the page, because keys tend to begin alike; at last right behind it.
+    /// Returns the lower bound for a probe above `page`: halfway to `to`, in the first byte that leaves a choice. After
+    /// empty probes it moves closer to the page, because keys tend to share prefixes, and finally it is the key
+    /// directly after the page.
     fn between(&self, page: &Crowded) -> Vec<u8> {
         let last = &page.last[..];
         let differs = alike(last, &self.to);
@@ -138,7 +145,7 @@ impl Reverse {
         });
         let chosen = match self.misses {
             0 => choices.next().map(|(at, byte, end)| {
-                // Where a digit is, others are likely.
+                // If this byte is a digit, other keys probably have a digit in this position too.
                 let likely = if byte.is_ascii_digit() { b'9' + 2 } else { end };
                 (at, byte.midpoint(end.min(likely)))
             }),
@@ -152,6 +159,7 @@ impl Reverse {
     }
 }
 
+/// Returns the length of the common prefix of two keys.
 fn alike(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
@@ -167,8 +175,8 @@ mod tests {
         &keys[..keys.partition_point(|key| key.as_bytes() <= to)]
     }
 
-    /// Compares one answer with the sorted keys, and returns the number of its probes. `page_max`: long values end a
-    /// probe after so many rows.
+    /// Runs one reverse scan, checks its result against the sorted `keys`, and returns the number of probes. `page_max`
+    /// simulates long values, which end a probe after that many rows.
     fn probes(keys: &[String], ends: [&[u8]; 2], limit: usize, page_max: usize) -> usize {
         let mut reverse = Reverse::new(ends.map(Some), limit as u64, Shown::Keys);
         let entry = Entry {

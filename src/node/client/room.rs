@@ -1,12 +1,12 @@
-//! The room that a large request takes before its body is read.
+//! The memory that a large request reserves before its body is read.
 //!
 //! ```text
-//!  head of a large request ─▶ Asked ─┬─ its turn ──▶ Taken: the socket is read ─▶ carried out ─▶ answered: given back
-//!                                    └─ too late ──▶ Refused: 503
+//!  head of a large request ─▶ queued ─┬─ granted ───▶ body is read ─▶ executed ─▶ answered: memory is released
+//!                                     └─ timed out ─▶ refused with 503
 //! ```
 //!
-//! Until it has room, its socket is not read, so the client's bytes wait where they are. A connection has room for one
-//! large request at a time: the next one is read when the one before has been answered.
+//! The socket is not read until the memory is granted, so the body stays in the kernel and the client. A connection has
+//! a reservation for one large request at a time, and reads the next one only after the previous one has been answered.
 
 use super::conn::Conn;
 use super::context::Context;
@@ -15,29 +15,31 @@ use crate::base::planted::{self, Bug};
 use crate::http::status::{Reject, Status};
 use crate::rt::room::Grant;
 
-/// What a connection has for large requests.
+/// The state of a connection's memory reservation for a large request.
 #[derive(Default)]
 pub(super) enum Room {
     #[default]
     None,
+    /// The connection is queued for memory.
     Asked,
+    /// The wait for memory has timed out.
     Refused,
     Taken {
         grant: Grant,
-        /// The body is still arriving; otherwise its request is being carried out.
+        /// True while the body is arriving, and false once its request is being executed.
         arriving: bool,
     },
 }
 
 impl Room {
-    /// A whole request has come: what follows is another one.
+    /// Records that the request has arrived completely, so that further input belongs to the next request.
     pub(super) fn carry_out(&mut self) {
         if let Room::Taken { arriving, .. } = self {
             *arriving = false;
         }
     }
 
-    /// Bytes that were taken.
+    /// Returns the number of reserved bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Room::Taken { grant, .. } => grant.bytes() as usize,
@@ -47,7 +49,7 @@ impl Room {
 }
 
 impl Conn {
-    /// Its turn has come, or not in time.
+    /// Records the result of waiting for memory: the grant, or `None` if the wait has timed out.
     pub(crate) fn admit(&mut self, grant: Option<Grant>) {
         self.room = match grant {
             Some(grant) => Room::Taken {
@@ -58,7 +60,7 @@ impl Conn {
         };
     }
 
-    /// Takes or gives back room, depending on the body that is arriving. Returns whether the socket may be read.
+    /// Reserves, extends or releases memory to match the body that is arriving. Returns true if the socket may be read.
     pub(super) fn find_room(&mut self, context: &mut Context<'_>) -> bool {
         let arriving = self.parser.arriving_bytes();
         if arriving <= HELD_BYTES_FREE && matches!(self.room, Room::None) {
@@ -67,6 +69,7 @@ impl Conn {
         self.settle_room(context, arriving)
     }
 
+    /// The slow path of [`Conn::find_room`], for a body of `bytes` bytes.
     fn settle_room(&mut self, context: &mut Context<'_>, bytes: usize) -> bool {
         let is_large = bytes > HELD_BYTES_FREE;
         let cost = (bytes.next_multiple_of(HELD_BYTES_FREE) * BODY_COPIES) as u64;
@@ -75,7 +78,7 @@ impl Conn {
                 grant,
                 arriving: true,
             } if bytes > 0 => {
-                // The length of a chunked body shows only as it comes.
+                // The length of a chunked body is known only as it arrives.
                 let more = cost.saturating_sub(grant.bytes());
                 if more == 0 || grant.extend(more) {
                     return true;
@@ -112,7 +115,7 @@ impl Conn {
         !matches!(self.room, Room::Asked)
     }
 
-    /// Refuses the request that is arriving.
+    /// Refuses the arriving request with 503 for lack of memory.
     pub(super) fn refuse_for_room(&mut self, context: &mut Context<'_>) {
         let text = "too many large requests at once; nothing was done, try again";
         let reject = Reject::new(Status::ServiceUnavailable, text);

@@ -1,22 +1,25 @@
-//! Pure. The route table: paths, methods, parameters, and who may ask. `api` decodes requests by it, and `openapi`
-//! describes it.
+//! Pure. The route table: paths, methods, query parameters and required rights. Request decoding and the OpenAPI
+//! description are both derived from it.
 
 use super::tokens::Right;
 use crate::http::request::Method;
 use crate::wire::hello;
 
-/// Below this path, the rest of the path is a key, and the body its value.
+/// The path prefix of the raw-bytes API, in which the rest of the path is the key and the body is the value.
 pub(super) const BYTES_PATH: &[u8] = b"/kv/";
 
+/// One entry of the route table.
 pub(super) struct Route {
-    /// A path that ends with a slash covers everything below it, but for `/` itself.
+    /// The path. One that ends with a slash matches everything below it, except for `/` itself.
     pub path: &'static [u8],
     pub target: Target,
+    /// The allowed methods, as the value of an `Allow` field.
     pub allow: &'static str,
-    /// The right a client's token must give, where tokens are set; `None`: no token is needed.
+    /// The right that the client's token must grant, if tokens are configured. `None` means that no token is needed.
     needs: Option<Right>,
 }
 
+/// The endpoint that a route leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Put,
@@ -42,7 +45,7 @@ const READS: &str = "GET, HEAD, OPTIONS";
 const READER: Option<Right> = Some(Right::Read);
 const WRITER: Option<Right> = Some(Right::Write);
 
-/// Ordered by how often they are asked for.
+/// All routes, the most frequently used first.
 #[rustfmt::skip]
 pub(super) const ROUTES: &[Route] = &[
     route(b"/get", Target::Get, READS, READER),
@@ -50,7 +53,7 @@ pub(super) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Here, at /cluster and at /backup writes need more, see the function `needs`.
+    // Writes to this route, `/cluster` and `/backup` need a higher right; see the function `needs`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/mget", Target::Several, READS, READER),
     route(b"/watch", Target::Watch, READS, READER),
@@ -59,19 +62,19 @@ pub(super) const ROUTES: &[Route] = &[
     // Monitors and load balancers have no token.
     route(b"/health", Target::Health, READS, None),
     route(b"/ready", Target::Ready, READS, None),
-    // Members prove themselves in the handshake that begins there.
+    // Peers authenticate in the handshake that begins with this request.
     route(hello::PATH.as_bytes(), Target::Peer, "GET", None),
-    // Balancers ask for it unless they are told another path. Who has no token sees the state alone.
+    // Load balancers probe `/` by default. A client without a token sees only the node's state.
     route(b"/", Target::Front, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     route(b"/openapi.json", Target::Description, READS, READER),
-    // A browser has no token until the page has asked for one.
+    // A browser has no token until the status page has prompted for one.
     route(b"/ui", Target::Page, READS, None),
     route(b"/ui/", Target::Page, READS, None),
     route(b"/favicon.ico", Target::Page, READS, None),
 ];
 
-// The parameters of the query; `Route::parameters` says where each list holds.
+// The query parameters of each endpoint. `Route::parameters` maps routes and methods to these lists.
 pub(super) const OF_GET: [&str; 3] = ["key", "consistency", "r"];
 pub(super) const OF_READ: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const OF_PUT: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
@@ -95,10 +98,10 @@ pub(super) const OF_SCAN: [&str; 11] = [
 pub(super) const OF_WATCH: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const OF_BACKUP: [&str; 1] = ["name"];
 
-/// Every method that some route allows: the answer to `OPTIONS *`.
+/// Every method that some route allows, for the response to `OPTIONS *`.
 pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
 
-/// For people who ask for `/` or for an unknown path.
+/// The list of endpoints that is shown for `/` and for an unknown path.
 pub(super) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
   GET  /get?key=k
   GET  /mget?key=a&key=b
@@ -135,7 +138,7 @@ impl Route {
         self.path == path || covers && path.starts_with(self.path)
     }
 
-    /// The parameters that a query may have.
+    /// Returns the query parameters that this route accepts for `method`.
     pub(super) fn parameters(&self, method: Method) -> &'static [&'static str] {
         match (self.target, method) {
             (Target::Get, _) => &OF_GET,
@@ -163,8 +166,8 @@ impl Route {
     }
 }
 
-/// The right a request needs. Unknown paths need one too, so that strangers cannot find out which paths exist.
-/// `OPTIONS` needs none: a browser sends it before it may send a token.
+/// Returns the right that a request needs. Unknown paths need one too, so that unauthenticated clients cannot find out
+/// which paths exist. `OPTIONS` needs none, because a browser sends its preflight request without a token.
 pub(super) fn needs(route: Option<&Route>, method: Method) -> Option<Right> {
     match (route.map(|route| route.target), method) {
         (_, Method::Options) => None,

@@ -1,4 +1,4 @@
-//! Pure. The forms in which an answer shows many rows.
+//! Pure. The formats of responses that contain many rows.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,22 +10,23 @@ use crate::base::version::Version;
 use crate::http::response::Kind;
 use crate::node::router::streams::RowWriter;
 
+/// The output format of a scan or a multi-get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     /// `{"a":"1","b":"2"}`
     Object,
     /// `["a","b"]`
     Keys,
-    /// `{"key":"a","value":"1","version":".."}` for each row, with `base64` for a value that is not text; and
-    /// `{"end":true,"rows":2}` unless a limit has cut them off.
+    /// NDJSON: `{"key":"a","value":"1","version":".."}` for each row, with `base64` for a value that is not text. The
+    /// last line is `{"end":true,"rows":2}`, unless a limit has truncated the result.
     Lines,
-    /// The same without values.
+    /// NDJSON like `Lines`, but without the values.
     KeyLines,
     /// `{"count":2}`
     Count,
 }
 
-/// `\u0000`
+/// The maximum factor by which JSON escaping expands a value: one byte can become `\u0000`.
 const GROWTH: usize = 6;
 
 impl Shown {
@@ -70,6 +71,7 @@ impl Shown {
     }
 }
 
+/// Appends a row as a member of a JSON object.
 fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     out.push(if first { b'{' } else { b',' });
     json::put_string(out, row.key);
@@ -82,11 +84,11 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     }
 }
 
-/// The version comes last: `kvstore scan` cuts it off.
+/// Appends a row as one NDJSON line. The version must be the last field, because `kvstore scan` cuts it off.
 pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     out.extend_from_slice(b"{\"key\":");
     json::put_line_string(out, row.key);
-    // Whether it has ended is judged by whoever has picked it.
+    // The code that selected the row has already checked its expiry.
     let (entry, ends_ms) = row.entry.shown(0);
     match entry.state {
         State::Live { value, text: true } if with_value => {
@@ -107,7 +109,7 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     out.extend_from_slice(b"\"}\n");
 }
 
-/// The line of a key that has lost its value. A tombstone that has been purged has no version.
+/// Appends the NDJSON line of a deleted or expired key. A purged tombstone has no version.
 pub(super) fn put_deletion(out: &mut Vec<u8>, row: Row<'_>) {
     out.extend_from_slice(b"{\"key\":");
     json::put_line_string(out, row.key);
@@ -120,6 +122,7 @@ pub(super) fn put_deletion(out: &mut Vec<u8>, row: Row<'_>) {
     out.extend_from_slice(b"}\n");
 }
 
+/// Appends the line that ends an NDJSON response, unless `cut` says that a limit has truncated it.
 pub(crate) fn put_last_line(out: &mut Vec<u8>, rows: u64, cut: bool) {
     if !cut {
         out.extend(format!("{{\"end\":true,\"rows\":{rows}}}\n").bytes());

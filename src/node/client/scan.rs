@@ -1,7 +1,7 @@
-//! The bytes of a scan: rows as JSON, one answer with `Content-Length` if they are few, otherwise chunks.
+//! The response of `/scan`. A small result is sent with a `Content-Length`, and a larger one is chunked.
 //!
-//! A failure before the first byte is a 5xx; after it the connection is cut without the last chunk, so that a partial
-//! answer never looks complete.
+//! A failure before the first byte gets a 5xx response. After the first byte, the connection is closed without the
+//! final chunk, so that a partial response never looks complete.
 
 use std::borrow::Cow;
 
@@ -21,32 +21,34 @@ use crate::node::mesh::Failure;
 use crate::node::router::Router;
 use crate::node::router::scan::Piece;
 
-/// The answer to a scan, as far as it has left.
+/// The state of the response to a scan.
 pub(crate) struct ScanAnswer {
+    /// The ticket of the scan in the coordinator, or of the current probe of a reverse scan.
     pub ticket: u64,
-    /// Set once a first piece has left.
+    /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
     kind: Kind,
-    /// Set if the rows go from last to first.
+    /// Set for a reverse scan.
     probing: Option<Box<Probing>>,
 }
 
+/// A reverse scan, with what is needed to start its next probe.
 struct Probing {
     reverse: Reverse,
     place: Place,
     needed: Need,
 }
 
-/// What [`ScanAnswer::take`] did.
+/// The state of a streamed response after a call such as [`ScanAnswer::take`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// Pages are on their way; the connection is told when they arrive.
+    /// More data is on its way. The connection is woken when it arrives.
     Waiting,
-    /// The room is used up; call again when the client has read.
+    /// The output limit is reached. Call again after the client has read.
     NoRoom,
-    /// The answer is complete.
+    /// The response is complete.
     Done,
-    /// Part of the answer has left and the rest will not come: cut the connection.
+    /// A part of the response has been sent and the rest has failed, so the connection must be closed.
     Cut,
 }
 
@@ -83,8 +85,8 @@ impl ScanAnswer {
         Ok(answer)
     }
 
-    /// Appends the part of the answer that is ready to the out buffer, until that holds `bytes_max` bytes. Only for a
-    /// connection's first unanswered request.
+    /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
+    /// must be called only for the first request in a connection's pipeline.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -118,7 +120,7 @@ impl ScanAnswer {
                             stream.end(out);
                         }
                         None => {
-                            // The smallest key that is greater.
+                            // Appending a zero byte gives the smallest key that is greater than `key`.
                             let next = after.map(|key| [key, b"\0"].concat());
                             let next = next.as_deref().map(|key| (key, false));
                             put_whole(out, date, (form, self.kind), rows, next);
@@ -149,7 +151,8 @@ impl Probing {
         router.start_scan(self.place, ends, Some(rows_max), self.needed, &PROBE)
     }
 
-    /// As [`ScanAnswer::take`]. `ticket`: that of the probe under way.
+    /// Like [`ScanAnswer::take`], for a reverse scan. `ticket` identifies the current probe, and is updated when the
+    /// next one starts.
     fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -182,7 +185,7 @@ impl Probing {
     }
 }
 
-/// Writes an answer in one piece. `next` is the key at which the next page begins, and whether the scan is reversed.
+/// Writes a response in one piece. `next` is the key at which the next page begins, and whether the scan is reversed.
 fn put_whole(
     out: &mut Vec<u8>,
     date: &Date,

@@ -1,4 +1,5 @@
-//! Pure. `/mget`: each key is a read of its own, and the answer is written when the last has come.
+//! Pure. `/mget`, the multi-get. Each key is read separately, and the response is written when the last read has
+//! finished.
 
 use super::encode::{Encoder, Form};
 use super::refusal::Refusal;
@@ -8,14 +9,15 @@ use crate::base::record::{OwnedEntry, Row};
 use crate::http::status::Status;
 use crate::node::router::outcome::Outcome;
 
-/// The reads of one request.
+/// The state of one multi-get.
 pub(crate) struct Several {
-    /// In byte order, each once.
+    /// The keys in byte order, without duplicates.
     pub keys: Vec<Vec<u8>>,
     shown: Shown,
-    /// The values so far, by the places of their keys. One failure is that of all: a key that is left out has no value.
+    /// The entries read so far, at the indexes of their keys. One failed read fails the entire request, because
+    /// omitting a key from the response would mean that it has no value.
     found: Result<Vec<Option<OwnedEntry>>, Refusal>,
-    /// Their length.
+    /// The total length of the values in `found`.
     pub bytes: usize,
 }
 
@@ -33,7 +35,7 @@ impl Several {
         self.found.is_err()
     }
 
-    /// Takes in what the read of key number `at` has come to.
+    /// Records the outcome of the read of the key at index `at`.
     pub(super) fn take(&mut self, at: usize, outcome: Outcome) {
         let Ok(found) = &mut self.found else {
             return;
@@ -50,6 +52,7 @@ impl Several {
         (self.found, self.bytes) = (Err(refusal), 0);
     }
 
+    /// Appends the response to `out`, after all reads have finished.
     pub(super) fn answer(&self, encoder: &Encoder, out: &mut Vec<u8>, form: Form) {
         let found = match &self.found {
             Ok(found) => found,

@@ -1,7 +1,7 @@
-//! Pure. What a write asks for besides its key and value: replicas, an expiry, a condition.
+//! Pure. The options of a write: its consistency level, expiry, condition and idempotency key.
 //!
-//! Each may stand in the query or in a JSON body, and a condition below `/kv/` in a header field too. What is said twice
-//! must agree.
+//! The first three can be given in the query or in a JSON body, and below `/kv/` a condition can also be a header
+//! field. An option that is given in both the query and the body must have the same value in both.
 
 use std::time::Duration;
 
@@ -28,10 +28,11 @@ const ENDS_IN_SECONDS: &str =
     "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
 const TTL_AND_ENDS: &str = "ttl and ends both set the expiry; send only one of them";
 pub(super) const BAD_IF: &str =
-    "if is absent, present, any, or a version as X-KV-Version spells it";
+    "if is absent, present, any, or a version in the form of X-KV-Version";
 pub(super) const IF_IN_BATCH: &str =
     "a batch takes no condition; send each conditional write to /put or /delete";
 
+/// The options of one write request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub level: Level,
@@ -39,11 +40,11 @@ pub(crate) struct Terms {
     pub condition: Option<Condition>,
     /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
     pub any_of: Vec<Version>,
-    /// Hash of the `Idempotency-Key`.
+    /// The hash of the `Idempotency-Key`.
     pub attempt: Option<u64>,
 }
 
-/// Reads a value of `ttl`.
+/// Parses a value of `ttl`. Returns `None` if it is malformed or out of range.
 pub(crate) fn ttl_of(text: &[u8]) -> Option<Duration> {
     let text = str::from_utf8(text).ok()?;
     let ttl = match text.strip_suffix('d') {
@@ -53,13 +54,14 @@ pub(crate) fn ttl_of(text: &[u8]) -> Option<Duration> {
     (TTL_MIN..=TTL_MAX).contains(&ttl).then_some(ttl)
 }
 
-/// Reads a value of `ends`.
+/// Parses a value of `ends`, the expiry time in milliseconds since 1970.
 pub(super) fn ends_of(text: &[u8]) -> Option<u64> {
     let digits = str::from_utf8(text).ok().filter(|it| !it.starts_with('+'));
     digits?.parse().ok()
 }
 
-/// The expiry that `ttl` or `ends` asks for. An `ends` of 0 asks for none: many languages send that for an unset field.
+/// Returns the expiry that `ttl` or `ends` requests. An `ends` of 0 means no expiry, because many languages send 0 for
+/// an unset field.
 pub(super) fn expiry_of(
     ttl: Option<Duration>,
     ends_ms: Option<u64>,
@@ -87,7 +89,7 @@ pub(super) fn check_expiry(expiry: Option<Expiry>, now_ms: u64) -> Result<(), &'
 }
 
 impl Terms {
-    /// What the head of a request says. `ttl`, `ends`, `condition`: as they stand in its query.
+    /// Parses the options in a request head. `ttl`, `ends` and `condition` are the raw values from its query.
     pub(super) fn of_head(
         request: &Request<'_>,
         level: Level,
@@ -111,7 +113,7 @@ impl Terms {
         })
     }
 
-    /// What head and body say together.
+    /// Merges these options from the head with those from the body, and adds the idempotency key.
     pub(super) fn and(self, body: &Terms, request: &Request<'_>) -> Result<Terms, Refusal> {
         let said = |level| (level != Level::Default).then_some(level);
         let condition = one_of(self.condition, body.condition, "conditions")?;
@@ -129,9 +131,9 @@ impl Terms {
         })
     }
 
-    /// The entry that is written now, without its version. The mark covers all that was asked for, so that another
-    /// request which comes with the same `Idempotency-Key` is not taken for this one. Members of all versions must
-    /// compute the same mark, because a retry may reach any of them.
+    /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
+    /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
+    /// for a retry. All releases must compute the same hash, because a retry may reach any member.
     pub(super) fn entry(&self, state: State<'_>, now_ms: u64) -> OwnedEntry {
         let mark = self
             .attempt
@@ -156,6 +158,7 @@ impl Terms {
     }
 }
 
+/// Returns the option from the query or the body, or an error that names `what` if the two differ.
 fn one_of<T: PartialEq>(
     query: Option<T>,
     body: Option<T>,
@@ -169,22 +172,23 @@ fn one_of<T: PartialEq>(
     }
 }
 
-/// Refuses the header fields of a write that would not be heeded, if it has any of that kind.
+/// Refuses a write whose conditional header fields would not be honoured. It is called only for requests that have such
+/// fields.
 pub(super) fn judge_fields(request: &Request<'_>) -> Result<(), Refusal> {
     let has = |name| fields::values(request.fields, name).next().is_some();
-    // RFC 9110 13.1.4: the date is ignored beside `If-Match`.
+    // RFC 9110 13.1.4: `If-Unmodified-Since` is ignored if `If-Match` is present.
     if has("Content-Range") || has("If-Unmodified-Since") && !has(IF_MATCH) {
         return Err(Refusal::Conditional);
     }
     match request.path.starts_with(BYTES_PATH) {
         true => Ok(()),
         false => Err(Refusal::BadCondition(
-            "If-Match and If-None-Match hold for writes below /kv/; /put and /delete take if=",
+            "If-Match and If-None-Match hold only for writes below /kv/; /put and /delete take if=",
         )),
     }
 }
 
-/// The one condition of a write, from its query or its header fields, and [`Terms::any_of`].
+/// Returns the single condition of a write, from its query or its header fields, and the value for [`Terms::any_of`].
 fn with_header_condition(
     fields: &[u8],
     in_query: Option<Condition>,
@@ -205,7 +209,8 @@ fn with_header_condition(
     }
 }
 
-/// The hash of the `Idempotency-Key`. An invalid key is an error beside a condition, and is ignored without one.
+/// Returns the hash of the `Idempotency-Key`. An invalid key is an error if the write has a condition, and is ignored
+/// otherwise.
 fn attempt_of(fields: &[u8], has_condition: bool) -> Result<Option<u64>, Refusal> {
     let mut keys = fields::values(fields, "Idempotency-Key");
     let Some(key) = keys.next() else {
@@ -222,7 +227,7 @@ fn attempt_of(fields: &[u8], has_condition: bool) -> Result<Option<u64>, Refusal
         .unwrap_or(key);
     match has_condition {
         false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).token())),
-        // Members before 0.9.0 hash the quotes too, and must recognise the retry.
+        // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
         true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).token())),
         true => Err(Refusal::BadCondition(
             "Idempotency-Key comes once, with 1 to 64 printable ASCII characters",

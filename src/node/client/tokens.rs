@@ -1,12 +1,12 @@
-//! Pure. Which clients are let in when tokens were set, and what for.
+//! Pure. Bearer-token authentication, and the rights that tokens grant.
 //!
 //! ```text
-//! Authorization: Bearer <token> ─▶ SHA-256 ─▶ compared with every digest there is ─▶ a right, or 401
+//! Authorization: Bearer <token> ─▶ SHA-256 ─▶ compared with every known digest ─▶ a right, or 401
 //! ```
 //!
-//! Only digests are kept, and each is compared to its last byte: the time a refusal takes reveals nothing about a valid
-//! token. Each request is judged by itself and nothing is remembered for its connection: behind a proxy the next
-//! request on it may be somebody else's.
+//! Only digests are kept, and each is compared in constant time, so the timing of a refusal reveals nothing about a
+//! valid token. Each request is authenticated separately, because behind a proxy the next request on a connection may
+//! come from another client.
 
 use std::borrow::Cow;
 
@@ -15,17 +15,18 @@ use sha2::{Digest, Sha256};
 
 use crate::http::status::Status;
 
-/// What a token permits, from the least to the most.
+/// What a token permits. Each right includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     Read,
-    /// Includes reading.
+    /// The right to write and to read.
     Write,
-    /// To change the members of the cluster; includes writing. Where no token has it, those that write do.
+    /// The right to change the cluster's membership, and to write. If no token has this right, tokens with `Write` have
+    /// it.
     Admin,
 }
 
-/// Why a client is not let in, or not that far.
+/// The reason why a request fails authentication or authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BadToken {
     Missing,
@@ -35,6 +36,7 @@ pub(crate) enum BadToken {
 }
 
 impl BadToken {
+    /// Returns the status, code and message of the error response.
     pub(crate) fn words(self) -> (Status, &'static str, Cow<'static, str>) {
         let (status, code, text) = match self {
             BadToken::Missing => (
@@ -67,18 +69,18 @@ impl BadToken {
     }
 }
 
-/// The tokens this node was given. Without any, every client may do everything.
+/// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
 #[derive(Clone, Default)]
 pub struct Tokens(Vec<(CtOutput<Sha256>, Right)>);
 
 impl Tokens {
-    /// Grants `right` to every client that shows `token`.
+    /// Grants `right` to every client that presents `token`.
     pub fn add(&mut self, token: &str, right: Right) {
         let digest = CtOutput::new(Sha256::digest(token));
         self.0.push((digest, right));
     }
 
-    /// Whether the client has shown a token that this node knows.
+    /// Returns true if the client has presented a configured token.
     pub(super) fn knows(&self, authorization: Option<&[u8]>) -> bool {
         !self.0.is_empty() && self.judge(authorization, Right::Read).is_ok()
     }
@@ -117,7 +119,7 @@ impl std::fmt::Debug for Tokens {
     }
 }
 
-/// The token in `Bearer <token>`; the scheme in any case (RFC 9110 11.1).
+/// Returns the token in `Bearer <token>`. The scheme is case-insensitive (RFC 9110 11.1).
 fn bearer(field: &[u8]) -> Option<&[u8]> {
     let (scheme, token) = field.split_at_checked(7)?;
     let token = token.trim_ascii();

@@ -1,8 +1,8 @@
-//! The answers of `/watch`, as lines or as server-sent events, and of reads that wait.
+//! The responses of `/watch`, as NDJSON or as server-sent events, and of long polls.
 //!
-//! A read that waits watches its key only to learn when to read: the answer is that of an ordinary read.
-//! If the watched replica has an older version than the client, either the replica is behind or the data was restored
-//! from a backup. A search for the client's version tells which, and a quorum read then confirms the restore.
+//! A long poll watches its key only to learn when to read it. Its response is that of an ordinary read. If the watched
+//! replica has an older version than the client, either the replica is stale or the data was restored from a backup. A
+//! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
 
 use std::time::Duration;
 
@@ -26,25 +26,30 @@ use crate::node::router::outcome::Outcome;
 use crate::node::router::watch::bookmark::Bookmark;
 use crate::node::router::watch::machine::Event;
 
-/// What a request asks for.
+/// A decoded request for a watch stream or a long poll.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub keys: Keys,
-    /// `None`: from now on.
+    /// The resume token. `None` means that only changes from now on are sent.
     pub after: Option<Bookmark>,
     pub manner: Manner,
-    /// Judged again whenever something is sent: the token may have been withdrawn.
+    /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
+    /// been revoked.
     pub authorization: Option<Box<[u8]>>,
 }
 
+/// How the changes of a watch are delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Manner {
+    /// A stream of NDJSON lines.
     Lines,
+    /// A stream of server-sent events.
     Events,
+    /// A long poll, which has a single response.
     Poll(Poll),
 }
 
-/// How long to wait, and how to read then.
+/// The parameters of a long poll: how long to wait, and the consistency level and minimum version of its read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Poll {
     pub wait: Duration,
@@ -52,31 +57,35 @@ pub(crate) struct Poll {
     pub after: Version,
 }
 
-/// The answer, as far as it has left.
+/// The state of the response to a watch or a long poll.
 pub(crate) struct WatchAnswer {
-    /// Of the stream in the router.
+    /// The id of the watch in the coordinator.
     pub id: u64,
     wanted: Wanted,
     place: Place,
-    /// Set once the head has left.
+    /// Set once the response head has been written.
     stream: Option<Stream>,
-    /// The rest is for a read that waits: how long, whether the state has named its key, the client's version if the watched
-    /// replica has an older one, and the read that is under way.
+    /// The deadline of a long poll.
     until: Option<Instant>,
+    /// For a long poll: true once the watch has reported the key's current state.
     is_named: bool,
+    /// For a long poll: the client's version, if the watched replica has an older one.
     missing: Option<Version>,
+    /// For a long poll: the read that is in progress.
     reading: Option<Read>,
+    /// For a long poll: the outcome of that read, once it has arrived.
     pub outcome: Option<Outcome>,
 }
 
-/// A read on behalf of a client that waits.
+/// A read that a long poll performs.
 #[derive(Clone, Copy)]
 enum Read {
-    /// Its result is the answer. It must show at least this version.
+    /// A read whose result is the response. It must return at least this version.
     Final(Version),
-    /// Asks the replicas for the client's version. Its result is the answer only if the client does not know it.
+    /// A read that asks the replicas for the client's version. Its result is the response only if it differs from what
+    /// the client has.
     Search(Version),
-    /// Follows a search that has found only older versions. Its result counts like that of a search.
+    /// A quorum read after a search that has found only older versions. Its result is treated like that of a search.
     Quorum,
 }
 
@@ -110,7 +119,8 @@ impl WatchAnswer {
         })
     }
 
-    /// As [`ScanAnswer::take`](super::scan::ScanAnswer::take). `has_left`: the client has closed its side.
+    /// Like [`ScanAnswer::take`](super::scan::ScanAnswer::take), for a watch. `has_left` is true if the client has
+    /// closed its sending side.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -139,13 +149,14 @@ impl WatchAnswer {
         taken
     }
 
+    /// Writes the response head if that has not happened yet, and returns the stream.
     fn started(&mut self, context: &mut Context<'_>, form: Form) -> Stream {
         let kind = if self.is_for_browser() {
             Kind::Events
         } else {
             Kind::JsonLines
         };
-        // Without the second, nginx holds lines back until its buffer is full.
+        // Without `X-Accel-Buffering`, nginx holds lines back until its buffer is full.
         let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), ("X-Accel-Buffering", b"no")];
         *self.stream.get_or_insert_with(|| {
             form.frame
@@ -157,8 +168,10 @@ impl WatchAnswer {
         self.wanted.manner == Manner::Events
     }
 
+    /// Ends the watch with an error, which is sent inside the stream if that has begun or consists of server-sent
+    /// events.
     fn refuse(&mut self, context: &mut Context<'_>, form: Form, refusal: &Refusal) -> Taken {
-        // After any status but 200 an EventSource gives up for good.
+        // An `EventSource` never reconnects after a status other than 200.
         if self.stream.is_none() && !self.is_for_browser() {
             context.encoder.refused(context.out, form, refusal);
             return Taken::Done;
@@ -172,6 +185,7 @@ impl WatchAnswer {
         Taken::Done
     }
 
+    /// Writes the pending events of the watch to the out buffer, until it holds `bytes_max` bytes.
     fn flow(
         &mut self,
         context: &mut Context<'_>,
@@ -182,7 +196,8 @@ impl WatchAnswer {
             let text = match context.router.next_event(self.id) {
                 None => return Ok(Taken::Waiting),
                 Some(Event::Failed(failure)) => return Err(explained(context, failure)),
-                // Who has seen a part of the state cannot go on where it was before.
+                // A client that has received only a part of the state cannot resume at its earlier position, so the
+                // token is reset.
                 Some(Event::Begin) => self.mark("\"state\":\"begin\",", &Bookmark::default()),
                 Some(Event::End(next)) => self.mark("\"state\":\"end\",", &next),
                 Some(Event::Next(next)) => self.mark("", &next),
@@ -202,7 +217,7 @@ impl WatchAnswer {
         Ok(Taken::NoRoom)
     }
 
-    /// A line with these fields, and `next`.
+    /// Returns a line with the JSON members `fields` and the resume token `next`.
     fn mark(&self, fields: &str, next: &Bookmark) -> Vec<u8> {
         let mut text = Vec::new();
         if self.is_for_browser() {
@@ -214,6 +229,7 @@ impl WatchAnswer {
         text
     }
 
+    /// Appends one line, framed as a server-sent event if the client has asked for those.
     fn put(&self, out: &mut Vec<u8>, line: impl FnOnce(&mut Vec<u8>)) {
         if !self.is_for_browser() {
             return line(out);
@@ -223,6 +239,7 @@ impl WatchAnswer {
         out.push(b'\n');
     }
 
+    /// Advances a long poll, and writes its response once the key has changed or the wait is over.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -253,7 +270,8 @@ impl WatchAnswer {
             }
             let needed = context.router.read_needed(poll.level)?;
             let wanted = match read {
-                // The read may ask another replica than the one that is watched.
+                // The read may go to a different replica than the watched one, so it demands the version that the watch
+                // has seen.
                 Read::Final(least) | Read::Search(least) => (needed, poll.after.max(least)),
                 Read::Quorum if needed.is_majority() => (needed, poll.after),
                 Read::Quorum => (Need::majority(needed.of), poll.after),
@@ -266,8 +284,8 @@ impl WatchAnswer {
         }
     }
 
-    /// Takes the events of the stream, and returns the read that they call for. A search that has failed is repeated with
-    /// the next event, which is the heartbeat at the latest.
+    /// Consumes the events of the watch, and returns the read that they call for. A failed search is repeated at the
+    /// next event, which is the heartbeat at the latest.
     fn news(
         &mut self,
         context: &mut Context<'_>,
@@ -305,7 +323,7 @@ impl WatchAnswer {
     }
 }
 
-/// Whether the outcome of a read ends the wait of a client that has sent the tag `known`.
+/// Returns true if the outcome of a read ends the long poll of a client that has sent the tag `known`.
 fn is_answer(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> bool {
     match (read, outcome) {
         (Read::Final(_), _) => true,
@@ -319,7 +337,7 @@ fn is_answer(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> 
     }
 }
 
-/// A node that may no longer serve says why.
+/// Returns the error for a failed watch. If the node has stopped serving, that reason is reported instead of `failure`.
 fn explained(context: &Context<'_>, failure: Failure) -> Refusal {
     let denied = context.router.read_needed(Level::One).err();
     denied.map_or(failure.into(), Refusal::from)

@@ -1,4 +1,4 @@
-//! Pure. The queries of reads that return many rows: `/scan` and `/mget`.
+//! Pure. Decodes the queries of `/scan` and `/mget`, the reads that return many rows.
 
 use std::borrow::Cow;
 
@@ -11,8 +11,9 @@ use crate::node::client::refusal::Refusal;
 use crate::node::client::routes::{OF_SCAN, OF_SEVERAL};
 use crate::node::client::rows::Shown;
 
-/// `start` and `end` are both inclusive, and count as far as they lie within `prefix`. Empty ones count as absent, as
-/// in the original. A `cursor` narrows the range to what earlier pages have not covered.
+/// Decodes a request to `/scan`. `start` and `end` are both inclusive, and the range is intersected with `prefix`.
+/// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
+/// pages have not covered.
 pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, Refusal> {
     let [
         start,
@@ -30,7 +31,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, Refusal> {
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
     let (mut from, mut to) = (present(start), present(end));
     if let Some(prefix) = present(prefix) {
-        // Above every key with this prefix: keys are UTF-8, in which this byte never occurs.
+        // This bound is above every key with the prefix, because keys are UTF-8, in which the byte 0xff never occurs.
         let above: Cow<'_, [u8]> = [&prefix, &b"\xff"[..]].concat().into();
         from = Some(from.into_iter().fold(prefix, Ord::max));
         to = Some(to.into_iter().fold(above, Ord::min));
@@ -55,7 +56,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, Refusal> {
         Shown::Object if count && !reverse => Shown::Count,
         _ if count => {
             return Err(Refusal::BadParameter(
-                "count goes with none of keys, reverse and format=ndjson",
+                "count cannot be combined with keys, reverse or format=ndjson",
             ));
         }
         _ if reverse && rows_max.is_none() => {
@@ -73,6 +74,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, Refusal> {
     })
 }
 
+/// Decodes a request to `/mget`.
 pub(super) fn several(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
     let taken = query::take_many(request.query, &OF_SEVERAL);
     let (keys, [_, format, word, copies]) = taken.map_err(|bad| bad_query(bad, &OF_SEVERAL))?;
@@ -96,6 +98,7 @@ pub(super) fn several(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
     }
 }
 
+/// Returns the row format for the parameters `format` and `keys`.
 fn shown(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<Shown, Refusal> {
     match (format.as_deref(), keys) {
         (None | Some(b"json"), false) => Ok(Shown::Object),
@@ -106,7 +109,8 @@ fn shown(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<Shown, Refusal> {
     }
 }
 
-/// The name alone says yes. Python writes `True`.
+/// Parses a boolean parameter. A name without a value means true. `True` and `False` are accepted because Python sends
+/// them.
 fn is_on(switch: Option<Cow<'_, [u8]>>) -> Result<bool, Refusal> {
     match switch.as_deref() {
         Some(b"" | b"1" | b"true" | b"True") => Ok(true),

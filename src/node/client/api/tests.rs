@@ -1,11 +1,11 @@
-//! What requests mean, and who may send them.
+//! Tests of request decoding and of the access checks.
 
 use super::super::hosts::Origin;
 use super::super::tokens::Tokens;
 use super::*;
 use crate::http::parser::{Next, Parser};
 
-/// One request in, one line out.
+/// Decodes one request, and describes its operation or its error in one line.
 fn story(text: &str) -> String {
     let mut parser = Parser::default();
     let bytes = text.replace('\n', "\r\n");
@@ -264,8 +264,8 @@ fn bodies_are_judged_before_anything_is_done() {
     assert_eq!(put("{}"), "400 key must be a non-empty string");
 }
 
-/// Every method of every route but `HEAD` and `OPTIONS`, with the right that it needs. This repeats the route table on
-/// purpose: a route is opened in two places, or not at all.
+/// Every method of every route except `HEAD` and `OPTIONS`, with the right that it needs. This repeats the route table
+/// on purpose, so that access to a route cannot be widened by a change in only one place.
 const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/", None),
     ("GET", "/health", None),
@@ -307,7 +307,8 @@ fn every_method_of_every_route_is_listed_with_its_right() {
     assert_eq!(listed, routed);
 }
 
-/// A method that is not listed needs the least right of its path, and an unknown path the right to read.
+/// Returns the expected right. A method that is not listed needs the lowest right of its path, and an unknown path
+/// needs the right to read.
 fn listed_right(method: &str, path: &str) -> Option<Right> {
     let rows = || RIGHTS.iter().filter(|row| row.1 == path);
     let row = rows().find(|row| row.0.contains(method));

@@ -1,4 +1,4 @@
-//! Pure. The queries of `/watch`, and of reads that wait.
+//! Pure. Decodes the queries of `/watch` and of long polls.
 
 use super::{NO_KEY, Op, judge_key, parameters};
 use crate::base::follow::Keys;
@@ -13,6 +13,7 @@ use crate::node::client::routes::OF_WATCH;
 use crate::node::client::watch::{Manner, Poll, Wanted};
 use crate::node::router::watch::bookmark::Bookmark;
 
+/// Decodes a request to `/watch`.
 pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
     let [prefix, key, after, state] = parameters(request, &OF_WATCH)?;
     let exact = key.is_some();
@@ -33,7 +34,8 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
         Some(b"no" | b"false" | b"False" | b"0") => false,
         Some(_) => return Err(Refusal::BadParameter("state is yes or no")),
     };
-    // An EventSource repeats its first query, so the field is the later of the two.
+    // An `EventSource` reconnects with its original query, so `Last-Event-ID` is newer than `after` and takes
+    // precedence.
     let pairs = fields::pairs(request.fields);
     let last = pairs
         .iter()
@@ -58,7 +60,7 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, Refusal> {
     })))
 }
 
-/// A read of one key whose query has `wait`.
+/// Decodes a long poll, which is a read of one key with the parameter `wait`.
 pub(super) fn poll(
     request: &Request<'_>,
     key: &[u8],

@@ -1,5 +1,5 @@
-//! Pure. The body of `POST /batch`. An item has a key and one of `"value"`, `"base64"` and `"delete":true`. The
-//! rows that a scan or a watch prints are valid items.
+//! Pure. Parses the body of `POST /batch`. Each item has a key and exactly one of `"value"`, `"base64"` and
+//! `"delete":true`. The rows that a scan or a watch prints are valid items.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use crate::http::status::Status;
 use crate::node::client::terms::{IF_IN_BATCH, Terms};
 use crate::node::router::batch::{Change, Content};
 
-/// Parses a batch that writes text and nothing else.
+/// Parses a batch in which every item writes a text value.
 pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
     let item = |(place, Change { key, to, .. })| match to {
         Content::Text(value) => Ok(Item { key, value }),
@@ -28,7 +28,8 @@ pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
         .collect()
 }
 
-/// Parses any batch: its items, and the terms. Either all are good, or the error names the first that is not.
+/// Parses any batch, and returns its items and write options. If an item is invalid, the error names the first such
+/// item.
 pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Terms), BadBody> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
     if batch.twice {
@@ -54,7 +55,7 @@ pub(crate) fn batch_at(body: &[u8]) -> Result<(Vec<Change<'_>>, Terms), BadBody>
 }
 
 impl Said<'_> {
-    /// An item cannot say more than its key, value and expiry.
+    /// Refuses options that an item cannot have. An item has only a key, a value and an expiry.
     fn judge_item(&self) -> Result<(), Fault> {
         let has = |value: &Value<'_, Skip>| !matches!(value, Value::Absent | Value::Null);
         let field = match (has(&self.consistency), has(&self.w)) {
@@ -66,12 +67,13 @@ impl Said<'_> {
                 return strange.map_or(Ok(()), |text| Err(Fault::new("", text)));
             }
         };
-        let text = format!("{field} is for the whole batch; it stands beside items");
+        let text = format!("{field} is for the whole batch; put it next to items");
         Err(Fault::new(field, text))
     }
 }
 
 impl<'a> Fields<'a> {
+    /// Validates one item of a batch.
     fn judge_change(mut self) -> Result<Change<'a>, Fault> {
         self.said.judge_item()?;
         let has_value = !matches!(self.value, Value::Absent | Value::Null);
@@ -127,6 +129,7 @@ impl<'a> Fields<'a> {
     }
 }
 
+/// Decodes the field `base64`. The result counts as text if it is valid UTF-8.
 pub(super) fn decoded(encoded: &str) -> Result<Content<'static>, Fault> {
     let bytes = STANDARD.decode(encoded).map_err(|error| {
         Fault::new(
@@ -141,7 +144,7 @@ pub(super) fn decoded(encoded: &str) -> Result<Content<'static>, Fault> {
     })
 }
 
-/// `{"items":[...]}` before `items` is checked.
+/// The fields of `{"items":[...]}` before they are validated.
 struct Batch<'a> {
     items: Value<'a, Items<'a>>,
     said: Said<'a>,
@@ -168,7 +171,8 @@ impl<'de> Shape<'de> for Batch<'de> {
     }
 }
 
-/// Each item is checked as it is parsed, so that of a body of 64 MiB only what will be written is kept.
+/// The validated items, or the first error. Each item is validated as it is parsed, so that only the data to be written
+/// is kept from a body of up to 64 MiB.
 struct Items<'a>(Result<Vec<Change<'a>>, BadBody>);
 
 impl<'de> Shape<'de> for Items<'de> {

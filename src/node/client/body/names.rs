@@ -9,15 +9,15 @@ use serde::de::{Deserialize, Deserializer, Visitor};
 
 use super::BadBody;
 
-// The optional fields of each kind of body. Misspellings of other fields are ignored there, as those fields are.
-// Required fields are checked last, because an error about a missing field names it already.
+// The optional fields of each kind of body. A misspelling of any other field is ignored there, as the field itself
+// would be. Misspellings of required fields are checked last, because the error for a missing field already names it.
 pub(super) const OF_VALUE: &[&str] = &["base64", "delete", "ttl", "ends", "consistency", "w", "if"];
 pub(super) const OF_BATCH: &[&str] = &["ttl", "ends", "consistency", "w", "if"];
 pub(super) const OF_DELETE: &[&str] = &["consistency", "w", "if"];
 
 const LOWER_CASE: &str = "names of fields are in lower case";
 
-/// Names that are compared without regard to case, each with the field that is meant.
+/// Field names that are matched case-insensitively, each with the field that the client probably means.
 const SPELLINGS: [(&str, &str); 14] = [
     ("key", "key"),
     ("value", "value"),
@@ -87,12 +87,12 @@ impl Visitor<'_> for NameVisitor {
     }
 }
 
-/// The misspellings in one object.
+/// The misspelt field names that were found in one JSON object.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Misspellings {
     /// A bit for each entry of [`SPELLINGS`].
     found: u16,
-    /// A required field begins with a capital letter, as .NET spells it.
+    /// True if a required field begins with a capital letter, as .NET serializes it.
     is_capital: bool,
 }
 

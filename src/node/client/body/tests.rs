@@ -1,4 +1,4 @@
-//! Bodies as clients send them, and the texts that tell what is wrong with bad ones.
+//! Tests of the JSON bodies that clients send, and of the error messages for invalid ones.
 
 use super::*;
 
@@ -126,7 +126,7 @@ fn broken_json_is_refused_even_where_nobody_looks() {
     }
 }
 
-/// Files are saved with more than JSON in them, or as something else.
+/// Saved files often contain more than JSON, or have another format or encoding.
 #[test]
 fn what_is_in_the_way_is_shown() {
     for (body, want) in [

@@ -71,7 +71,7 @@ fn every_counter_has_one_name_here() {
     let values = FAMILIES.iter().flat_map(|(_, _, samples)| *samples);
     let values: Vec<usize> = values.map(|(_, metric)| *metric as usize).collect();
     let once: BTreeSet<usize> = values.iter().copied().collect();
-    assert_eq!(once.len(), values.len(), "one is told twice");
+    assert_eq!(once.len(), values.len(), "a metric is listed twice");
     assert!(once.into_iter().eq(0..NAMES.len()), "one is missing");
 }
 

@@ -1,23 +1,26 @@
-//! Pure. The status page: files that are part of the program. They hold no data, so they need no token; the script asks
-//! `GET /cluster` for all that it shows.
+//! Pure. The static files of the status page, which are compiled into the program. They contain no data, so they need
+//! no token. The script gets everything that it shows from `GET /cluster`.
 //!
-//! Every address in them is relative, so the page also works below a path that a proxy strips.
+//! All URLs in the files are relative, so the page also works behind a proxy that strips a path prefix.
 
 use crate::http::date::Date;
 use crate::http::response::{Frame, Kind};
 use crate::http::status::Status;
 
-/// Nothing runs or is loaded but these files, nothing is sent elsewhere, and no other page may frame this one.
+/// The Content Security Policy. The page may load and run only these files, may connect only to this node, and may not
+/// be framed.
 const POLICY: (&str, &[u8]) = (
     "Content-Security-Policy",
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; \
       form-action 'none'; frame-ancestors 'none'",
 );
 
-/// Leads a browser from `/` to the page. Unlike a redirection it leaves the answer a `200`, which balancers and
-/// monitors expect there; some of them ask for `text/html` too.
+/// The header field that sends a browser from `/` to the status page. Unlike a redirect, it keeps the status `200` that
+/// load balancers and monitors expect there. `Accept` cannot tell them from browsers, because some ask for `text/html`
+/// too.
 pub(super) const FROM_FRONT: (&str, &[u8]) = ("Refresh", b"0; url=ui");
 
+/// One static file, with its path, media type and one extra header field.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct File {
     path: &'static str,
@@ -33,7 +36,7 @@ const FILES: &[File] = &[
     file("/ui/page.js", Kind::Script, include_str!("page.js")),
     file("/ui/page.css", Kind::Style, include_str!("page.css")),
     file("/ui/icon.svg", Kind::Svg, ICON),
-    // Browsers ask for it wherever an answer is no page, as at `/` and `/ui/`.
+    // Browsers request this path whenever a response is not an HTML page, as at `/` and `/ui/`.
     file("/favicon.ico", Kind::Svg, ICON),
     File {
         field: ("Refresh", b"0; url=../ui"),

@@ -1,25 +1,25 @@
-// The status page: asks GET /cluster every two seconds, makes rates of its counters, judges, and draws.
-// Whatever a node says enters the document as a text node, never as markup.
+// The status page. It polls GET /cluster every two seconds, derives rates and findings from it, and renders them.
+// All data from a node is inserted as text nodes, never as markup.
 
 const INTERVAL_MS = 2000;
 const PATIENCE_MS = 5000;
 const HISTORY_MS = 300_000;
-/** Percentiles are of the writes in this time: those of one interval would be too few. */
+/** The window for write latency percentiles. One polling interval would have too few writes. */
 const WINDOW_MS = 10_000;
-/** Older figures are those of a member that has fallen silent. */
+/** A member whose statistics are older than this has stopped reporting. */
 const FRESH_MS = 3000;
 const SLICES = 4096;
 const DAY_SECONDS = 86_400;
-// As in the alerts for Prometheus.
+// These thresholds match the Prometheus alerts.
 const CERTIFICATE_SECONDS_MIN = 14 * DAY_SECONDS;
 const CLOCK_MS_MAX = 100;
 const L0_PER_SHARD_MAX = 12;
 const DISK_FREE_MIN = 0.15;
-/** The worst first. */
+/** The severities of findings, the worst first. */
 const TONES = ["bad", "warn", "note", "good"];
 const NONE = "–";
 
-// ---- Words and numbers
+// ---- Formatting
 
 const sum = (numbers) => numbers.reduce((all, it) => all + it, 0);
 const digits = (n) => n.toLocaleString("en", n < 100 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
@@ -43,18 +43,18 @@ function span(seconds) {
 
 // ---- Rates
 
-/** A node that is alone has no name. */
+/** A node without a cluster has no name, so its address is shown. */
 const nameOf = (member) => member.name || location.host;
 const hasTold = (member) => member.age_ms !== undefined;
 const isFresh = (member) => member.age_ms < FRESH_MS && member.state !== "down";
 const isAway = (member) => member.state === "down" || member.state === "mismatch";
 
-/** By name: what a member has told within the window, and the rates that this gave last. */
+/** For each member name: the member's reports within the window, and the latest rates computed from them. */
 let tracks = new Map();
-/** Oldest first: the time, the rates of all members together, and those of each. */
+/** The samples for the charts, oldest first. Each has its time, the total rates and the rates of each member. */
 let history = [];
 
-/** Time is the member's own uptime, so it does not matter how late its figures arrive. */
+/** Adds a member's report to its track. Rates use the member's own uptime, so delayed reports do not distort them. */
 function follow(member, { told, rates } = { told: [] }) {
   const last = told.at(-1);
   if (!last || member.uptime_ms < last.uptime_ms || member.requests < last.requests) return { told: [member] };
@@ -85,7 +85,7 @@ function record(cluster) {
   history.push({ at, each, all: together([...each.values()].filter(Boolean)) });
 }
 
-/** The bound of the bucket within which this share of the writes ended; the last bound if they took longer. */
+/** Returns the upper bound of the latency bucket that holds this percentile, or the last bound if it lies beyond. */
 function percentile(rates, share) {
   if (!(rates?.writes.count > 0)) return undefined;
   const { within_us, counts, count } = rates.writes;
@@ -93,11 +93,11 @@ function percentile(rates, share) {
   return { us: within_us.at(at), text: `${at < 0 ? ">" : "≤"} ${micros(within_us.at(at))}` };
 }
 
-// ---- What is wrong, and what to do. A finding is a tone, then the parts of one sentence.
+// ---- Findings: problems and their remedies. A finding is an array of a severity and the parts of one sentence.
 
 const code = (text) => el("code", {}, text);
 
-/** By the words in which a node says why it has no link to another: what follows the other's name. */
+/** Maps the reason that a node gives for having no link to a peer to the advice that follows the peer's name. */
 const REMEDIES = [
   [/cluster secret/, () => ["and this node do not share a secret: give all members the same ", code("CLUSTER_SECRET")]],
   [/topology differs/, () => ["and this node disagree on the ring: start all members with the same ", code("-peers"), ", N, virtual nodes and zones"]],
@@ -111,7 +111,7 @@ function ofLink(member, cluster) {
   const { name, state, why } = member;
   if (state === "suspect") return ["warn", `${name} is slow to answer: if that lasts, check its load and the network.`];
   if (!isAway(member)) return undefined;
-  // Either end may be the one with the new directory.
+  // The reason names the node with the new data directory, which may be at either end of the link.
   const stranger = why.match(/(\S+) has a new or another data directory/)?.[1];
   if (stranger) {
     const command = code(`kvstore cluster replace ${stranger}`);
@@ -122,7 +122,7 @@ function ofLink(member, cluster) {
   return state === "mismatch" && ["bad", `${name} and ${cluster.me} refuse each other (${why}): see the log of both.`];
 }
 
-/** Members that are down for no reason that has a remedy of its own, and what all absent members cost together. */
+/** Reports the members that are down without a specific remedy, and which requests fail for lack of a quorum. */
 function* ofAbsent(cluster) {
   const { members, n, w, r, change } = cluster;
   const down = members.filter((it) => it.state === "down" && !ofLink(it, cluster)).map(nameOf);
@@ -131,7 +131,7 @@ function* ofAbsent(cluster) {
   const failing = [left < w && "writes", left < r && "reads"].filter(Boolean);
   const cost = failing.length ? `${listed(failing)} ${members.length > n ? "of some keys can " : ""}fail` : "";
   if (!down.length) {
-    if (cost) yield ["bad", `Too few members are linked, so ${cost}: mend those that are not.`];
+    if (cost) yield ["bad", `Too few members are linked, so ${cost}: restore the missing links.`];
     return;
   }
   const stalls = members.some((it) => down.includes(it.name) && (it.role === "joining" || change?.waits_for?.includes(it.name)));
@@ -147,14 +147,14 @@ const owes = (member) => member.hint_bytes + member.dirty_slices > 0;
 const isOff = (member) => Math.abs(member.clock_offset_ms) > CLOCK_MS_MAX;
 const endsSoon = (member) => (member.certificate_seconds ?? Infinity) < CERTIFICATE_SECONDS_MIN;
 
-/** By what a member says of itself. */
+/** Yields the findings that follow from a member's own report. */
 function* ofMember(member, cluster) {
   const [name, { status, certificate_seconds: seconds }, log] = [nameOf(member), member, () => code("node.log")];
   const clock = `The clock of ${name} is ${Math.abs(member.clock_offset_ms)} ms ${member.clock_offset_ms > 0 ? "ahead" : "behind"}`;
   if (status === "clock_skew") yield ["bad", `${clock}, so it takes no writes: check NTP.`];
   else if (isOff(member)) yield ["warn", `${clock}: check NTP.`];
-  if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or make room, but remove no file of its data directory.`];
-  if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or make room before puts are refused.`];
+  if (status === "disk_full") yield ["bad", `The disk of ${name} is full or fails, so it refuses puts: delete keys or free disk space, but do not remove files from its data directory.`];
+  if (status === "disk_low") yield ["warn", `The disk of ${name} is nearly full: delete keys or free disk space before puts are refused.`];
   if (isDamaged(member)) {
     yield cluster.n > 1
       ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
@@ -167,9 +167,9 @@ function* ofMember(member, cluster) {
   }
   if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates and keeps the old ones: its `, log(), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
-  if (status === "joining") yield ["note", `${name} has just started and waits to hear from the others.`];
+  if (status === "joining") yield ["note", `${name} has just started and is waiting for its peers.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
-  // The rest would only repeat what is said of a member that is away.
+  // While a member is unreachable, the remaining findings would only repeat that.
   if (cluster.members.some(isAway)) return;
   if (status === "mismatch" || (status === "degraded" && !isDamaged(member))) {
     yield ["warn", `${name} has no link to a member that this node reaches: if that lasts, its `, log(), " says why."];
@@ -178,12 +178,12 @@ function* ofMember(member, cluster) {
   if (owes(member) && !cluster.change) yield ["note", `${name} is sending writes that others have missed: wait for that before you stop a member.`];
 }
 
-/** Why the node that serves this page does not purge tombstones in the normal way. */
+/** Reports why the node that serves this page does not purge tombstones normally. */
 function* ofPurging(cluster) {
   const warning = cluster.members.find((it) => it.name === cluster.me)?.purge_warning;
   if (!warning) return;
   const sentence = `${warning.message[0].toUpperCase()}${warning.message.slice(1)}.`;
-  // That a member is down, or older than the others, is a finding of its own and comes first.
+  // A member that is down or runs an older version has its own finding, which must come first.
   yield [["member_down", "older_version"].includes(warning.reason) ? "note" : "warn", sentence];
 }
 
@@ -191,14 +191,14 @@ const progress = (change) => (change.slices ? Math.floor((100 * (change.slices -
 
 function findings(cluster) {
   const { members, change } = cluster;
-  // What a node knows of the others is old, or nothing.
+  // A node that is not a member has only outdated information about the others, or none.
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
   const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
-  if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: programs before 0.6.0 tell none, so upgrade if this lasts.`]);
+  if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
   all.push(...ofPurging(cluster));
@@ -207,7 +207,7 @@ function findings(cluster) {
   return [...distinct.values()].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
 }
 
-// ---- Drawing
+// ---- Rendering
 
 const byId = (id) => document.getElementById(id);
 
@@ -225,7 +225,7 @@ const pill = (text, tone) => el("span", { class: `pill ${tone}` }, text);
 const bar = (share, tone) => svg("svg", { class: `bar ${tone}`, "aria-hidden": true }, svg("rect", { width: `${share * 100}%`, height: "100%" }));
 const colour = (at) => `c${at % 7}`;
 
-/** Changes only what differs: a selection survives, and a screen reader does not say the same sentence again. */
+/** Updates only the DOM nodes that differ, so that a selection survives and a screen reader does not repeat itself. */
 function patch(old, wanted) {
   const [olds, news] = [[...old.childNodes], [...wanted.childNodes]];
   olds.slice(news.length).forEach((it) => it.remove());
@@ -239,10 +239,10 @@ function patch(old, wanted) {
 
 const show = (id, ...children) => patch(byId(id), el("div", {}, ...children));
 
-/** How far the charts go back: they grow with the history. */
+/** Returns the time span of the charts in minutes, which grows with the history. */
 const minutes = () => Math.max(1, Math.ceil((history.at(-1).at - history[0].at) / 60_000));
 
-/** The history of `pick`, with a gap wherever it gives nothing. */
+/** Draws the values that `pick` takes from the history, with a gap wherever it returns undefined. */
 function chart(pick, top, tone) {
   const [now, width_ms, runs] = [history.at(-1).at, minutes() * 60_000, [[]]];
   for (const moment of history) {
@@ -256,7 +256,7 @@ function chart(pick, top, tone) {
     svg("path", { class: "curve", d: path((run) => `M${run[0]}L${run.join(" ")}`) }));
 }
 
-/** A round number that no value of `pick` exceeds. */
+/** Returns the top of a chart's scale: a round number that no value of `pick` exceeds. */
 function ceiling(pick) {
   const most = Math.max(1, ...history.map((it) => pick(it) ?? 0));
   const unit = 10 ** Math.floor(Math.log10(most));
@@ -271,7 +271,7 @@ function tile(title, figure, pick, words, tone) {
     el("div", { class: "ends" }, small(`${minutes()} min ago`), small("now")));
 }
 
-/** The errors that the alerts for Prometheus count. Nothing if there are none. */
+/** Renders the failed writes and reads, which the Prometheus alerts count, if there are any. */
 function failures({ failedWrites, failedReads } = {}) {
   const parts = [failedWrites > 0 && count(failedWrites, "failed write"), failedReads > 0 && count(failedReads, "failed read")].filter(Boolean);
   return parts.length > 0 && small(parts.join(", "));
@@ -284,7 +284,7 @@ function tiles() {
   return el("div", { class: "charts" },
     tile("Requests per second", rate(all?.requests), (it) => it.all?.requests, digits, "note"),
     tile("Errors per second", [rate(all?.errors), failures(all)], (it) => it.all?.errors, digits, hadErrors ? "bad" : ""),
-    tile("Time of writes, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all, 0.99)?.us, micros, "c2"));
+    tile("Write latency, p99", [p99 ?? NONE, all && small(p50 ? `p50 ${p50}` : "no writes")], (it) => percentile(it.all, 0.99)?.us, micros, "c2"));
 }
 
 function who(member, at) {
@@ -292,11 +292,11 @@ function who(member, at) {
     hasTold(member) && small(member.version, isFresh(member) && ` · up ${span(member.uptime_ms / 1000)}`)];
 }
 
-/** A member's own word is shown where it is about itself: `degraded` and `mismatch` are mostly about others. */
+/** Renders a member's state. Its own status is omitted if it is `degraded` or `mismatch`, which mostly concern peers. */
 function how(member) {
   const own = { clock_skew: "bad", disk_full: "bad", damaged: "bad", disk_low: "warn", joining: "note", stopping: "note" };
   const status = isDamaged(member) && !own[member.status] ? "damaged" : member.status;
-  const age = hasTold(member) ? `figures from ${span(member.age_ms / 1000)} ago` : "has told no figures";
+  const age = hasTold(member) ? `figures from ${span(member.age_ms / 1000)} ago` : "has reported no figures";
   return [pill(member.state, { up: "good", suspect: "warn" }[member.state] ?? "bad"),
     member.role && member.role !== "member" && pill(member.role, "note"),
     isFresh(member) && own[status] && pill(status === "joining" ? "starting" : status.replace("_", " "), own[status]),
@@ -320,12 +320,12 @@ function certificate(member) {
   return line(text, endsSoon(member) && (seconds > 0 ? "warn" : "bad"));
 }
 
-/** The columns of figures: a title, and what a cell holds. */
+/** The statistics columns of the member table, each with its title and a function that renders a cell. */
 const FIGURES = [
   ["Requests/s", requests],
   ["Errors/s", (_, rates) => [line(rate(rates?.errors), rates?.errors > 0 && "bad"), failures(rates)]],
   ["Writes, p99", (_, rates) => [line(percentile(rates, 0.99)?.text ?? NONE), rates?.writes.count > 0 && small(`p50 ${percentile(rates, 0.5).text}`)]],
-  ["Owes others", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing"))],
+  ["Pending handoff", (it) => (owes(it) ? [line(`${size(it.hint_bytes)} of hints`), small(count(it.dirty_slices, "slice"))] : line("nothing"))],
   ["Level 0", (it) => line(count(it.l0_files, "table"), isBehind(it) && "warn")],
   ["Disk", disk],
   ["Clock offset", (it) => line(it.clock_offset_ms ? `${it.clock_offset_ms > 0 ? "+" : "−"}${Math.abs(it.clock_offset_ms)} ms` : "< 100 ms", isOff(it) && "warn")],
@@ -343,7 +343,7 @@ function table(cluster) {
     el("table", {}, el("thead", {}, el("tr", {}, titles)), el("tbody", {}, cluster.members.map(row))));
 }
 
-/** One circle of the ring. `parts`: each with its `copies` and its `tone`. */
+/** Draws one circle of the ring chart. Each of `parts` has a size (`copies`) and a colour class (`tone`). */
 function arcs(parts, r, width) {
   const total = sum(parts.map((it) => it.copies));
   let from = 0;
@@ -369,12 +369,12 @@ function ring({ members, n }) {
     arcs(zones.flatMap((it) => it.within), hasZones ? 36 : 42, 13), hasZones && arcs(zones, 47, 5),
     svg("text", { y: 2 }, `${n}×`), svg("text", { y: 12 }, "each key"));
   return el("section", { id: "ring" }, el("h2", {}, "Ring"), el("div", { class: "shares" }, picture,
-    legend("Member", "Share of keys it keeps", parts, SLICES), hasZones && legend("Zone", "Share of all copies", zones, total)));
+    legend("Member", "Share of keys it keeps", parts, SLICES), hasZones && legend("Zone", "Share of all replicas", zones, total)));
 }
 
 function moving(change) {
   const waits = change.waits_for?.length && small(`Still handing over: ${listed(change.waits_for)}`);
-  return el("section", { id: "change" }, el("h2", {}, "Change of members"),
+  return el("section", { id: "change" }, el("h2", {}, "Membership change"),
     el("p", { class: "figure" }, percent(progress(change)), small(change.what)), bar(progress(change), "note"),
     el("div", { class: "ends" }, small(`${digits(change.slices_left)} of ${count(change.slices, "slice")} left`), waits));
 }
@@ -394,14 +394,14 @@ function draw(cluster) {
   show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(), table(cluster), ring(cluster));
 }
 
-// ---- Asking
+// ---- Polling
 
 let token = "";
 let timer;
-/** Counts the questions, so that the answer to one that was overtaken is dropped. */
+/** Counts the requests, so that the response to a superseded request can be dropped. */
 let asked = 0;
 
-/** Resolves to `{cluster}`, to `{isLocked}`, or to `{failure}` in words. */
+/** Fetches the status. Resolves to `{cluster}`, to `{isLocked}` after a 401, or to `{failure}` with a message. */
 async function ask() {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
   try {
@@ -415,7 +415,7 @@ async function ask() {
   }
 }
 
-/** Nothing is asked again until a token is entered. */
+/** Shows the login form. Polling stops until a token is entered. */
 function lock(isWrong) {
   [token, tracks, history] = ["", new Map(), []];
   show("facts");
@@ -444,7 +444,7 @@ byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
   token = byId("token").value.trim();
   byId("token").value = "";
-  // Other characters are in no token, and fetch would refuse them.
+  // A token consists of printable ASCII, and fetch would refuse other characters.
   if (/^[ -~]+$/.test(token)) refresh();
   else lock(true);
 });
