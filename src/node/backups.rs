@@ -1,12 +1,9 @@
-//! The backups of a node as files: `backups/NAME` in its data directory is a data directory of its own.
+//! The files of a node's backups. `backups/NAME` in the data directory is itself a data directory.
 //!
-//! ```text
-//!  begin ─▶ every shard: Store::snapshot ─▶ conclude: small files, BACKUP, NODE
-//! ```
-//!
-//! No node starts on shards without NODE. So NODE is written last, sent last and removed first: whatever is interrupted,
-//! a backup is whole or refused. It has a new `node_uuid`, so running members do not take it for the directory that
-//! they know.
+//! A backup consists of a checkpoint of every shard, then the metadata files, `BACKUP` and finally `NODE`. No node
+//! starts on shards without `NODE`, so that file is written last, sent last and removed first. After any interruption,
+//! a backup is therefore either complete or rejected. A backup has a new `node_uuid`, so that running members do not
+//! mistake it for the directory that they know.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -21,7 +18,7 @@ use crate::rt::Rt;
 use crate::rt::file::Mode;
 use crate::store::format::shard_dir;
 
-/// The file in which a backup says what it is.
+/// The file that describes a backup.
 pub(crate) const LABEL: &str = "BACKUP";
 /// The file with the configuration that a restored member uses instead of its flags.
 pub(crate) const RESTORED: &str = "RESTORED";
@@ -29,47 +26,49 @@ pub(crate) const RESTORED: &str = "RESTORED";
 const FORMAT: u32 = 1;
 /// The folder of all backups, in the data directory.
 const FOLDER: &str = "backups";
-/// The files that make a directory whole, in the order they are written.
+/// The files that mark a directory as complete, in the order in which they are written.
 pub(crate) const IDENTITY: [&str; 2] = ["NODE", "NODE.bak"];
 
-/// The name of a backup, which cannot lead out of the folder.
+/// The name of a backup, validated so that it cannot escape the backup folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Name(String);
 
-/// What is to be done.
+/// A backup operation.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     Make(Name),
     Remove(Name),
     List,
-    /// The first piece of its archive, and the next.
+    /// Read the first chunk of a backup's archive.
     Send(Name),
+    /// Read the next chunk of an archive.
     SendMore(Archive),
-    /// From core 0, which makes a backup: add the shards of this core to that directory, whose `node_uuid` this is.
+    /// From core 0, which is creating a backup: add checkpoints of this core's shards to this directory, which has this
+    /// `node_uuid`.
     Link(PathBuf, u128),
 }
 
-/// What has been done.
+/// The result of a successful backup operation.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// A step on the way to `Made`.
+    /// An intermediate step in the creation of a backup.
     Step,
     Made(Listed),
     Removed,
     Listed(Vec<Listed>),
-    /// Bytes of an archive, and what is left of it.
+    /// A chunk of an archive, and the rest of the archive if there is more.
     Piece(Vec<u8>, Option<Archive>),
 }
 
-/// Why not.
+/// Why a backup operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
     Exists,
     Absent,
     TooMany,
-    /// A node has been started on it, in its place.
+    /// A node has been started directly in the backup's directory.
     InUse,
-    /// Another one is being made or removed.
+    /// Another backup is being created or removed.
     Busy,
     Full(String),
     Failed(String),
@@ -82,11 +81,11 @@ pub(crate) type Report = Result<Done, Trouble>;
 pub(crate) struct Label {
     format: u32,
     pub name: String,
-    /// The node's name in its cluster; `None`: it was alone.
+    /// The node's name in its cluster, or `None` for a standalone node.
     pub member: Option<String>,
     /// Every write that was answered before this time is in the backup.
     pub began_ms: u64,
-    /// Paths below the backup and their lengths, but for `BACKUP` and `NODE`.
+    /// The relative paths and lengths of the backup's files, except `BACKUP` and `NODE`.
     pub files: Vec<(String, u64)>,
     /// `None` for a single node, and in backups made before 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,7 +104,7 @@ pub(crate) struct Replication {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restored {
     format: u32,
-    /// Members, zones, copies and virtual nodes, as in `MEMBERS`.
+    /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
     pub topology: String,
     pub replication: Option<Replication>,
 }
@@ -115,14 +114,14 @@ pub(crate) struct Restored {
 pub(crate) struct Listed {
     pub name: String,
     pub path: String,
-    /// False: it is being made, or that was interrupted. The numbers are 0 then.
+    /// False if the backup is being created, or its creation was interrupted. The numbers are then 0.
     pub complete: bool,
     pub began_ms: u64,
     pub files: u64,
     pub bytes: u64,
 }
 
-/// A backup in the making.
+/// The description of a backup that is being created.
 pub(crate) struct Plan {
     pub name: Name,
     pub node_uuid: u128,
@@ -135,16 +134,16 @@ pub(crate) struct Plan {
     pub small_files: Vec<(&'static str, Vec<u8>)>,
 }
 
-/// What is still to be sent of a backup.
+/// The part of a backup's tar archive that has not been sent yet.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Archive {
     dir: PathBuf,
     label: Label,
     files: VecDeque<String>,
-    /// Bytes of the first file that have been sent.
+    /// The number of bytes of the first file that have been sent.
     sent: u64,
-    /// The last block that was read, which leaves with the next piece. `tar` accepts an archive that ends between two
-    /// files, so no piece ends there.
+    /// The last block that was read, which is sent with the next chunk. `tar` accepts an archive that is cut off
+    /// between two files, so no chunk may end there.
     withheld: Vec<u8>,
 }
 
@@ -159,7 +158,7 @@ impl Name {
         is_good.then(|| Name(String::from_utf8_lossy(name).into_owned()))
     }
 
-    /// Where the backup lies. `data`: the data directory.
+    /// The directory of this backup below the given data directory.
     pub(crate) fn below(&self, data: &Path) -> PathBuf {
         data.join(FOLDER).join(&self.0)
     }
@@ -179,7 +178,7 @@ impl Label {
         sealed::decode(bytes, FORMAT)
     }
 
-    /// That of a whole backup.
+    /// Reads the label of a backup. Fails if the backup is not complete.
     async fn read(rt: &Rt, dir: &Path) -> Result<Label, Trouble> {
         if !has(rt, dir, IDENTITY[0]).await? {
             return Err(Trouble::Absent);
@@ -221,7 +220,7 @@ fn damaged(path: &Path, bad: &sealed::Bad) -> Trouble {
     Trouble::Failed(format!("{}: {bad}", path.display()))
 }
 
-/// The names in a folder; none if it does not exist.
+/// The names in a directory, or an empty list if it does not exist.
 async fn names(rt: &Rt, dir: &Path) -> io::Result<Vec<String>> {
     match rt.list(dir).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -233,7 +232,8 @@ async fn has(rt: &Rt, dir: &Path, name: &str) -> io::Result<bool> {
     Ok(names(rt, dir).await?.iter().any(|found| found == name))
 }
 
-/// A backup has no log. One that has is somebody's data directory by now.
+/// Fails if a node has been started in the backup. A backup has no write-ahead log, so one that has is in use as a data
+/// directory.
 async fn refuse_used(rt: &Rt, dir: &Path) -> Result<(), Trouble> {
     match has(rt, &dir.join(shard_dir(0)), "wal").await? {
         true => Err(Trouble::InUse),
@@ -252,7 +252,7 @@ pub(crate) async fn list(rt: &Rt, data: &Path) -> io::Result<Vec<Listed>> {
     Ok(all)
 }
 
-/// Makes sure that the name is free. What an interrupted backup has left under it is removed.
+/// Checks that the name is free, and removes the remains of an interrupted backup with that name.
 pub(crate) async fn begin(rt: &Rt, data: &Path, name: &Name) -> Report {
     let all = names(rt, &data.join(FOLDER)).await?;
     if all.contains(&name.0) {
@@ -266,7 +266,7 @@ pub(crate) async fn begin(rt: &Rt, data: &Path, name: &Name) -> Report {
     Ok(Done::Step)
 }
 
-/// Makes a backup whole whose shards are.
+/// Completes a backup once all its shards have been checkpointed.
 pub(crate) async fn conclude(rt: &Rt, data: &Path, plan: &Plan) -> Report {
     let dir = plan.name.below(data);
     let mut paths = Vec::new();
@@ -303,7 +303,8 @@ pub(crate) async fn conclude(rt: &Rt, data: &Path, plan: &Plan) -> Report {
     };
     rt.replace(&dir.join(LABEL), &sealed::encode(&label))
         .await?;
-    // All else that the node's own file says holds for the copy too, but for the format that stands for votes.
+    // The backup inherits the rest of this node's `NODE` file, except for the format number that marks a directory with
+    // votes.
     let own = data.join(IDENTITY[0]);
     let read = sealed::decode(&rt.read_whole(&own).await?, u32::MAX);
     let mut identity: serde_json::Map<_, _> = read.map_err(|bad| damaged(&own, &bad))?;
@@ -338,7 +339,7 @@ async fn inherit_decision(rt: &Rt, data: &Path, members: &[u8]) -> Result<Vec<u8
     Ok(sealed::encode(&fields))
 }
 
-/// Removes a backup, whole or not.
+/// Removes a backup, whether or not it is complete.
 pub(crate) async fn remove(rt: &Rt, data: &Path, name: &Name) -> Report {
     let (all, dir) = (data.join(FOLDER), name.below(data));
     if !has(rt, &all, &name.0).await? {
@@ -350,7 +351,8 @@ pub(crate) async fn remove(rt: &Rt, data: &Path, name: &Name) -> Report {
     Ok(Done::Removed)
 }
 
-/// File by file, so that the log's own operations on paths get their turns. A symbolic link is not followed.
+/// Removes a directory tree file by file, so that the path operations of the write-ahead log are not starved. Symbolic
+/// links are not followed.
 async fn remove_all(rt: &Rt, path: &Path) -> io::Result<()> {
     match rt.remove(path).await {
         Err(error) if error.kind() == ErrorKind::IsADirectory => {}
@@ -385,7 +387,7 @@ impl Archive {
         })
     }
 
-    /// Reads the next piece.
+    /// Reads the next chunk of the archive.
     pub(crate) async fn next(mut self, rt: &Rt) -> Report {
         let mut piece = std::mem::take(&mut self.withheld);
         let Some(path) = self.files.front() else {
@@ -394,7 +396,7 @@ impl Archive {
         };
         let file = rt.open(&self.dir.join(path), Mode::Read).await?;
         if IDENTITY.contains(&&**path) && Label::read(rt, &self.dir).await? != self.label {
-            // Another backup has taken its name meanwhile.
+            // The backup has been replaced by another one with the same name.
             return Err(Trouble::Absent);
         }
         if self.sent == 0 {

@@ -1,15 +1,18 @@
-//! The loop of one core: the only task that touches its sockets, connections and router.
+//! The event loop of one core. It is the only task that touches the core's sockets, connections and coordinator.
 //!
-//! ```text
-//! turn:  messages of other cores ─▶ answers of log and tasks ─▶ sockets ready ─▶ what they got at once ─▶ deadlines
-//!        ─▶ ship messages
-//!        │ worked                                    │ nothing to do
-//!        └─▶ give way: to other tasks, and now and   └─▶ doze, then park, until something comes
-//!            then to the reactor (disk and timers)
-//! ```
+//! One iteration does the following:
 //!
-//! Everything a connection has is served, with one write, before the next connection is looked at. Background tasks of
-//! the same core (flush, compaction, disk reads) run between two turns.
+//! 1. It handles messages from other cores, and the results of log writes and tasks.
+//! 2. It serves the sockets that are ready, and then the results that those requests got at once.
+//! 3. It handles the timers that are due.
+//! 4. It sends the queued messages to peers and to other cores.
+//!
+//! After an iteration that did work, the loop yields to the other tasks of the core (flush, compaction, disk reads),
+//! and occasionally to the reactor for disk completions and timers. After an idle one, it waits briefly and then parks
+//! until there is work.
+//!
+//! All pending requests of a connection are served, with one socket write, before the loop moves to the next
+//! connection.
 
 use std::collections::VecDeque;
 use std::io;
@@ -41,69 +44,73 @@ use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
 use crate::store::completions::Done;
 
-/// Connections accepted per turn, so that a flood of new ones does not starve those already open.
+/// The maximum number of connections accepted per iteration, so that a flood of new ones does not starve those that are
+/// open.
 const ACCEPTS_PER_TURN: usize = 16;
-/// The clock is read once per this many connections or messages served: one read costs some 25 ns.
+/// The clock is read once for this many connections or messages served, because one read costs about 25 ns.
 const LOOKS_PER_CLOCK: usize = 4;
-/// A turn that served at least this many was crowded: more have come meanwhile, and the next turn will not be empty.
+/// An iteration that served at least this many items was busy: more have arrived meanwhile, so the next iteration will
+/// not be empty.
 const CROWD: usize = 4;
-/// The shared out buffer keeps at most this much memory between turns.
+/// The shared output buffer keeps at most this much memory between iterations.
 const OUT_BYTES_KEPT: usize = 1 << 20;
 
-/// Everything one core serves with. One per core.
+/// The event loop of one core, with its connections and buffers.
 pub(crate) struct Core<'r> {
     pub(super) rt: Rt,
     pub(super) net: Net,
     pub(super) router: &'r mut Router,
     pub(super) conns: Map<Token, Box<Conn>>,
-    /// Links that other members have dialled.
+    /// The links that other members have opened to this core.
     pub(super) served: Map<Token, Served>,
     pub(super) admission: Admission,
     pub(super) credentials: Option<Latest<Credentials>>,
     encoder: Encoder,
     pub(super) counters: Rc<Counters>,
-    /// Read buffer, shared by all connections.
+    /// The read buffer, shared by all connections.
     pub(super) input: Box<[u8]>,
-    /// Answers of the connection being served.
+    /// The responses of the connection that is being served.
     out: Vec<u8>,
+    /// Empty pipeline queues, kept for reuse.
     spares: Vec<VecDeque<Slot>>,
-    /// Messages from other cores; what does not fit into one turn waits for the next.
+    /// Messages from other cores. Those that do not fit into one iteration wait for the next.
     messages: VecDeque<(usize, Msg)>,
     done: Vec<Done>,
     outcomes: Vec<(Place, Outcome)>,
     touched: Vec<Token>,
-    /// The connection whose answers had to wait for this turn, if any.
+    /// The connection at which the previous iteration ran out of time, if any.
     next_touched: Option<Token>,
     events: Vec<Event>,
-    /// When this turn began: exact enough for deadlines, and it saves a clock read per request.
+    /// When this iteration began. That is exact enough for deadlines, and saves a clock read per request.
     pub(super) now: Instant,
-    /// The number of messages, finished writes and tasks, and ready sockets of this turn.
+    /// The number of messages, finished writes, finished tasks and ready sockets in this iteration.
     served_now: usize,
-    /// When the next connection may be overdue.
+    /// When the connections are next checked for timeouts.
     sweep_at: Option<Instant>,
-    /// Accepting is paused until then.
+    /// Accepting is paused until this time.
     accept_at: Option<Instant>,
-    /// Until then, another pause of accepting is not logged.
+    /// Until this time, a further pause in accepting is not logged.
     accept_warn_at: Instant,
-    /// Set while shutting down: until when connections are accepted, and when the remaining ones are cut.
+    /// During shutdown, the time until which connections are still accepted.
     pub(super) notice_until: Instant,
+    /// Set when shutdown begins: the time at which the remaining connections are closed by force.
     pub(super) cut_at: Option<Instant>,
-    /// Set at its end: when members are no longer waited for.
+    /// Set in the last step of shutdown: the time after which peers are no longer awaited.
     pub(super) leave_at: Option<Instant>,
-    /// Set while shutting down: no connection is accepted any more, and idle ones are closed.
+    /// True once shutdown has stopped accepting connections, and closes the idle ones.
     pub(super) closing: bool,
-    /// The number of cores that will ask nothing more of others, this one included once `drained`.
+    /// The number of cores that will send no more requests to others. It includes this core once `drained` is set.
     pub(super) cores_drained: usize,
     pub(super) drained: bool,
-    /// The node is stopping, and this core begins nothing more for other members: they keep hints instead.
+    /// True if the node is shutting down and this core refuses new requests from peers, which store hints instead.
     pub(super) refuses_members: bool,
-    /// Why the node is about to end; the first reason is kept.
+    /// The failure that is ending the node, if any.
     pub(super) fault: Option<String>,
-    /// What each core has reached of the other members since the start, and what all have. Until it is enough for a
-    /// request, that waits.
+    /// The connectivity that each core has reached since the start.
     reached: Vec<Reach>,
+    /// The lowest connectivity of all cores. A request waits until this is sufficient for it.
     reach: Reach,
-    /// Core 0: called when all cores are ready.
+    /// On core 0, the callback to run when all cores are ready.
     announce: Option<(Announce, Started)>,
 }
 
@@ -159,13 +166,13 @@ impl<'r> Core<'r> {
         }
     }
 
-    /// Serves until the node is to stop and all cores have finished what they had begun.
+    /// Serves until the node is told to stop and all cores have finished their pending work.
     pub(crate) async fn serve(&mut self) -> io::Result<()> {
         if let Some(cluster) = &mut self.router.cluster {
             cluster.members.peers.begin();
         }
-        // Before a ping is answered: whoever hears this node must hear what it owes, or would take its own copy for
-        // whole.
+        // This must precede the first reply to a ping. A peer that hears from this node must also learn which rows this
+        // node still has to send it, or it would regard its own replica as complete.
         self.share_view();
         loop {
             if self.reached[self.rt.core()] < Reach::Everybody {
@@ -185,7 +192,7 @@ impl<'r> Core<'r> {
         }
     }
 
-    /// Tells all cores when this one has reached more of the other members.
+    /// Checks this core's startup connectivity, and notifies all cores when it has improved.
     async fn reach_out(&mut self) {
         let (reach, before) = (self.look_around(), self.reached[self.rt.core()]);
         if reach <= before {
@@ -203,7 +210,7 @@ impl<'r> Core<'r> {
         if let (Some((_, started)), Some(cluster)) = (&self.announce, &mut self.router.cluster) {
             cluster.members.set_ceiling(started.newest).await;
         }
-        // Shared before the node is announced, or `/health` might still say that it is joining.
+        // The view is shared before the node is announced, or `/health` might still say that it is joining.
         self.share_view();
     }
 
@@ -231,7 +238,7 @@ impl<'r> Core<'r> {
         self.net.park(until, ready).await
     }
 
-    /// Makes one pass over everything that may have work; returns whether anything had.
+    /// Runs one iteration: a pass over everything that may have work. Returns true if there was any.
     fn turn(&mut self) -> io::Result<bool> {
         self.now = self.rt.now();
         self.router.tick(self.now);
@@ -278,7 +285,7 @@ impl<'r> Core<'r> {
         Ok(worked)
     }
 
-    /// Handles messages, finished writes and finished tasks; returns whether there were any.
+    /// Handles messages from other cores, finished writes and finished tasks. Returns true if there were any.
     fn take_mail(&mut self) -> bool {
         self.router.shards.port.receive(&mut self.messages);
         self.router.shards.shared.completions().take(&mut self.done);
@@ -292,7 +299,7 @@ impl<'r> Core<'r> {
                 Kind::Reached(reach) => self.on_reached(from, reach),
                 Kind::Drained(reached) => {
                     self.cores_drained += 1;
-                    // The next start begins above it on all cores anyway.
+                    // After the next start, the clocks of all cores begin above this version anyway.
                     self.router.shards.clock.observe(reached);
                 }
                 Kind::HandOver(HandOver { connection, guest }) => {
@@ -309,7 +316,7 @@ impl<'r> Core<'r> {
                 | Kind::Purge(_)
                 | Kind::Saw(_)
                 | Kind::Changing(_)) => self.on_news_of_members(from, kind),
-                // Both belong to the start, which is over.
+                // Both belong to startup, which is over.
                 Kind::Opened(..) | Kind::Listen => {}
             }
             if self.is_late(&mut look) {
@@ -328,21 +335,21 @@ impl<'r> Core<'r> {
         worked
     }
 
-    /// Takes the results of finished tasks, and of requests of this turn that needed no task.
+    /// Delivers the results of finished tasks, and of this iteration's requests that needed no task.
     fn take_arrivals(&mut self) -> bool {
         let arrived = self.router.take_arrivals();
         self.served_now += arrived;
         arrived > 0
     }
 
-    /// Whether this turn has lasted long enough. Costly requests may come by the hundred (each for a value of 8 MiB);
-    /// the rest waits for the next turn, and other tasks run in between.
+    /// True if this iteration has used up its time budget. Hundreds of costly requests, each for a value of 8 MiB, may
+    /// arrive together. The rest then wait for the next iteration, and other tasks run in between.
     fn is_late(&self, looks: &mut usize) -> bool {
         *looks += 1;
         looks.is_multiple_of(LOOKS_PER_CLOCK) && self.rt.now().since(self.now) >= TURN_BUDGET
     }
 
-    /// A core has reached more of the other members.
+    /// Records that a core has reached more of the other members.
     fn on_reached(&mut self, core: usize, reach: Reach) {
         self.reached[core] = reach;
         let all = self.reached.iter().min().copied().unwrap_or_default();
@@ -350,14 +357,14 @@ impl<'r> Core<'r> {
             return;
         }
         self.reach = all;
-        // Their requests may have waited for this.
+        // Requests on these connections may have waited for this.
         self.router.stirred.extend(self.conns.keys());
         if let Some((announce, started)) = self.announce.take() {
             announce(&started);
         }
     }
 
-    /// Brings answers to their connections; each connection sends once, however many answers it got.
+    /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
     fn hand_out(&mut self) {
         for (token, grant) in self.router.admitted.drain(..) {
             if let Some(conn) = self.conns.get_mut(&token) {
@@ -387,7 +394,7 @@ impl<'r> Core<'r> {
                     }
                     conn.fill(place.seq, outcome);
                     if is_large {
-                        // Its turn to be served may come much later.
+                        // Account for the memory now, because the connection may be served much later.
                         let held = &self.router.shards.memory.connections;
                         let others = held.get() - conn.counted;
                         conn.counted = conn.held_bytes();
@@ -398,8 +405,8 @@ impl<'r> Core<'r> {
             }
             touched.sort_unstable();
             touched.dedup();
-            // Continue where the last turn ran out of time, or the connections with the highest tokens would never be
-            // served.
+            // Continue where the last iteration ran out of time, or the connections with the highest tokens would never
+            // be served.
             let next = touched.partition_point(|token| Some(*token) < self.next_touched);
             touched.rotate_left(next);
             let mut served = 0;
@@ -417,7 +424,7 @@ impl<'r> Core<'r> {
         }
     }
 
-    /// Lends the core to one connection, and removes the connection if that was its end.
+    /// Runs `serve` on one connection, updates the memory accounting, and removes the connection if it has ended.
     pub(super) fn serve_one(
         &mut self,
         token: Token,
@@ -486,8 +493,8 @@ impl<'r> Core<'r> {
         self.counters.set(Metric::Connections, open);
     }
 
-    /// Accepts connections and serves each at once, until the time is up: a first request may be a costly one. Those
-    /// that wait are reported again.
+    /// Accepts connections and serves each at once, until the time budget is used up, because a first request may be
+    /// costly. Connections that are left waiting are reported again.
     fn accept(&mut self) -> io::Result<()> {
         let late = self.rt.now() + TURN_BUDGET;
         for _ in 0..ACCEPTS_PER_TURN {
@@ -500,7 +507,8 @@ impl<'r> Core<'r> {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    // Out of descriptors or memory: the listener stays ready, and asking again at once would spin.
+                    // The process is out of descriptors or memory. The listener stays ready, so an immediate retry
+                    // would spin.
                     self.net.set_accepting(false)?;
                     self.accept_at = Some(self.rt.now() + ACCEPT_PAUSE);
                     self.warn_of_waiting_clients(&error);
@@ -511,7 +519,7 @@ impl<'r> Core<'r> {
         Ok(())
     }
 
-    /// Clients that are not accepted see nothing but silence, so the operator must hear of it.
+    /// Logs that clients are not being accepted. They get no error themselves, so the operator must be told.
     fn warn_of_waiting_clients(&mut self, error: &io::Error) {
         if self.now < self.accept_warn_at {
             return;
@@ -525,6 +533,7 @@ impl<'r> Core<'r> {
         ));
     }
 
+    /// Starts to serve an accepted connection, or rejects it as busy if this core has too many.
     pub(super) fn admit(&mut self, token: Token, client: IpAddr) {
         let now = self.now;
         if self.conns.len() < CONNECTIONS_PER_CORE_MAX {
@@ -566,7 +575,7 @@ impl<'r> Core<'r> {
         Ok(())
     }
 
-    /// Deals with every overdue connection and finds out when the next one will be.
+    /// Handles every connection that has timed out, and schedules the next check.
     fn sweep(&mut self, now: Instant) {
         self.sweep_at = None;
         let mut overdue = Vec::new();

@@ -1,4 +1,4 @@
-//! The part of a core's loop that takes over new tokens and certificates.
+//! The part of the event loop that applies reloaded tokens and certificates.
 
 use super::client::tokens::Tokens;
 use super::core::Core;
@@ -6,23 +6,23 @@ use super::counters::Metric;
 use crate::rt::reload::Latest;
 use crate::rt::tls::Tls;
 
-/// What a node reads again while it serves.
+/// The settings that a node reloads while it is running.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     pub tokens: Tokens,
     pub tls: Option<Tls>,
-    /// Some file cannot be used as it is now, and what it held before is still in force.
+    /// True if one of the files is unusable at present, so that its previous content is still in effect.
     pub is_stale: bool,
 }
 
 impl Core<'_> {
-    /// Called before the requests of each turn are read.
+    /// Applies new credentials, if there are any. Called in each iteration before requests are read.
     pub(super) fn renew_credentials(&mut self) {
         let Some(new) = self.credentials.as_mut().and_then(Latest::changed) else {
             return;
         };
         self.admission.tokens = new.tokens;
-        // The counters of all cores are added up.
+        // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
             self.counters
                 .set(Metric::CertificateEnd, new.tls.as_ref().map_or(0, Tls::end));

@@ -1,9 +1,9 @@
-//! The part of a core's loop that other members see: their links here, our links there.
+//! The part of the event loop that deals with other members: inbound links, outbound links and the timers of the
+//! cluster.
 //!
-//! ```text
-//!  socket of a client that turns out to be a member ─▶ hand_over ─▶ the core it is for ─▶ welcome ─▶ served
-//!  end of a turn: answers to members, requests to members ─▶ one write per link
-//! ```
+//! A peer connects like a client. After the handshake, its connection is transferred to the core that it asked for,
+//! which serves it as an inbound link. Replies and requests to peers are sent at the end of each iteration, with one
+//! write per link.
 
 use std::time::Duration;
 
@@ -17,12 +17,14 @@ use super::router::Cluster;
 use super::sight::Reach;
 use crate::rt::net::Token;
 
-/// A link on which a member has sent nothing for this long, not even a heartbeat, is dead.
+/// An inbound link on which nothing has arrived for this long, not even a heartbeat, is closed.
 const SERVED_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A node that stops waits so long for a member to hang up after its farewell.
+/// How long a node that is shutting down waits for a peer to disconnect after the graceful close of its link.
 const FAREWELL_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Core<'_> {
+    /// Passes a readiness event to the socket's owner: a client connection, an inbound link, a membership RPC or an
+    /// outbound link.
     pub(super) fn on_ready(&mut self, token: Token, readable: bool, writable: bool) {
         if self.conns.contains_key(&token) || self.router.cluster.is_none() {
             return self.serve_one(token, |conn, context, input| {
@@ -47,7 +49,7 @@ impl Core<'_> {
         });
     }
 
-    /// Takes over the connection of a member that this core is to serve.
+    /// Starts to serve a peer's connection as an inbound link.
     pub(super) fn welcome(&mut self, token: Token, guest: Guest) {
         let Some(cluster) = &self.router.cluster else {
             return self.net.close(token);
@@ -58,7 +60,8 @@ impl Core<'_> {
         self.lend(token, |served, context, _| served.begin(context));
     }
 
-    /// Lends the core to one link, and removes the link if that was its end.
+    /// Runs `serve` on one inbound link, passes on the requests that it has queued, and removes the link if it has
+    /// ended.
     fn lend(
         &mut self,
         token: Token,
@@ -107,7 +110,7 @@ impl Core<'_> {
         }
     }
 
-    /// Sends answers and requests to other members, with one write per link.
+    /// Sends the queued replies and requests to other members, with one write per link.
     pub(super) fn send_to_peers(&mut self) {
         let mut answers = std::mem::take(&mut self.router.peer_answers);
         let mut touched: Vec<Token> = Vec::new();
@@ -133,15 +136,15 @@ impl Core<'_> {
             let peers = &mut cluster.members.peers;
             peers.flush(&mut self.net);
             let memory = &self.router.shards.memory;
-            // The rows are kept as well, until all replicas have answered. But a member that hangs must not use up what
-            // clients need, so only a quarter of all memory for requests is counted.
+            // The size counts twice, because the rows are also kept until all replicas have answered. But a hung member
+            // must not use up the memory that clients need, so at most a quarter of the budget for requests is counted.
             let cores = self.router.shards.owners.cores();
             let most = self.rt.room().size() as usize / 4 / cores;
             memory.members.set(most.min(2 * peers.asked_bytes()));
         }
     }
 
-    /// Bids farewell on the links that members have dialled; true once they have hung up, or have had time to.
+    /// Closes the inbound links gracefully. Returns true once all peers have disconnected, or have had time to.
     pub(super) fn take_leave(&mut self) -> bool {
         let until = *self.leave_at.get_or_insert(self.now + FAREWELL_PATIENCE);
         self.served.retain(|token, served| {
@@ -154,7 +157,7 @@ impl Core<'_> {
         self.served.is_empty() || self.now >= until
     }
 
-    /// Closes the links to other members and theirs to this core. What was sent before still arrives.
+    /// Closes all inbound and outbound links. Data that has already been sent still arrives.
     pub(super) fn close_links(&mut self) {
         for token in std::mem::take(&mut self.served).into_keys() {
             self.net.close(token);
@@ -164,7 +167,7 @@ impl Core<'_> {
         }
     }
 
-    /// Does what is due towards other members: deadlines, repair, heartbeats, hints; and ends links that have gone
+    /// Handles the timers for request deadlines, repair, heartbeats and hints, and closes inbound links that have gone
     /// silent.
     pub(super) fn look_at_members(&mut self) {
         self.router.look_at_dues();
@@ -203,7 +206,7 @@ impl Core<'_> {
         }
     }
 
-    /// Lends the core to its part in changes of members.
+    /// Runs `work` on this core's state for membership changes. Returns `None` on a standalone node.
     fn with_changing<R>(
         &mut self,
         work: impl FnOnce(&mut Changing, &mut Parts<'_>) -> R,
@@ -225,12 +228,12 @@ impl Core<'_> {
         ))
     }
 
-    /// True if there were any.
+    /// Executes the requests of the membership tasks. Returns true if there were any.
     pub(super) fn run_errands(&mut self) -> bool {
         self.with_changing(Changing::run_errands).unwrap_or(false)
     }
 
-    /// Takes in what another core says about the members.
+    /// Handles another core's message about the members.
     pub(super) fn on_news_of_members(&mut self, from: usize, kind: Kind) {
         self.with_changing(|changing, parts| match kind {
             Kind::Met(name, node) => parts.members.met(&name, node),
@@ -244,6 +247,7 @@ impl Core<'_> {
         });
     }
 
+    /// Advances a membership change, using the epoch watermarks of the inbound links.
     fn look_at_changes(&mut self) {
         let Some(cluster) = &self.router.cluster else {
             return;
@@ -259,7 +263,7 @@ impl Core<'_> {
             .unwrap_or(u64::MAX);
         let ahead = links().filter(|(_, link)| link.epochs.1 > roster.epoch.number);
         let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
-        // Whoever has left without hearing of it dials again, and is told.
+        // A former member that has not learned of its removal reconnects after its link is closed, and is then told.
         let has_left = |link: &Served| {
             roster
                 .own_seat()
@@ -287,7 +291,7 @@ impl Core<'_> {
         }
     }
 
-    /// Which of the other members this core has heard since the start, or knows to be out of reach.
+    /// How many of the other members this core has heard from since the start, or knows to be unreachable.
     pub(super) fn look_around(&mut self) -> Reach {
         let now = self.rt.now();
         let cluster = self.router.cluster.as_mut();
@@ -296,7 +300,7 @@ impl Core<'_> {
         })
     }
 
-    /// Tells the other cores how this one sees the cluster, if that has changed.
+    /// Sends this core's view of the cluster to the other cores, if it has changed.
     pub(super) fn share_view(&mut self) {
         if let Some(cluster) = &mut self.router.cluster {
             let owing = cluster.healing.owing(&cluster.members);
@@ -307,7 +311,7 @@ impl Core<'_> {
         }
     }
 
-    /// Writes what other members must be sent; true once all of it is on disk.
+    /// Persists the dirty slices that must be sent to other members. Returns true once all of them are on disk.
     pub(super) fn save_all_marks(&mut self) -> bool {
         self.router.cluster.as_mut().is_none_or(|cluster| {
             let (members, healing) = (&cluster.members, &mut cluster.healing);
@@ -315,7 +319,7 @@ impl Core<'_> {
         })
     }
 
-    /// Hands a connection that turned out to be a member's to the core it is for.
+    /// Transfers a connection that turned out to be a peer's to the core that is to serve it.
     pub(super) fn hand_over(&mut self, token: Token, guest: Option<(usize, Guest)>) {
         match guest {
             Some((core, guest)) if core == self.rt.core() => self.welcome(token, guest),

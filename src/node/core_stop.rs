@@ -1,14 +1,13 @@
-//! How a core stops: it tells its clients, closes the door, finishes what has begun, and waits for the other cores.
+//! The graceful shutdown of a core, in these phases:
 //!
-//! ```text
-//!  told to stop ─ STOP_NOTICE ─▶ closing ─ no clients, nothing under way ─▶ drained ─ all cores are ─▶ finished
-//!     every answer says that     no new connection,                          nothing is asked of other cores any more
-//!     it is the last one         idle ones end
-//! ```
+//! 1. For `STOP_NOTICE`, every response says that it is the last on its connection. This phase is skipped if there are
+//!    no connections.
+//! 2. Closing: no connection is accepted, and idle ones are closed.
+//! 3. Drained: the core has no clients and no pending requests, and sends no more requests to other cores.
+//! 4. Once all cores are drained, the core closes its inbound links gracefully. Otherwise peers could not tell a
+//!    shutdown from a crash, and a write that they have just forwarded to this node would have the outcome `unknown`.
 //!
-//! Without connections the notice is skipped, and `SHUTDOWN_GRACE` limits all of it. The last step is a farewell to the
-//! members. Without it they could not tell a stop from a crash, and a write that they have just passed on to this node
-//! would be `unknown`.
+//! `SHUTDOWN_GRACE` limits all phases together.
 
 use super::client::context::Fate;
 use super::core::Core;
@@ -17,13 +16,13 @@ use crate::base::limits::{CONNECTIONS_PER_CORE_MAX, SHUTDOWN_GRACE, STOP_NOTICE}
 use crate::rt::net::Token;
 
 impl Core<'_> {
-    /// Takes the shutdown one step further; returns whether anything happened.
+    /// Advances the shutdown by one step. Returns true if anything happened.
     pub(super) fn stop(&mut self) -> bool {
         let now = self.now;
         let Some(cut_at) = self.cut_at else {
             self.notice_until = now + STOP_NOTICE;
             self.cut_at = Some(now + SHUTDOWN_GRACE);
-            // What waited for the other members is not kept waiting.
+            // Wake the requests that wait for the other members to be reached.
             self.router.stirred.extend(self.conns.keys());
             return true;
         };
@@ -43,7 +42,7 @@ impl Core<'_> {
                 self.serve_one(token, |_, _, _| Fate::Close);
             }
         }
-        // Requests of members would otherwise keep this core busy for as long as the cluster is in use.
+        // Requests from peers would otherwise keep this core busy for as long as the cluster is in use.
         self.refuses_members = self.conns.is_empty();
         if now < cut_at && (!self.conns.is_empty() || self.router.is_busy()) {
             return false;
@@ -70,8 +69,8 @@ impl Core<'_> {
         }
     }
 
-    /// Whether this core has done all that it will do: no core has clients any more, and what this one has begun for
-    /// those of others is settled with the other members. The grace period limits the wait for all of that.
+    /// True if this core may exit: no core has clients any more, and the requests that this core coordinates for them
+    /// are settled with the other members. `SHUTDOWN_GRACE` limits the wait for this.
     pub(super) fn is_finished(&mut self) -> bool {
         let all_drained = self.cores_drained >= self.router.shards.owners.cores();
         let is_overdue = self.cut_at.is_some_and(|cut_at| self.now >= cut_at);

@@ -1,7 +1,7 @@
-//! Pure. What a core counts: its own counters, into which every room counts, and the sum over all cores.
+//! Pure. The counters and gauges of one core, which all modules of the node update, and their sum over all cores.
 //!
-//! A core has one [`Counters`]; `/metrics` asks every core for a [`Snapshot`] and adds them up. How they are spelt for
-//! clients is in `client::metrics`.
+//! A core has one [`Counters`]. `/metrics` asks every core for a [`Snapshot`] and adds them up. The names that clients
+//! see are defined in `node::api`.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::base::durations::Durations;
 use crate::store::Stats;
 use crate::store::room::Room;
 
-/// One counter or gauge. The order is the order of the answer.
+/// One counter or gauge. Responses list them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Metric {
     Writes,
@@ -18,7 +18,7 @@ pub(crate) enum Metric {
     Batches,
     Scans,
     Deletes,
-    /// Answers with a 5xx status.
+    /// Responses with a 5xx status.
     Errors,
     Compactions,
     Flushes,
@@ -26,75 +26,83 @@ pub(crate) enum Metric {
     L0Files,
     Sstables,
     SstableBytes,
-    /// Deletions that tables and memtables hold.
+    /// Tombstones in tables and memtables.
     Tombstones,
     /// Indexes and filters of tables, held in memory.
     IndexBytes,
     MemtableBytes,
     FrozenMemtables,
-    /// Shards that refuse writes for want of disk space.
+    /// Shards that reject writes because the disk is full.
     ShardsFull,
-    /// Shards that will soon do so, or do.
+    /// Shards that are low on disk space, including those that are full.
     ShardsLow,
     WalBytes,
-    /// Length of the files of all backups.
+    /// The total size of the files of all backups.
     BackupBytes,
     CacheHits,
     CacheMisses,
-    /// Open now.
+    /// Connections that are open now.
     Connections,
     ConnectionsAccepted,
-    /// Turned away because the core had `CONNECTIONS_PER_CORE_MAX`.
+    /// Connections rejected because the core already had `CONNECTIONS_PER_CORE_MAX`.
     ConnectionsRefused,
-    /// Streams of `/watch`, and reads that wait.
+    /// Open `/watch` streams and blocking reads.
     Watches,
-    /// Unfinished request bodies, unsent answers and TLS sessions, of all connections.
+    /// The bytes of unfinished request bodies, unsent responses and TLS sessions, over all connections.
     HeldBytes,
-    /// Answers with a 4xx status, a plain "Not Found" of a key excepted.
+    /// Responses with a 4xx status, except a plain "Not Found" for a key.
     BadRequests,
-    /// Answers 503 because a queue was full.
+    /// Responses with status 503 because a queue was full.
     RejectedOverload,
-    /// Reads and scans that were begun, and failed or were cut off.
+    /// Reads and scans that were started, and failed or were cut off.
     ReadsFailed,
     /// Puts, deletions and batches that were accepted and then failed. A false condition (412) is not a failure.
     WritesFailed,
-    /// Memory in use: indexes and filters of tables; memtables and log queues; what [`Memory`](super::memory::Memory)
-    /// counts; the block cache.
+    /// The memory of table indexes and filters.
     MemoryPinned,
+    /// The memory of memtables and log queues.
     MemoryWriting,
+    /// The memory that [`Memory`](super::memory::Memory) counts for requests.
     MemoryRequests,
+    /// The memory of the block cache.
     MemoryCache,
     /// Large requests of clients that had to wait for memory.
     MemoryWaits,
-    /// When the certificate ends, in seconds since 1970; 0 without TLS.
+    /// When the TLS certificate expires, in seconds since 1970; 0 without TLS.
     CertificateEnd,
     /// 1 while a file of tokens or certificates cannot be used.
     ReloadFailed,
     /// Requests handed to another core.
     Forwarded,
-    /// Rows that a replica has missed: kept for it by this node; sent to it since; not kept, so that their slices must
-    /// be repaired.
+    /// Rows that a replica has missed, and for which this node has stored a hint.
     HintsKept,
+    /// Hinted rows that have been delivered.
     HintsReplayed,
+    /// Missed rows for which no hint was kept, so that their slices must be repaired.
     HintsDropped,
-    /// What waits to be sent now: bytes of hints, and slices that must be repaired.
+    /// The bytes of hints that wait to be delivered.
     HintBytes,
+    /// The slices that wait to be sent to a member in full.
     DirtySlices,
-    /// The latest epoch; bytes handed over in it, and about how many are left; tables with rows that were given up.
+    /// The latest epoch.
     Epoch,
+    /// The bytes streamed to new replicas in this epoch.
     MovedBytes,
+    /// An estimate of the bytes that are still to be streamed.
     MovingBytes,
+    /// The bytes of tables that await cleanup.
     CleaningBytes,
-    /// Rows sent to replicas that a comparison has found to lack them.
+    /// Rows that anti-entropy has sent to replicas that lacked them.
     RowsRepaired,
-    /// Passes in which a core compared its shards with all other replicas; passes in which it could not compare them
-    /// all.
+    /// Anti-entropy passes in which a core compared its shards with all other replicas.
     RepairPasses,
+    /// Anti-entropy passes in which a core could not compare them all.
     RepairPassesCut,
-    /// Ranges of keys that cannot be read here, because blocks are damaged; rows that others have sent for them.
+    /// Key ranges that cannot be read on this node, because blocks are corrupt.
     Gaps,
+    /// Rows that other replicas have sent to fill those ranges.
     RowsRefilled,
-    /// Shards that are not served because they are damaged.
+    /// Shards that are not served because they are corrupt.
     ShardsClosed,
 }
 
@@ -104,7 +112,7 @@ pub(crate) const METRICS: usize = Metric::ShardsClosed as usize + 1;
 /// One in this many reads of a core is timed, from the first.
 pub(crate) const READS_PER_TIMED: u64 = 16;
 
-/// The kind of write that was asked for: each has its own word for success, and its own histogram.
+/// The kind of a write request. Each kind has its own success message and its own latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Written {
     Put,
@@ -144,21 +152,21 @@ impl Counters {
         self.values[metric as usize].set(value);
     }
 
-    /// Counts a write that was answered with success. Both ends of `took` are the beginnings of turns, because a turn
-    /// reads the clock only once: it is accurate to a few microseconds on a core with little to do, and to
+    /// Records the latency of a successful write. `took` is measured between the starts of two loop iterations, because
+    /// an iteration reads the clock only once. It is accurate to a few microseconds on an idle core, and to
     /// `TURN_BUDGET` on a busy one.
     pub(crate) fn add_write(&self, written: Written, took: Duration) {
         self.writes.borrow_mut()[written as usize].add(took);
     }
 
-    /// Whether the next read is one of those that are timed, which takes two looks at the clock.
+    /// True if the next read is sampled for its latency, which costs two clock reads.
     pub(crate) fn times_read(&self) -> bool {
         self.values[Metric::Reads as usize]
             .get()
             .is_multiple_of(READS_PER_TIMED)
     }
 
-    /// Counts a timed read that was answered, with a value or without.
+    /// Records the latency of a sampled read that was answered, whether or not it found a value.
     pub(crate) fn add_read(&self, took: Duration) {
         let mut reads = self.reads.get();
         reads.add(took);
@@ -176,15 +184,15 @@ impl Counters {
     }
 }
 
-/// Values of every [`Metric`], and how long things took: of one core, or summed.
+/// The values of all metrics and the latency histograms, for one core or summed over several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot {
     values: [u64; METRICS],
-    /// By [`Written`]: from the request to its answer.
+    /// The time from request to response, for each [`Written`].
     pub writes: [Durations; 3],
-    /// One in [`READS_PER_TIMED`].
+    /// The latencies of one in [`READS_PER_TIMED`] reads.
     pub reads: Durations,
-    /// Durable writes of the logs.
+    /// The latencies of durable writes to the write-ahead logs.
     pub wal_syncs: Durations,
 }
 

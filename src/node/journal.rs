@@ -1,7 +1,7 @@
-//! What the operator is told.
+//! Log messages for the operator.
 //!
-//! Lines that others can cause at will (strangers that dial, reads of a damaged block) are logged once in a while, not
-//! every time.
+//! Messages that others can trigger at will, such as connections from unknown peers or reads of a corrupt block, are
+//! rate-limited.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,19 +14,19 @@ use crate::store::ReadError;
 
 /// The same line is logged again only after this long.
 const QUIET: Duration = Duration::from_secs(60);
-/// The most lines that are remembered; beyond that the oldest is forgotten.
+/// The maximum number of rate-limited messages that are remembered. Beyond that, the oldest is forgotten.
 const LINES_MAX: usize = 64;
 
-/// Where messages for the operator go.
+/// The callbacks that receive log messages for the operator.
 #[derive(Clone)]
 pub struct Journal {
-    /// Something is wrong, or may be.
+    /// Receives warnings.
     pub warn: Rc<dyn Fn(&str)>,
-    /// Something has happened.
+    /// Receives informational messages.
     pub info: Rc<dyn Fn(&str)>,
 }
 
-/// One function for both kinds of message.
+/// Uses one function for both kinds of message.
 impl<F: Fn(&str) + 'static> From<Rc<F>> for Journal {
     fn from(ear: Rc<F>) -> Journal {
         Journal {
@@ -41,7 +41,7 @@ impl<F: Fn(&str) + 'static> From<Rc<F>> for Journal {
 pub(crate) struct Logger {
     rt: Rt,
     journal: Journal,
-    /// The lines of [`Logger::warn_once_a_minute`] that were logged lately, and when.
+    /// The subjects that [`Logger::warn_once_a_minute`] has logged recently, and when.
     told: Rc<RefCell<Vec<(String, Instant)>>>,
 }
 
@@ -62,12 +62,12 @@ impl Logger {
         (self.journal.info)(line);
     }
 
-    /// For parts that only warn.
+    /// The warning callback, for components that log nothing else.
     pub(crate) fn warnings(&self) -> Rc<dyn Fn(&str)> {
         Rc::clone(&self.journal.warn)
     }
 
-    /// Logs the line, unless one with the same `about` was logged a short while ago.
+    /// Logs the line, unless one with the same `about` was logged within the last minute.
     pub(crate) fn warn_once_a_minute(&self, about: &str, line: &str) {
         let now = self.rt.now();
         let mut told = self.told.borrow_mut();
@@ -86,7 +86,7 @@ impl Logger {
         self.warn(line);
     }
 
-    /// Logs why data cannot be read, once in a while for each file. Returns what the client is told.
+    /// Logs why data cannot be read, at most once a minute for each file. Returns the failure for the client.
     pub(crate) fn unreadable(&self, error: &ReadError) -> Failure {
         self.warn_once_a_minute(&error.file, &error.to_string());
         Failure::Unreadable

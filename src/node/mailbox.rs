@@ -1,4 +1,5 @@
-//! Pure. Results of the tasks of a core (disk reads, scan pages) on their way to its loop, and who waits for them.
+//! Pure. The queue through which a core's tasks (disk reads, scan pages) return results to its event loop, and the
+//! addresses to which replies are delivered.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -8,48 +9,49 @@ use super::counters::Written;
 use crate::base::bell::Bell;
 use crate::rt::net::Token;
 
-/// Who waits for a [`Reply`](super::mesh::Reply).
+/// The recipient of a [`Reply`](super::mesh::Reply). A variant with a bare `u64` holds the ticket of the pending
+/// request, unless noted otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
-    /// A client of this core. `written`: what it is told of a write.
+    /// A client of this core. `written` selects the response to a successful write.
     Client { place: Place, written: Written },
-    /// The batch under this ticket, for one of its parts.
+    /// One part of the batch with this ticket.
     Part { batch: u64, share: Share },
-    /// The request of a client that waits in the router under this ticket.
+    /// A client request that is pending in the coordinator.
     Request(u64),
-    /// A scan that waits there, for this stream of it.
+    /// One source of the scan with this ticket.
     Page { scan: u64, stream: usize },
-    /// A stream, for its request under this ticket.
+    /// A watch, for its request with this ticket.
     Watch(u64),
-    /// As `Request`, for one that is repairing this node's own copy.
+    /// A pending read that is repairing the local replica.
     Repair(u64),
-    /// The queue of a key's conditional writes, for its step under way.
+    /// The compare-and-set queue of a key, for its current step.
     Decision(u64),
-    /// A plain write that has met a promise, for one of its rows.
+    /// A plain write that was preempted by a Paxos promise, for one of its rows.
     Appeal(u64),
     /// A conditional write that accepts several versions, for its current attempt.
     AnyOf(u64),
-    /// A write whose rows have come to lie on different replicas, for some of them.
+    /// One part of a write that was split because its rows no longer share their replicas.
     Split(u64),
-    /// Work that this node has given itself.
+    /// Work that the node started itself. The reply is dropped.
     Nobody,
-    /// A request to several shards of this node, for one of them.
+    /// One part of a request to several shards of this node.
     Gather(u64),
-    /// Another core, under its own ticket.
+    /// Another core, with the ticket that it chose.
     Core { core: usize, ticket: u64 },
-    /// Hinted handoff to this node's own copy: batch number `sent` of that shard.
+    /// Hinted handoff to the local replica: batch number `sent` of this core's shard with index `at`.
     OwnHints { at: usize, sent: u64 },
-    /// Rows for a gap in this node's own copy, after request number `.0`.
+    /// The repair of a gap in the local replica, for the rows fetched by the request with this number.
     Refill(u64),
-    /// The backup that is being made or removed, for one of its steps.
+    /// The backup that is being created or removed, for one of its steps.
     Backup,
-    /// The census, for the end of its patience.
+    /// The cluster status query, for its timeout.
     Census,
-    /// A peer.
+    /// A request from a peer.
     Peer(Job),
-    /// A connection with a large request, which waits for room.
+    /// A connection with a large request that waits for memory.
     Body(Token),
-    /// A peer that wants only a digest.
+    /// A request from a peer that wants only a digest.
     PeerDigest(Job),
 }
 
@@ -60,21 +62,22 @@ pub(crate) struct Place {
     pub seq: u32,
 }
 
-/// The items of one part of a batch, as a range of those that are written.
+/// The items of one part of a batch, as a range in the list of items to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub first: usize,
     pub count: usize,
 }
 
-/// One request of a peer: the link it came on, and its id there.
+/// Identifies one request of a peer: the link on which it arrived, and its id on that link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Job {
     pub token: Token,
     pub id: u64,
 }
 
-/// Tasks push into it, and so does the loop itself where no task was needed; the loop takes.
+/// A queue of results for the event loop. Tasks push into it, as does the loop itself when no task was needed. Only the
+/// loop pops.
 pub(crate) struct Mailbox<T> {
     items: RefCell<VecDeque<T>>,
     arrival: Bell,
@@ -99,12 +102,12 @@ impl<T> Mailbox<T> {
         self.items.borrow().len()
     }
 
-    /// Takes the oldest.
+    /// Removes the oldest item.
     pub(crate) fn pop(&self) -> Option<T> {
         self.items.borrow_mut().pop_front()
     }
 
-    /// Ready when something waits; otherwise wakes the task when it does.
+    /// Ready if the queue is not empty. Otherwise the task is woken when an item is pushed.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.items.borrow().is_empty() {
             return Poll::Ready(());

@@ -1,7 +1,7 @@
-//! How many bytes the clients of a core make it hold, and whether the node has room for more.
+//! Accounts for the memory that requests hold on one core, against the memory budget of the node.
 //!
-//! A core adds up what its requests hold, and tells the room that all cores share when that has changed by much. Small
-//! requests pay no more for it.
+//! A core sums up what its requests hold, and updates the pool that all cores share only when the sum has changed
+//! substantially. Small requests therefore pay only for the local addition.
 
 use std::cell::Cell;
 
@@ -10,20 +10,20 @@ use crate::base::limits::{
 };
 use crate::rt::room::Room;
 
-/// What reading a page may take: a block with a long value from each of some tables.
+/// The worst-case memory for reading one page: a block with a long value from each of several tables.
 const PAGE_BYTES_WORST: usize = 4 * VALUE_BYTES_MAX;
 
-/// The sums of one core, by who holds the bytes. Its tasks share it.
+/// The bytes that requests hold on one core, by kind of holder. The core's tasks share it.
 pub(crate) struct Memory {
-    /// Connections: unfinished request bodies and unsent answers, without those for which room was taken.
+    /// Unfinished request bodies and unsent responses, except those that have their own reservation.
     pub connections: Cell<usize>,
-    /// Running scans, and the streams of watchers.
+    /// Running scans and watches.
     pub scans: Cell<usize>,
     /// The blocks that are being read for single keys.
     pub disk_reads: Cell<usize>,
-    /// Requests to other members that they have not answered.
+    /// Unanswered requests to other members.
     pub members: Cell<usize>,
-    /// The sum that the room knows.
+    /// The sum that was last reported to the shared pool.
     told: Cell<usize>,
     room: Room,
 }
@@ -40,12 +40,12 @@ impl Memory {
         }
     }
 
-    /// All that requests hold on this core, but for what room was taken for.
+    /// All bytes that requests hold on this core, except those that have their own reservation.
     fn bytes(&self) -> usize {
         self.connections.get() + self.scans.get() + self.disk_reads.get() + self.members.get()
     }
 
-    /// Tells the room, once per turn.
+    /// Updates the shared pool if the sum has changed enough. Called once per loop iteration.
     pub(crate) fn tell(&self) {
         let (bytes, told) = (self.bytes(), self.told.get());
         if bytes.abs_diff(told) > HELD_BYTES_FREE {
@@ -54,17 +54,17 @@ impl Memory {
         }
     }
 
-    /// Whether requests take up as much memory as they may: no large one is begun.
+    /// True if requests have used up the memory budget. No large request is started then.
     pub(crate) fn is_full(&self) -> bool {
         self.held() > self.room.size()
     }
 
-    /// The longest body there can be room for.
+    /// The largest request body for which memory can be reserved.
     pub(crate) fn body_bytes_max(&self) -> usize {
         (self.room.size() / 8 * 3) as usize
     }
 
-    /// What the scans of a core may hold together.
+    /// The maximum number of bytes that the scans of a core may hold together.
     pub(crate) fn scan_bytes_max(&self) -> usize {
         SCAN_BYTES_PER_CORE_MAX.min(self.room.size() as usize)
     }
@@ -75,7 +75,8 @@ impl Memory {
         fit.clamp(1, SCAN_PAGES_READING_MAX)
     }
 
-    /// Whether they take up even more. Then small requests must pay for it too, and answers that are ready.
+    /// True if requests exceed the memory budget by more than a quarter. Then small requests and finished responses are
+    /// restricted too.
     pub(crate) fn is_crammed(&self) -> bool {
         self.held() > self.room.size() / 4 * 5
     }

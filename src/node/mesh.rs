@@ -1,13 +1,10 @@
-//! All that the cores of a node tell each other. Messages own their bytes: nothing points into the sender's memory.
+//! The messages between the cores of a node. A message owns its bytes: nothing points into the sender's memory.
 //!
-//! ```text
-//!  asking core                      owning core
-//!  Ask { ticket, what }  ────────▶  reads or writes its own shard
-//!  slot of `ticket`      ◀────────  Reply { ticket, reply }           one for each Ask
-//! ```
+//! A core that needs another core's shard sends an [`Ask`] with a ticket. The owning core reads or writes its shard,
+//! and sends exactly one [`Reply`] with the same ticket.
 //!
-//! The other kinds of [`Msg`] take all cores through start and stop together (see `start.rs`), and share what one core
-//! has learned about the other members.
+//! The other kinds of [`Msg`] take all cores through startup and shutdown together (see `node::event_loop`), and share
+//! what one core has learned about the other members.
 
 use std::time::Duration;
 
@@ -35,7 +32,7 @@ use crate::store::{Page, Refused, ScanRange, Store};
 use crate::wire::compare::{Head, Sum, Window};
 use crate::wire::proof::Ends;
 
-/// One message of the mesh. Opaque above `node`: the command line only creates the mesh.
+/// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
 pub struct Msg(pub(crate) Kind);
 
 /// The kinds of [`Msg`].
@@ -48,27 +45,28 @@ pub(crate) enum Kind {
         ticket: u64,
         reply: Reply,
     },
-    /// To core 0: so many of the sender's shards are open.
+    /// To core 0: the sender has finished opening its shards, and this many of them are open.
     Opened(Started, usize),
-    /// From core 0: every shard is open; accept connections.
+    /// From core 0: all cores have opened their shards, so start to accept connections.
     Listen,
-    /// The sender accepts connections, and has heard so many of the other members.
+    /// The sender accepts connections, and reports how many of the other members it has reached.
     Reached(Reach),
-    /// The connection of a peer that has dialled and is to be served by the receiver.
+    /// An inbound peer connection that the receiving core is to serve.
     HandOver(HandOver),
-    /// From core 0: the member with this name has been met, and has this identity.
+    /// From core 0: the member with this name has this UUID.
     Met(String, u128),
-    /// From core 0.
+    /// From core 0: the state of rollback detection.
     Pulse(Pulse),
     Purge(Box<PurgeMessage>),
-    /// How the sender sees the cluster now.
+    /// The sender's current view of the cluster.
     Saw(View),
+    /// A message about a change of epoch.
     Changing(Box<Word>),
-    /// The sender has no request left and will ask for nothing more. Its clock has reached this version.
+    /// The sender has no pending requests and will send no more. Its clock has reached this version.
     Drained(Version),
 }
 
-/// Something only the owner of a shard can do.
+/// A request to another core, usually because that core owns the shard.
 pub(crate) enum Ask {
     /// Coordinate a read of this key.
     Get {
@@ -77,82 +75,89 @@ pub(crate) enum Ask {
         needed: Need,
         after: Version,
     },
-    /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owner
-    /// stamps the version.
+    /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
+    /// core assigns the version.
     Write {
         shard: u16,
         rows: Vec<OwnedRow>,
         needed: Need,
-        /// The epoch in which they have one set of replicas.
+        /// The epoch in which the rows were found to share their replicas.
         epoch: u64,
     },
-    /// Carry out a conditional write.
+    /// Execute a compare-and-set.
     Decide(Box<Motion>),
-    /// Read or write this node's own copy alone.
+    /// Read or write only the local replica.
     Own(OwnCopy),
-    /// Counters of the receiving core and its shards.
+    /// Return the counters of the receiving core and its shards.
     Snapshot,
-    /// Of core 0: describe the cluster.
+    /// To core 0: describe the cluster.
     Census,
-    /// Of core 0: change the members; `None`: cancel the change under way.
+    /// To core 0: start a membership change or, with `None`, cancel the one in progress.
     Change(Option<Box<change::Order>>),
+    /// Execute a backup operation.
     Backup(Box<Order>),
 }
 
-/// Something that concerns this node's own copy and no other replica.
+/// An operation on the local replica that involves no other replica.
 pub(crate) enum OwnCopy {
+    /// Read one key.
     Fetch {
         key: Box<[u8]>,
         hash: KeyHash,
         heed: Heed,
     },
-    /// A version that none of these keys exceeds.
+    /// Return a version that none of these keys exceeds.
     Newest {
         shard: u16,
         keys: Vec<Box<[u8]>>,
         horizon: Version,
         partial: bool,
     },
+    /// Paxos prepare: promise `ballot`, and return the key's row.
     Promise {
         key: Box<[u8]>,
         ballot: Version,
         adds: bool,
     },
-    /// The rows come with their versions.
+    /// Store rows that already have their versions.
     Apply {
         heed: Heed,
         shard: u16,
         rows: Vec<OwnedRow>,
     },
+    /// Read one page of a scan.
     Scan {
         shard: u16,
         range: ScanRange,
         rows_max: usize,
     },
-    /// Compare a range with a peer's.
+    /// Compare a key range with a peer's, for anti-entropy.
     Compare(Box<Question>),
+    /// Read a shard's change feed.
     Follow(Box<Follow>),
 }
 
-/// A conditional write on its way to the queue of its key.
+/// A compare-and-set request on its way to the proposer's queue for its key.
 pub(crate) struct Motion {
     pub key: Box<[u8]>,
     pub proposal: Proposal,
-    /// The member that has passed it on; then it goes to no third one.
+    /// The member that forwarded the request, if any. A forwarded request is not forwarded again.
     pub from: Option<NodeId>,
 }
 
-/// Whether a read or write of this node's own copy is told of promises ([`Failure::Outbid`]).
+/// Whether a read or write of the local replica checks Paxos promises, and reports them as [`Failure::Outbid`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heed {
+    /// Ignore promises.
     Nothing,
+    /// Report any promise above the row.
     Promises,
-    /// Of anything above this promise, which is the asker's own.
+    /// Succeed only if the open promise is this ballot, which is the requester's own.
     Above(Version),
 }
 
 impl Heed {
-    /// Whether the newest row of a key, which has just been read, counts.
+    /// Fails if a promise invalidates the row that was just read for `key`. `newest` is the version of that row.
     pub(crate) fn check(
         self,
         store: &Store,
@@ -173,38 +178,38 @@ impl Heed {
     }
 }
 
-/// What a copy says when it is asked for its newest version.
+/// A replica's reply to a query for its newest version: no queried key has a version above this one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bound {
     pub version: Version,
-    /// It is still being sent its rows.
+    /// True if the replica is bootstrapping.
     pub partial: bool,
 }
 
-/// The answer to an [`Ask`].
+/// The reply to an [`Ask`], or the result of a task.
 pub(crate) enum Reply {
-    /// The newest entry, a tombstone included.
+    /// The newest entry of a key, which may be a tombstone.
     Got(Result<Option<OwnedEntry>, Failure>),
-    /// Durable under this version, or not.
+    /// The version under which a write is durable, or why it failed.
     Written(Result<Version, Failure>),
-    /// Whether rows that came with their versions are durable here.
+    /// Whether rows that already had their versions are durable on this node.
     Applied(Result<(), Failure>),
     Bound(Result<Bound, Failure>),
     Page(Result<Page, Failure>),
     Followed(Result<Box<Followed>, Failure>),
     Compared(Result<Compared, Failure>),
     Snapshot(Box<Snapshot>),
-    /// About this node for a member, or about the cluster for a client.
+    /// The status of this node for a peer, or of the cluster for a client.
     Json(String),
-    /// For a node that has called; `None`: it gets no answer.
+    /// The response to a membership RPC, or `None` if the request is to be refused.
     Report(Option<Vec<u8>>),
     Changed(Box<Changed>),
     Backup(Box<Report>),
-    /// For a large request; `None`: there was none in time.
+    /// The memory for a large request, or `None` if none became free in time.
     Room(Option<Grant>),
 }
 
-/// What has come of an order: whether an epoch was decided, and the plan as JSON.
+/// The result of a request for a membership change: whether a new epoch was decided, and the plan as JSON.
 pub(crate) type Changed = Result<(bool, String), change::Declined>;
 
 /// Why a request for data failed.
@@ -212,45 +217,46 @@ pub(crate) type Changed = Result<(bool, String), change::Declined>;
 pub(crate) enum Failure {
     /// A queue is full; nothing happened. The client may try again soon.
     Busy,
-    /// The disk is full or failing, so there is no room for the write; nothing happened. Reads go on.
+    /// The disk is full or failing, so there is no space for the write; nothing happened. Reads continue.
     Full(Left),
     /// The store is closing or its log has failed; nothing happened.
     Closed,
-    /// The log failed under the write: it may or may not be there after a restart.
+    /// The log failed during the write, which may or may not be present after a restart.
     Unknown,
     /// Too few replicas are alive; the write was not even sent.
     NotApplied { alive: u16, needed: u16 },
     /// Too few replicas have confirmed the write in time; it may still appear.
     Uncertain { acks: u16, needed: u16 },
-    /// Too few replicas can be read; or, if `alive` is enough, too few of them can take the newest value.
+    /// Too few replicas can be read or, if `alive` is sufficient, too few of them can store the newest value.
     Unavailable { alive: u16, needed: u16 },
-    /// Too few replicas were read in time.
+    /// Too few replicas answered the read in time.
     TimedOut { answered: u16, needed: u16 },
-    /// No replica that can be read has a version as new as the client has seen.
+    /// No readable replica has a version as new as the one that the client has seen.
     Stale,
     /// A peer was lost in the middle of a scan.
     Lost,
-    /// Data is damaged or unreadable. Must never be reported as "not found".
+    /// Data is corrupt or unreadable. This must never be reported as "not found".
     Unreadable,
-    /// The shard is closed because a file of it is damaged; the text says which. Nothing happened.
+    /// The shard is closed because the file named in the text is corrupt. Nothing happened.
     Damaged(&'static str),
-    /// The condition is false of the version in force, which is zero if the key was never written. Nothing happened.
+    /// The condition is false for the current version, which is zero if the key was never written. Nothing happened.
     Unmet(Version),
-    /// Too many write this key under conditions; nothing happened.
+    /// Too many conditional writes compete for this key; nothing happened.
     Contended,
-    /// A write has met faults or other conditional writes, and cannot tell whether it has taken effect.
+    /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
     Undecided,
-    /// This was promised, so what a copy holds or has just stored does not count. Never told to clients.
+    /// The replica has promised this ballot, so the row that it holds or has just stored does not count. Never reported
+    /// to clients.
     Outbid(Version),
 }
 
-/// What is left of a disk that has no room for puts.
+/// The free space of a disk that rejects puts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Left {
     Bytes(u64),
-    /// Room, but for no new file.
+    /// There are free bytes, but no file can be created.
     NoInodes,
-    /// It is another member's disk.
+    /// The free space is not known, for example because the disk is another member's.
     Unknown,
 }
 
@@ -283,20 +289,23 @@ impl From<Failed> for Failure {
     }
 }
 
-/// A comparison of a range of this node's rows with another member's, as the owner of the shard gets it.
+/// A peer's anti-entropy request for one key range, as the core that owns the shard receives it.
 #[derive(Clone, Debug)]
 pub(crate) struct Question {
     pub shard: u16,
+    /// Restricts the comparison to the keys of one of the peer's shards.
     pub part: Part,
     pub window: Window,
+    /// The peer's checksum of the range.
     pub sum: Sum,
     pub range: ScanRange,
-    /// The most rows in one page, and after how many versions the answer ends.
+    /// The maximum number of rows in one page.
     pub rows: usize,
+    /// The reply ends with the page in which it reaches this many key versions.
     pub heads_max: usize,
 }
 
-/// The keys that lie in shard `part` if there are `of` shards.
+/// Selects the keys that belong to shard `part` on a node with `of` shards.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part {
     pub of: u16,
@@ -309,52 +318,53 @@ impl Part {
     }
 }
 
-/// The outcome of a comparison with our rows.
+/// The result of comparing a key range with the local rows.
 #[derive(Debug)]
 pub(crate) enum Compared {
     Same,
     Differs {
         heads: Vec<Head>,
-        /// The last key that was examined; `None`: the whole range was.
+        /// The last key that was examined, or `None` if the whole range was.
         resume: Option<Box<[u8]>>,
     },
 }
 
-/// What the core that accepted a connection passes to the core that serves it.
+/// An inbound peer connection, passed from the core that accepted it to the core that serves it.
 pub(crate) struct HandOver {
     pub connection: Detached,
     pub guest: Guest,
 }
 
-/// The member that has dialled, and the state of the connection so far.
+/// The peer that opened an inbound connection, and the state of that connection.
 pub(crate) struct Guest {
     pub name: String,
-    /// Which of its cores has dialled; `None`: it is of a version that does not say.
+    /// The peer's core that opened the connection, or `None` if its release does not send that.
     pub core: Option<u16>,
-    /// Its program would misread rows with fields.
+    /// True if the peer runs a release that would misread rows with metadata.
     pub is_old: bool,
-    /// It has one question, and need not be a member.
+    /// True if the connection carries a single membership RPC. The caller need not be a member.
     pub is_call: bool,
+    /// The nonces and ids of the handshake.
     pub ends: Ends,
-    /// The 101, as far as it has not left yet; later answers are appended.
+    /// The unsent output, which begins with the `101` response. Later replies are appended.
     pub unsent: Outgoing,
-    /// Bytes that came after the request.
+    /// Received bytes that have not been processed, at first those that followed the upgrade request.
     pub input: Vec<u8>,
 }
 
-/// What start-up found on disk, summed over all cores; times are those of the slowest core.
+/// What startup found on disk, summed over all cores. The times are those of the slowest core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Started {
     pub tables: u64,
     pub tables_time: Duration,
     pub wal_entries: u64,
     pub wal_time: Duration,
-    /// No clock of the node begins above this version.
+    /// No clock of the node starts above this version.
     pub newest: Version,
 }
 
 impl Started {
-    /// Adds another core's figures: counts are summed, and of times the slowest counts, since cores start in parallel.
+    /// Adds another core's figures. Counts are summed, and times take the maximum, because cores start in parallel.
     pub(crate) fn merge(&mut self, other: &Started) {
         self.tables += other.tables;
         self.tables_time = self.tables_time.max(other.tables_time);

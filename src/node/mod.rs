@@ -1,7 +1,7 @@
-//! The server: on each core one loop that joins connections and shards.
+//! The server. Each core runs one event loop, which connects client and peer connections to the shards.
 //!
-//! Read the rooms in this order; a room names only those in its "may name" cell, and `tests/tidy` holds the code to this
-//! table as it does to the one in `src/lib.rs`. The leaves are the files beside this one, but for those of `core`.
+//! Read the submodules in the order of this table. A submodule may use only those in its "may name" column.
+//! `tests/tidy` checks the code against this table, as it does for the one in `src/lib.rs`.
 //!
 //! ```text
 //! | room    | may name                   | pure | what it is
@@ -16,32 +16,47 @@
 //! | core    | leaves shards peer healing changing replica router client | | start, the loop of one core, stop
 //! ```
 //!
-//! ```text
-//!            core 0                                     core 1
-//!  sockets ─ client ─ router ─ stores of its shards     sockets ─ client ─ router ─ stores of its shards
-//!                       └────────────── mesh (messages) ──────────────────────┘
-//! ```
+//! Every core has its own sockets, HTTP server, coordinator and shards. Cores communicate only by messages, through the
+//! mesh.
 //!
-//! A write: `core` reads the socket for `client::conn`; `client::api` says what is asked for, `client::dispatch` passes it
-//! to `router::write`. The core that owns the key stamps the version. This node's copy goes to `shards` and its log, the
-//! others through `peer::peers` to `replica::requests` of their nodes and from there to `shards::apply`. When enough are
-//! on stable storage, `router` tells `client`, and `client::encode` writes `OK`. Who missed it gets it from `healing`.
+//! # A write
 //!
-//! A read: the same way with `router::read`. A key that this core owns and has in memory is answered at once, straight
-//! into the out buffer; one write sends all answers to the requests of that read.
+//! The event loop reads the socket, and `api` parses the request and passes it to `coordinator::write`. The core that
+//! owns the key assigns the version. The local replica is written through `shards` to the write-ahead log. The other
+//! replicas receive the row through `peer`; on their nodes, `replica::requests` passes it to `shards::apply`. When W
+//! replicas have made the row durable, the coordinator reports the outcome and `api` responds with `OK`. Replicas that
+//! missed the write get it later from `node::repair`.
 //!
-//! Start: open the shards of this core (`start`) → wait until every core has → bind → hear the other members → serve
-//! clients, who wait meanwhile, and let core 0 announce the node. Nothing is accepted before everything is open.
+//! # A read
 //!
-//! Stop: answer with `Connection: close` for a moment → stop listening → refuse other members → wait until every core has
-//! done so, because they need each other's shards → wait until what was sent to other members is answered or kept as a
-//! hint → close the links, and the stores, which seals their logs → return. At most `SHUTDOWN_GRACE`.
+//! A read takes the same path through `coordinator::read`. A key that this core owns and has in memory is answered at
+//! once, straight into the output buffer. One socket write sends the responses to all requests from one socket read.
 //!
-//! Invariants: cores share no memory but the mesh; a request is checked as a whole before any of it is carried out;
-//! success is reported only once the log is on stable storage; every queue is bounded, and a request that finds it full
-//! gets 503.
+//! # Startup
 //!
-//! TLS lies below, in `rt::Net`. Replication is decided in `crate::cluster`, and described in docs/internals/replication.md.
+//! 1. Each core opens its shards, and waits until all cores have done so. No connection is accepted before that.
+//! 2. The cores bind their sockets and probe the other members. Clients wait meanwhile.
+//! 3. The cores serve clients, and core 0 announces the node.
+//!
+//! # Shutdown
+//!
+//! These steps take at most `SHUTDOWN_GRACE`:
+//!
+//! 1. Respond with `Connection: close` for a moment, and then stop listening.
+//! 2. Refuse requests from other members.
+//! 3. Wait until every core has got this far, because the cores need each other's shards.
+//! 4. Wait until everything that was sent to other members is answered or stored as a hint.
+//! 5. Close the links and the stores, which seals their logs.
+//!
+//! # Invariants
+//!
+//! - Cores share no memory except the mesh.
+//! - A request is validated completely before any part of it is executed.
+//! - Success is reported only when the log is on stable storage.
+//! - Every queue is bounded, and a request that finds a queue full gets `503`.
+//!
+//! TLS is handled below this module, in `rt::Net`. The replication logic is in `crate::cluster`, and is described in
+//! docs/internals/replication.md.
 
 pub(crate) mod backups;
 mod changing;
@@ -104,46 +119,49 @@ pub use self::mesh::Started;
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Settings of every shard; `shard` is filled in for each.
+    /// The settings of every shard. The field `shard` is filled in for each.
     pub store: Options,
-    /// Shards of the data directory, fixed when it was created.
+    /// The number of shards in the data directory, fixed when it was created.
     pub shards: u16,
-    /// Block cache of each core, bytes.
+    /// The size of each core's block cache, in bytes.
     pub cache_bytes: u64,
-    /// The cache yields where this would be exceeded: bytes of each core for it, indexes and filters.
+    /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together. The cache shrinks to
+    /// stay within it.
     pub table_bytes: u64,
-    /// Of tables of the lower levels.
+    /// The compression of the tables in the lower levels.
     pub compression: Compression,
-    /// Where every core listens.
+    /// The addresses on which every core listens.
     pub listen: Vec<SocketAddr>,
+    /// The access policy of the client API.
     pub door: Admission,
-    /// TLS, and the tokens that replace those of `door`.
+    /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
     pub credentials: Option<Latest<Credentials>>,
-    /// The cluster this node is a member of; `None` when it is alone.
+    /// The cluster of which this node is a member, or `None` for a standalone node.
     pub cluster: Option<ClusterConfig>,
 }
 
 /// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.
 #[derive(Debug)]
 pub enum NodeError {
-    /// A shard cannot be opened. `why` names the file and offset; `kind` is the I/O error behind it, where one is
-    /// known. Exit 1: an operator must look.
+    /// A shard cannot be opened. `why` names the file and offset, and `kind` is the underlying I/O error, if known. The
+    /// exit status is 1: an operator must investigate.
     Open {
         shard: u16,
         why: String,
         kind: Option<io::ErrorKind>,
     },
-    /// A small file of the data directory cannot be read or makes no sense; fields as above. Exit 1.
+    /// A metadata file of the data directory is unreadable or invalid. `why` describes the problem, and `kind` is the
+    /// underlying I/O error, if known. The exit status is 1.
     File {
         why: String,
         kind: Option<io::ErrorKind>,
     },
-    /// The addresses cannot be listened on. Exit 1.
+    /// The node cannot listen on its addresses. The exit status is 1.
     Listen(io::Error),
-    /// A core can no longer wait for its sockets. Exit 74.
+    /// A core can no longer poll its sockets. The exit status is 74.
     Net(io::Error),
-    /// A shard could not go on, usually because its log failed: writes in flight have an unknown outcome. Exit 74; a
-    /// restart recovers.
+    /// A shard has failed, usually because its log did, so writes in flight have an unknown outcome. The exit status is
+    /// 74, and a restart recovers.
     Log(String),
 }
 
@@ -152,8 +170,8 @@ pub type Announce = Box<dyn FnOnce(&Started)>;
 
 /// Serves on this core until `Rt::stop` is raised, or a part of the node fails (which raises it).
 ///
-/// Called once on each core, with that core's end of the mesh. `announce` is used on core 0 alone. `journal` gets an
-/// occasional line for the operator: damaged data, a failed log, peers that go down and come back.
+/// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `journal` receives
+/// occasional log lines for the operator: corrupt data, a failed log, peers that go down and come back.
 pub async fn run(
     rt: Rt,
     port: Port<Msg>,
@@ -188,7 +206,7 @@ pub async fn run(
     let served = serve(&rt, &mut router, config, announce).await;
     if served.is_err() {
         rt.stop().raise();
-        // Whatever this core has left undone, the others need not wait for it.
+        // The other cores must not wait for this core's unfinished work.
         tell_drained(&mut router.shards);
     } else {
         router.tick(rt.now());

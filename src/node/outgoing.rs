@@ -1,28 +1,29 @@
-//! Bytes that wait until a socket takes them.
+//! The output buffer of a socket.
 //!
-//! They lie in pieces, each freed as soon as it has left. One buffer would keep what has been sent as well, up to as
-//! much again as what waits, and a link would hold the memory of its worst moment for as long as it lives.
+//! The bytes are kept in chunks, each of which is freed as soon as it has been sent. A single buffer would also keep
+//! sent bytes, up to as many as are unsent, and a link would hold its peak memory for its whole life.
 
 use std::collections::VecDeque;
 use std::io;
 
 use crate::rt::net::{Net, Token};
 
-/// Nothing is appended to a piece of this length: a write of it costs little more per byte than a longer one.
+/// Nothing is appended to a chunk of this length. Writing it costs little more per byte than writing a longer one.
 const PIECE_BYTES: usize = 256 << 10;
-/// The last piece is used again unless it has grown beyond this.
+/// The last chunk is reused unless its capacity has grown beyond this.
 const KEPT_BYTES_MAX: usize = 4 * PIECE_BYTES;
 
+/// Bytes that wait to be written to a socket.
 #[derive(Default)]
 pub(crate) struct Outgoing {
-    /// Boxed, because every connection has this and few need it.
+    /// The chunks before the last one. They are boxed, because every connection has this field and few need it.
     full: Option<Box<Full>>,
     last: Vec<u8>,
-    /// So many bytes of the first piece have left.
+    /// The number of bytes of the first chunk that have been sent.
     sent: usize,
 }
 
-/// The pieces before the last one, and their length together.
+/// The chunks before the last one, and their total length.
 #[derive(Default)]
 struct Full {
     pieces: VecDeque<Vec<u8>>,
@@ -45,7 +46,7 @@ impl Outgoing {
         self.len() == 0
     }
 
-    /// Where more is appended.
+    /// The chunk to which new bytes are appended.
     pub(crate) fn end(&mut self) -> &mut Vec<u8> {
         if self.last.len() >= PIECE_BYTES {
             let full = self.full.get_or_insert_default();
@@ -55,7 +56,7 @@ impl Outgoing {
         &mut self.last
     }
 
-    /// Sends as much as the socket takes at once. Returns whether anything has left.
+    /// Sends as much as the socket accepts without blocking. Returns true if anything was sent.
     pub(crate) fn send(&mut self, net: &mut Net, token: Token) -> io::Result<bool> {
         self.pour(|bytes| net.write(token, bytes))
     }
@@ -97,13 +98,13 @@ mod tests {
     use super::*;
 
     impl Outgoing {
-        /// The bytes that have been written to, and are not freed.
+        /// The bytes that have been written into the buffer and not yet freed.
         fn touched_bytes(&self) -> usize {
             let full = self.full.iter().flat_map(|full| &full.pieces);
             full.chain([&self.last]).map(Vec::len).sum()
         }
 
-        /// Moves up to `room` bytes into `socket`.
+        /// Moves up to the given number of bytes into `socket`.
         fn pour_into(&mut self, socket: &mut Vec<u8>, mut room: usize) -> bool {
             let write = |bytes: &[u8]| {
                 let count = bytes.len().min(room);

@@ -6,7 +6,8 @@ use crate::base::limits::PURGE_MEMBERS_NAMED_MAX;
 use crate::base::time::show_time;
 use crate::cluster::purge::{Pass, Watermarks};
 
-/// What core 0 has decided. The default, which a core has until it is told, allows no purging.
+/// The purge state that core 0 has decided. Other cores have the default, which allows no purging, until they receive
+/// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PurgeState {
     /// The watermarks that are on the disk.
@@ -25,7 +26,7 @@ pub(crate) struct PurgeState {
 pub(crate) enum PurgeMessage {
     /// To core 0: the sender has completed this pass.
     Pass(Pass),
-    /// From core 0.
+    /// From core 0: the current purge state.
     State(PurgeState),
 }
 

@@ -1,74 +1,78 @@
-//! Pure. How one core sees the other members, and the view of the node: the worst that any of its cores sees.
+//! Pure. One core's view of the other members. The view of the whole node is the worst that any of its cores sees.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::member::NodeId;
 use crate::wire::epochs::Beat;
 
-/// What a data directory knows of its own age (`peer::pulse`).
+/// The persisted state with which a rollback of the data directory is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pulse {
-    /// `None`: it has not begun to count.
+    /// The generation counter, or `None` if it has not started to count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beat: Option<Beat>,
-    /// A member has heard a later beat.
+    /// True if a peer has seen a later generation, so that this directory is rolled back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outrun: bool,
 }
 
-/// What one core sees, or all of them together.
+/// The state of the cluster as one core sees it, or as all cores of the node see it together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
-    /// By [`NodeId`]; my own entry is `Gone`. Empty: that core has not looked yet.
+    /// The status of each node, by [`NodeId`]. This node's own entry is `Gone`. Empty if the core has no view yet.
     pub peers: Vec<Sight>,
-    /// It is not known yet whether this node may answer clients.
+    /// True if it is not known yet whether this node may answer clients.
     pub joining: bool,
-    /// This node is no member; it will soon be none.
+    /// True if this node is not a member.
     pub outside: bool,
+    /// True if this node is about to leave the cluster.
     pub leaving: bool,
-    /// Some member knows this node with another data directory, or most have another list: no request for data is
-    /// carried out.
+    /// True if a member knows this node with another data directory, or if most members have another member list. No
+    /// request for data is executed then.
     pub refused: bool,
-    /// Clients' writes are refused because this node's clock is wrong.
+    /// True if client writes are rejected because this node's clock is skewed.
     pub skewed: bool,
-    /// So they are because nothing on the disk is above this node's clocks (`peer::ceiling`). Core 0 alone knows.
+    /// True if client writes are rejected because no upper bound for the clock could be persisted. Only core 0 knows
+    /// this.
     pub unbounded: bool,
     /// How far this node's clock is ahead of most members', in tenths of a second.
     pub ahead_tenths: i64,
-    /// Which cores of the other members use a link to that core; `None`: one of them, but it does not say which. Told only
-    /// after a start.
+    /// The cores of other members that have an established link to this core. `None` stands for a core that does not
+    /// say which one it is. Reported only after a start.
     pub users: Vec<(NodeId, Option<u16>)>,
-    /// Some member that is up does not count this node as up yet: it has just started.
+    /// True if a member that is up does not yet regard this node as up, because this node has just started.
     pub unlinked: bool,
-    /// By [`NodeId`], whether shards of that core have marked slices to send to that member. Empty: as above.
+    /// By [`NodeId`], whether this core's shards have dirty slices to send to that member. Empty if the core has no
+    /// view yet.
     pub owing: Vec<bool>,
 }
 
-/// How many of the members that may be about to appear have been waited for since the start.
+/// The startup connectivity: how many of the other members have been reached, or waited for long enough, since the
+/// start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
     #[default]
     Nobody,
-    /// So many that W and R, as configured, can be reached.
+    /// Enough members to meet the configured W and R.
     Quorums,
     Everybody,
 }
 
-/// The state of a peer, from good to bad.
+/// The status of a peer, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sight {
-    /// It is no other member.
+    /// The node is not a peer: it is this node, or not a member.
     Gone,
     #[default]
     Up,
     Suspect,
     Down,
-    /// It refuses us or we refuse it.
+    /// The peer refuses this node, or this node refuses the peer.
     Mismatch,
 }
 
 impl View {
-    /// Merges what another core sees into this view: the worse of the two counts.
+    /// Merges another core's view into this one, keeping the worse of the two in each respect.
     pub(crate) fn worsen(&mut self, other: &View) {
         for (mine, theirs) in self.peers.iter_mut().zip(&other.peers) {
             *mine = (*mine).max(*theirs);
@@ -97,9 +101,9 @@ impl View {
         }
     }
 
-    /// Why clients should ask another node instead. Unlike `status`, this leaves out what is wrong with others: a peer
-    /// that is down, or has a wrong list of members, must not take healthy nodes out of service. A node that disagrees
-    /// with most of the others is itself the one that is wrong.
+    /// The reasons why clients should use another node instead. Unlike `status`, this ignores the problems of peers: a
+    /// peer that is down, or has a wrong member list, must not take healthy nodes out of service. But a node that
+    /// disagrees with most of the others is itself the one that is wrong.
     pub(crate) fn reasons_against(&self) -> Vec<&'static str> {
         let mismatched = self.peers.iter().filter(|&&peer| peer == Sight::Mismatch);
         let others = self
@@ -148,7 +152,7 @@ mod tests {
         };
         let mut node = view(&[Up, Up, Suspect]);
         assert_eq!(node.status(), "ok");
-        // A core that has not looked yet changes nothing.
+        // A core that has no view yet changes nothing.
         node.worsen(&View::default());
         assert_eq!(node, view(&[Up, Up, Suspect]));
         node.worsen(&view(&[Up, Down, Up]));
@@ -189,7 +193,7 @@ mod tests {
             ..view(&[Up, Up, Mismatch])
         };
         assert_eq!(lost.reasons_against(), ["mismatch", "clock_skew"]);
-        // It has not looked yet.
+        // The node has no view yet.
         let new = View {
             joining: true,
             ..View::default()

@@ -1,4 +1,4 @@
-//! Pure. What the cores of a node tell each other while members change. Core 0 leads.
+//! Pure. The messages between the cores of a node during a membership change. Core 0 directs the others.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,44 +7,48 @@ use std::collections::BTreeMap;
 use crate::base::slices::Slices;
 use crate::cluster::epoch::Epoch;
 
+/// A message between cores about an epoch.
 #[derive(Clone, Debug)]
 pub(crate) enum Word {
-    /// From core 0: this epoch is on the disk. True: the directory is an old copy.
+    /// From core 0: this epoch has been persisted. The flag is true if the data directory is rolled back.
     Adopt(Epoch, bool),
-    /// From core 0: serve no request that was planned before this epoch.
+    /// From core 0: refuse requests that were routed by an epoch before this one.
     Close(u64),
-    /// From core 0: no core has such a request under way. Hand over from there on, and remove these slices.
+    /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in `handed`,
+    /// and clean up the slices in `unclean`.
     Go {
         number: u64,
         handed: BTreeMap<u16, Progress>,
         unclean: Box<Slices>,
     },
-    /// To core 0.
+    /// To core 0: the sender's progress.
     Stage(Stage),
-    /// To core 0: the node of this name seems to be in another epoch.
+    /// To core 0: the node with this name seems to be in another epoch.
     Call(String),
 }
 
-/// How far one core has come. Each number is that of an epoch.
+/// The progress of one core through a membership change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stage {
-    /// Its own requests are of this one or later; and those that members send to it.
+    /// The core's own requests are routed by this epoch or a later one.
     pub planned: u64,
+    /// The requests that peers send to the core are routed by this epoch or a later one.
     pub heard: u64,
-    /// Its door is closed to those before, and what it had taken is done.
+    /// The core refuses requests from before this epoch, and has finished those that it had accepted.
     pub drained: u64,
-    /// The last `Go`, to which `handed` and `unclean_bytes` belong.
+    /// The epoch of the latest `Word::Go`, to which `Stage::handed` and `Stage::unclean_bytes` belong.
     pub going: Option<u64>,
     pub handed: BTreeMap<u16, Progress>,
-    /// Of tables that may have rows of slices that were given up.
+    /// The bytes of the tables that await cleanup, because they may hold rows of slices that the node no longer
+    /// replicates.
     pub unclean_bytes: u64,
     pub data_bytes: u64,
 }
 
-/// How far one shard has been handed over.
+/// The streaming progress of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// All rows up to this key are on the disks of those who get them; empty: none are.
+    /// All rows up to this key are durable on their new replicas. Empty if none are.
     pub after: Vec<u8>,
     pub bytes: u64,
     pub is_done: bool,

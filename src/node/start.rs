@@ -1,12 +1,13 @@
-//! Opens the shards of a core, and makes all cores start together: none accepts a connection before every shard of every
-//! core is open.
+//! Startup: opens the shards of a core, and makes all cores start together.
 //!
-//! ```text
-//!  core n:  open shards ── Opened ─▶ core 0 ── Listen ─▶ core n: bind, serve ── Reached ─▶ core 0: announce
-//! ```
+//! No core accepts a connection before every core has opened its shards. Otherwise a request could be forwarded to a
+//! core that is still recovering.
 //!
-//! A request could otherwise reach a core whose neighbour is still recovering. At the end each core tells the others that
-//! it will ask them for nothing more.
+//! 1. Each core opens its shards, and sends `Kind::Opened` to core 0.
+//! 2. Core 0 sends `Kind::Listen`. Each core binds its sockets, starts its event loop and sends `Kind::Reached`.
+//! 3. Core 0 announces the node.
+//!
+//! At shutdown, each core tells the others that it will send them no more requests.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -35,9 +36,10 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{OpenError, Opened, Store};
 
-/// Damage that is found while a shard opens is looked for once more after this pause.
+/// The delay before a shard that was found corrupt is opened a second time.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
-/// Shards that one core opens at a time. Opening a small shard is mostly waiting for a series of syncs.
+/// The number of shards that one core opens concurrently. Opening a small shard is mostly waiting for a series of
+/// syncs.
 const OPENING_SHARDS_MAX: usize = 8;
 /// With less free space per shard, shards open one by one: a shard that frees space for its own start must not lose
 /// that space to another shard.
@@ -46,13 +48,13 @@ const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
 /// The outcome of opening a shard; the inner error says how the shard is damaged.
 type Opening = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
-/// Loads what an earlier run has left on disk: the other members, and the version at which all clocks of this node
-/// begin, which is returned.
+/// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
+/// version at which all clocks of this node begin.
 pub(super) async fn recall(rt: &Rt, router: &mut Router) -> Result<Version, NodeError> {
     let Some(cluster) = &mut router.cluster else {
         return Ok(Version::ZERO);
     };
-    // Core 0 says later which tombstones all replicas have.
+    // Purge nothing until core 0 reports which tombstones all replicas have.
     router.shards.shared.limit_purging(0);
     let members = &mut cluster.members;
     let clock = ceiling::read(rt, &members.dir).await?;
@@ -68,8 +70,8 @@ pub(super) async fn recall(rt: &Rt, router: &mut Router) -> Result<Version, Node
     Ok(floor)
 }
 
-/// Makes the small files durable as they were read, and records a `-reform`. It runs on core 0, once all shards have
-/// marked what they owe. `EPOCH` comes last, so that a start that is interrupted is repeated in full.
+/// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
+/// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
 pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
     let Some(cluster) = &mut router.cluster else {
         return Ok(());
@@ -78,8 +80,8 @@ pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
         why,
         kind: Some(std::io::ErrorKind::Other),
     };
-    // The previous process may have replaced a file and ended before it synced the directory. If this process told
-    // peers what such a file says, a loss of power would make the directory look like an old copy.
+    // The previous process may have replaced a file and ended before it synced the directory. If this process sent the
+    // content of such a file to peers, a power loss would make the directory look rolled back.
     let (rt, dir) = (&router.shards.rt, &cluster.members.dir);
     rt.sync_dir(dir).await.map_err(|error| NodeError::File {
         why: format!("{} cannot be synced: {error}", dir.display()),
@@ -91,7 +93,7 @@ pub(super) async fn record(router: &mut Router) -> Result<(), NodeError> {
     cluster.changing.record_start().await.map_err(failed)
 }
 
-/// Loads what the directory knows about tombstones, on core 0 and once all shards are open.
+/// Loads the persisted state of tombstone purging. Runs on core 0, once all shards are open.
 pub(super) async fn recall_purging(
     rt: &Rt,
     router: &mut Router,
@@ -114,7 +116,7 @@ pub(super) async fn recall_purging(
     Ok(())
 }
 
-/// Opens the shards of this core. A damaged one stays closed.
+/// Opens the shards of this core. A corrupt shard stays closed.
 pub(super) async fn open_shards(
     rt: &Rt,
     router: &mut Router,
@@ -142,7 +144,7 @@ pub(super) async fn open_shards(
             Err(why) => {
                 let remedy = match has_other_copies {
                     true => {
-                        "other replicas answer for it, and fill it again once all say that they are whole"
+                        "other replicas answer for it, and rebuild it once all report that they are intact"
                     }
                     false => "stop the node and run kvstore check",
                 };
@@ -209,7 +211,7 @@ async fn open_in_batches(
 /// Opens one shard.
 async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> Opening {
     let opened = match Store::open(rt, options.clone(), shared).await {
-        // Memory or a cable may have been at fault.
+        // Try again, because the corruption may have come from faulty memory or a cable rather than from the file.
         Err(OpenError(_, None)) => {
             rt.sleep(SECOND_LOOK).await;
             Store::open(rt, options.clone(), shared).await
@@ -223,7 +225,7 @@ async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> Opening {
     }
 }
 
-/// Opens the log of hints this shard holds for other members. `rows`: whether the shard has any rows.
+/// Opens the log of the hints that this shard holds for other members. `rows` is true if the shard has any rows.
 async fn open_hints(
     shards: &Shards,
     cluster: &mut Cluster,
@@ -246,8 +248,8 @@ async fn open_hints(
         if slices.is_empty() && !pending.lost {
             continue;
         }
-        // Saved before any member is dialled: once a new data directory is known, nothing else shows that it came
-        // empty.
+        // The dirty slices are saved before any member is contacted. Once a member's new data directory is known,
+        // nothing else records that it started empty.
         pending.dirty.union(&slices);
         let saved = hints.save_dirty(node, &pending.dirty).await;
         saved.map_err(|_| NodeError::Open {
@@ -262,13 +264,14 @@ async fn open_hints(
     Ok(())
 }
 
-/// Whether a shard has the file that was made with the data directory. Without it this is no damage, but a wrong mount.
+/// True if a shard has the file that was created with the data directory. If that is missing, the cause is a wrong
+/// mount rather than corruption.
 async fn is_there(rt: &Rt, options: &Options) -> bool {
     let current = options.dir.join(newborn(options.shard).0);
     rt.read_whole(&current).await.is_ok()
 }
 
-/// Why a node of which every shard is damaged does not start, unless others have its rows.
+/// The error for a node that does not start because all its shards are corrupt and no other replica has its rows.
 pub(super) fn nothing_open(shards: &Shards) -> NodeError {
     let why = shards.closed().next().map(|(_, shut)| shut.why);
     let why = why.unwrap_or("there is no shard").to_owned();
@@ -283,18 +286,18 @@ fn cannot_open(shard: u16, error: OpenError) -> NodeError {
     }
 }
 
-/// What a core knows when every shard of every core is open.
+/// What a core knows once all cores have opened their shards.
 pub(crate) struct Gathered {
     /// The sum over all cores; meaningful on core 0 only.
     pub started: Started,
-    /// The number of open shards, too.
+    /// The number of open shards, summed in the same way.
     pub open: usize,
-    /// Messages of other cores that are already serving.
+    /// Messages that arrived early from cores that are already serving.
     pub early: Vec<(usize, Msg)>,
 }
 
-/// Waits until every shard is open: core 0 to hear it from all cores, which it must then send `Kind::Listen`; the
-/// others for that message. `None`: the node is to stop.
+/// Waits until all cores have opened their shards. Core 0 waits for a report from each of the others, and its caller
+/// must then send `Kind::Listen`. The other cores wait for that message. Returns `None` if the node is told to stop.
 pub(crate) async fn all_open(
     rt: &Rt,
     port: &mut Port<Msg>,
@@ -345,7 +348,7 @@ pub(crate) async fn all_open(
     })
 }
 
-/// Tells the other cores that this one will ask them for nothing more.
+/// Tells the other cores that this one will send them no more requests.
 pub(super) fn tell_drained(shards: &mut Shards) {
     let reached = shards.clock.reached();
     tell_others(&shards.rt, &mut shards.port, || Kind::Drained(reached));

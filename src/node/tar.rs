@@ -1,13 +1,13 @@
-//! Pure. The bytes around the files of a tar archive (POSIX ustar).
+//! Pure. The headers and padding of a tar archive (POSIX ustar).
 
 pub(crate) const BLOCK_BYTES: usize = 512;
-/// The field for a path. Those of a data directory take 36 bytes.
+/// The size of the path field. The paths in a data directory take 36 bytes.
 const PATH_BYTES_MAX: usize = 100;
 
-/// What follows the last file.
+/// The end-of-archive marker, which follows the last file.
 pub(crate) static END: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
 
-/// What stands before a file that only its owner may read. `changed_s`: seconds since 1970.
+/// The header of a file that only its owner may read. `changed_s` is the modification time, in seconds since 1970.
 pub(crate) fn header(path: &str, bytes: u64, changed_s: u64) -> [u8; BLOCK_BYTES] {
     let mut block = [0; BLOCK_BYTES];
     let mut put = |at: usize, field: &[u8]| block[at..at + field.len()].copy_from_slice(field);
@@ -18,7 +18,7 @@ pub(crate) fn header(path: &str, bytes: u64, changed_s: u64) -> [u8; BLOCK_BYTES
     put(116, b"0000000");
     put(124, &number(bytes));
     put(136, &number(changed_s));
-    // The checksum counts as spaces; a plain file.
+    // The checksum field counts as spaces while the sum is computed. The `0` marks a regular file.
     put(148, b"        0");
     put(257, b"ustar");
     put(263, b"00");
@@ -27,12 +27,12 @@ pub(crate) fn header(path: &str, bytes: u64, changed_s: u64) -> [u8; BLOCK_BYTES
     block
 }
 
-/// What follows a file of this length.
+/// The padding that follows a file of this length.
 pub(crate) fn padding(bytes: u64) -> &'static [u8] {
     &END[..(bytes.next_multiple_of(BLOCK_BYTES as u64) - bytes) as usize]
 }
 
-/// Eleven octal digits or, from 8 GiB on, binary as GNU tar has it.
+/// Encodes a number as eleven octal digits or, from 8 GiB on, in the binary format of GNU tar.
 fn number(value: u64) -> Vec<u8> {
     match value < 1 << 33 {
         true => format!("{value:011o}").into_bytes(),

@@ -1,13 +1,11 @@
-//! A link that another member has dialled: its requests come in, the answers of this node go out.
+//! An inbound link: a connection that another member has opened to send its requests to this node.
 //!
-//! ```text
-//!  HTTP connection ─ GET /internal/peer ─▶ greet ─▶ 101 ─ handed over ─▶ Served on the core it asked for
-//!                                             └─▶ 4xx and the reason, when the two do not belong together
-//!  frames ─▶ requests ─▶ answered at once into `out`, or by `Asker::Peer` when the store has answered
-//! ```
+//! The link begins as `GET /internal/peer`. The handshake responds with `101` and moves the connection to the requested
+//! core, or with a 4xx status and the reason if the nodes are incompatible. A request is answered at once if possible,
+//! and otherwise through `Asker::Peer` when the store has replied.
 //!
-//! With a cluster secret, nothing is served before the dialler has proven that it knows it. An invalid frame ends the
-//! link: requests in flight on it have an unknown outcome, as after any broken connection.
+//! If the cluster has a secret, nothing is served until the peer has proven that it knows the secret. An invalid frame
+//! closes the link. Its requests in flight then have an unknown outcome, as after any broken connection.
 
 use std::io;
 
@@ -26,65 +24,68 @@ use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 use crate::wire::proof::{Role, Secret};
 
-/// What a link may use while the loop serves it.
+/// The parts of the core that a link may use while the event loop serves it.
 pub(crate) struct Context<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
     pub members: &'a Membership,
-    /// Conditional writes that members have passed on; the loop gives them to the router.
+    /// Compare-and-set requests that members have forwarded. The event loop passes them to the coordinator.
     pub motions: &'a mut Vec<(Job, Motion)>,
-    /// The same for their questions about how this node is.
+    /// Requests for this node's status, which the event loop also passes on.
     pub inquiries: &'a mut Vec<Job>,
-    /// And for the questions of calls.
+    /// Membership RPCs, which the event loop also passes on.
     pub questions: &'a mut Vec<(Job, Box<[u8]>)>,
-    /// Requests that were planned before this epoch are refused.
+    /// The epoch fence: requests that were routed by an older epoch are refused.
     pub door: u64,
-    /// The node is stopping, and this core begins nothing more for other members: they keep hints instead.
+    /// True if the node is shutting down. This core then refuses new requests from peers, which store hints instead.
     pub refuses: bool,
 }
 
-/// One link, owned by the core it was handed to.
+/// An inbound link, owned by the core that serves it.
 pub(crate) struct Served {
     token: Token,
     guest: Guest,
-    /// The dialler knows the secret, or there is none.
+    /// True if the peer has proven that it knows the cluster secret, or if there is none.
     proven: bool,
-    /// It has said whether it owes this node anything. Until then its reads are refused, because a key that is absent
-    /// here may exist elsewhere.
+    /// True once the peer has reported whether it still has rows to send to this node. Until then its reads are
+    /// refused, because a key that is absent here may exist elsewhere.
     told: bool,
     stage: Stage,
+    /// Whether the socket is polled for reading, and for writing.
     interest: (bool, bool),
-    /// Bytes of answers that the member may leave unread.
+    /// The maximum number of bytes of replies that the peer may leave unread.
     unsent_bytes_max: usize,
-    /// When the last whole frame came.
+    /// When the last complete frame arrived.
     pub heard: Instant,
-    /// Pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
+    /// The number of pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
     pongs: u8,
-    /// The oldest epoch in which what follows may have been planned, and the latest that the member knows.
+    /// The peer's epoch watermark: the oldest epoch by which its further requests may have been routed, and the latest
+    /// epoch that it knows.
     pub epochs: (u64, u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Serving,
-    /// The farewell is the last of what waits to be sent. What comes is read and dropped: to close with bytes unread
-    /// would reset the connection, and the farewell could be lost.
+    /// The graceful-close frame is the last one in the output buffer. Input is read and discarded, because closing with
+    /// unread bytes would reset the connection, and that frame could be lost.
     Leaving,
-    /// It is sent, and the member is to hang up.
+    /// The graceful-close frame has been sent, and the peer is expected to disconnect.
     Left,
 }
 
-/// Where the answer to one request goes.
+/// Writes the reply to one request.
 pub(super) struct Answers<'a> {
-    /// Who gets it if it has to be waited for.
+    /// Identifies the request if its reply has to wait.
     pub job: Job,
-    /// Of the member that asks.
+    /// The name of the requesting member.
     pub name: &'a str,
     out: &'a mut Vec<u8>,
     is_old: bool,
 }
 
 impl Answers<'_> {
+    /// Appends the reply. A peer that would misread row metadata gets a refusal instead of a message that has any.
     pub(super) fn give(&mut self, message: &Message<'_>) {
         let refused = Message::Refused {
             why: Why::Unreadable,
@@ -101,14 +102,14 @@ impl Answers<'_> {
 /// Why a link has ended.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// The member has stopped or was lost. Not logged here: the links that this node dials report it.
+    /// The member has stopped or was lost. This is not logged here, because this node's outbound links report it.
     Gone,
-    /// The other end did something that no member does; the text is for the log.
+    /// The peer violated the protocol. The text is for the log.
     Fault(String),
 }
 
 impl Served {
-    /// `room`: bytes that all requests of the node may hold.
+    /// `room` is the node's memory budget for requests, in bytes.
     pub(crate) fn new(
         token: Token,
         guest: Guest,
@@ -134,24 +135,25 @@ impl Served {
         &self.guest.name
     }
 
-    /// Whether it is a member's link, and no call.
+    /// True for a member's link, and false for a connection that carries a membership RPC.
     pub(crate) fn is_link(&self) -> bool {
         !self.guest.is_call
     }
 
-    /// The core of the member that uses this link, once it has been answered often enough to count this node as up.
-    /// This node cannot know how often it has been down there, so it reckons with the worst.
+    /// Returns the peer's core for this link once the peer has received enough pongs to regard this node as up. This
+    /// node cannot know how often the peer has seen it go down, so it assumes the worst case. The inner `None` means
+    /// that the peer does not name its core.
     pub(crate) fn user(&self) -> Option<Option<u16>> {
         (self.pongs >= PONGS_TO_RETURN_FLAPPING).then_some(self.guest.core)
     }
 
-    /// Handles what came with the request, and sends what is ready.
+    /// Processes the bytes that arrived with the upgrade request, and sends the output that is ready.
     pub(crate) fn begin(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
         self.take_in(context, &[])?;
         self.push_out(context.net)
     }
 
-    /// The socket is ready. `buffer`: the core's read buffer.
+    /// Handles a readiness event of the socket. `buffer` is the core's read buffer.
     pub(crate) fn on_ready(
         &mut self,
         context: &mut Context<'_>,
@@ -170,14 +172,15 @@ impl Served {
         self.push_out(context.net)
     }
 
-    /// Adds an answer that had to be waited for; `push_out` sends it.
+    /// Appends a reply that had to wait. `Served::push_out` sends it.
     pub(crate) fn answer(&mut self, id: u64, message: &Message<'_>) {
         if self.stage == Stage::Serving {
             self.answers(id).give(message);
         }
     }
 
-    /// Tells the member, once, that this core has answered all that it has begun, and begins nothing more.
+    /// Closes the link gracefully: tells the peer, once, that this core has answered all requests that it started and
+    /// will start no more.
     pub(crate) fn take_leave(&mut self, net: &mut Net) -> Result<(), Ended> {
         if !(self.is_link() && self.proven) {
             return Err(Ended::Gone);
@@ -201,7 +204,7 @@ impl Served {
         }
     }
 
-    /// Sends what is ready. Stops reading requests while the peer is slow to take its answers.
+    /// Sends the buffered output. Stops reading requests while the peer is slow to read its replies.
     pub(crate) fn push_out(&mut self, net: &mut Net) -> Result<(), Ended> {
         let out = &mut self.guest.unsent;
         out.send(net, self.token).map_err(|_| Ended::Gone)?;
@@ -225,9 +228,9 @@ impl Served {
         Ok(())
     }
 
-    /// Serves the whole frames at the front of `bytes`; returns their length.
+    /// Serves the complete frames at the start of `bytes`, and returns their total length.
     fn take_frames(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Result<usize, Ended> {
-        let broken = |broken| Ended::Fault(format!("it sends no frames: {broken:?}"));
+        let broken = |broken| Ended::Fault(format!("it sent an invalid frame: {broken:?}"));
         let mut used = 0;
         loop {
             let next = match self.proven {
@@ -263,7 +266,7 @@ impl Served {
             return Err(Ended::Fault(why));
         }
         if message.is_answer() {
-            return Err(Ended::Fault("it answers what nobody asked".to_owned()));
+            return Err(Ended::Fault("it sent a response instead of a request".to_owned()));
         }
         if let Err(why) = self.carry_out(context, id, message) {
             self.answer(id, &Message::Refused { why });
@@ -303,7 +306,7 @@ impl Served {
             }
             Message::Proof { .. } => return Ok(()),
             _ if self.guest.is_call => return Err(Why::Unsupported),
-            // This node plans what it is asked to decide.
+            // These pass the epoch fence. In particular, this node routes a forwarded compare-and-set by its own epoch.
             Message::Ping
             | Message::Observe(Observe::Tell)
             | Message::Order(Order::Decide { .. }) => {}

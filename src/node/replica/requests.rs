@@ -1,4 +1,5 @@
-//! What other members ask of this node as a replica: writes, reads, pages of scans and comparisons of our shards.
+//! Executes the requests that other members send to this node as a replica: writes, reads, Paxos messages, scan pages,
+//! change feeds and anti-entropy.
 
 use std::borrow::Cow;
 
@@ -26,7 +27,7 @@ use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 
 impl Context<'_> {
-    /// Makes rows of a peer durable. The answer goes to the job.
+    /// Makes a peer's rows durable. The reply is sent later.
     pub(super) fn write(&mut self, job: Job, rows: &[Row<'_>], heed: Heed) -> Result<(), Why> {
         let shards = self.shards.owners.shards();
         let mut rows: Vec<(u16, Row<'_>)> = rows
@@ -83,7 +84,8 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Does what a peer asks for the order of writes. `told`: it has said whether it owes this node anything.
+    /// Executes a Paxos message or a query for the newest version. `told` is true if the peer has reported whether it
+    /// still has rows to send to this node.
     pub(super) fn order(
         &mut self,
         to: &mut Answers<'_>,
@@ -139,7 +141,7 @@ impl Context<'_> {
             .is_partial(Slice::of(hash.token()), self.members.config.me)
     }
 
-    /// Reads one page of a shard for a peer. The answer goes to the job.
+    /// Reads one page of a shard for a peer. The reply is sent later.
     pub(super) fn scan(&mut self, job: Job, scan: Scan<'_>) -> Result<(), Why> {
         self.may_ask_for(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
@@ -162,7 +164,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Tells a peer the changes of a shard. The answer goes to the job.
+    /// Reads the change feed of a shard for a peer. The reply is sent later.
     pub(super) fn follow(&mut self, job: Job, follow: Box<Follow>) -> Result<(), Why> {
         self.may_ask_for(follow.shard)?;
         if self
@@ -175,7 +177,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Compares for a peer. The answer goes to the job.
+    /// Compares a key range for a peer's anti-entropy pass. The reply is sent later.
     pub(super) fn compare(&mut self, job: Job, compare: Compare<'_>) -> Result<(), Why> {
         self.may_ask_for(compare.shard)?;
         let comparing = &self.members.config.comparing;
@@ -202,7 +204,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Whether there is such a shard, and its core has time for it.
+    /// Fails if the shard does not exist, or if its core is overloaded.
     fn may_ask_for(&self, shard: u16) -> Result<(), Why> {
         let owners = self.shards.owners;
         if shard >= owners.shards() {
@@ -215,7 +217,8 @@ impl Context<'_> {
     }
 }
 
-/// Turns a reply into the message for a peer. `digest`: the peer wants only the digest of an entry.
+/// Converts a reply into the message for a peer, and passes that to the callback. If `digest` is true, the peer wants
+/// only the digest of an entry.
 pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>)) {
     match reply {
         Reply::Applied(Ok(())) => give(&Message::Written),
@@ -257,7 +260,7 @@ pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>))
         | Reply::Followed(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => give(&refusal(*failure)),
-        // No request of a peer has such an answer.
+        // No request of a peer has such a reply.
         Reply::Report(None)
         | Reply::Changed(_)
         | Reply::Snapshot(_)
@@ -287,7 +290,7 @@ impl From<Failure> for Why {
             Failure::Closed => Why::Closed,
             Failure::Unreadable | Failure::Damaged(_) => Why::Unreadable,
             Failure::Contended => Why::Contended,
-            // Nothing was done, and another member may reach more replicas.
+            // Nothing was done, and another proposer may reach more replicas.
             Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::NotApplied { .. } => {
                 Why::Closed
             }
@@ -302,7 +305,7 @@ impl From<Failure> for Why {
     }
 }
 
-/// A page fits into a frame whatever its rows are: it ends with the row that fills it.
+/// A page always fits into a frame, because it ends with the row that fills it.
 const _: () = assert!(
     SCAN_PAGE_BYTES + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS <= FRAME_BODY_BYTES_MAX
 );

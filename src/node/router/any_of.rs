@@ -10,7 +10,7 @@ use crate::base::version::Version;
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Failure, Motion, Reply};
 
-/// What is needed for the next attempt.
+/// The state needed for the next attempt.
 pub(super) struct AnyOf {
     asker: Asker,
     motion: Motion,
@@ -18,7 +18,7 @@ pub(super) struct AnyOf {
 }
 
 impl Router {
-    /// As [`Router::decide`], but the write is also done if the key has one of these versions.
+    /// Like [`Router::decide`], but the write also succeeds if the key has one of `versions`.
     pub(crate) fn decide_any_of(&mut self, asker: Asker, motion: Motion, versions: Vec<Version>) {
         if versions.is_empty() {
             return self.decide(asker, motion);
@@ -37,7 +37,7 @@ impl Router {
         self.decide(Asker::AnyOf(ticket), attempt);
     }
 
-    /// Takes the outcome of an attempt, and either tries again or passes the outcome on.
+    /// Handles the outcome of an attempt, and either tries again or passes the outcome on.
     pub(super) fn on_any_of(&mut self, ticket: u64, reply: Reply) {
         let Some(Waiting::AnyOf(mut any_of)) = self.waiting.remove(ticket) else {
             return;

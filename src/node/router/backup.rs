@@ -1,10 +1,13 @@
-//! Orders about backups. Core 0 makes and removes them, one at a time; any core lists and sends them.
+//! Executes backup requests. Core 0 creates and removes backups, one at a time. Any core lists them and serves
+//! downloads.
 //!
-//! ```text
-//!  Make ─▶ Beginning ─▶ Linking: every core, its own shards ─▶ Ending: conclude, or remove what was begun ─▶ answer
-//! ```
+//! Creating a backup takes three steps:
 //!
-//! Each step is a task, whose report comes back through the loop. The files are `node::backups`.
+//! 1. Core 0 checks that the name is free.
+//! 2. Every core adds checkpoints of its own shards.
+//! 3. Core 0 completes the backup, or removes it after a failure, and answers the client.
+//!
+//! Each step is a task, whose result returns through the event loop. The file operations are in `backup_files`.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -17,7 +20,7 @@ use crate::node::mesh::{Ask, Failure, Reply};
 use crate::node::peer::{members_file, purge_file};
 use crate::rt::Rt;
 
-/// The backup that is being made or removed.
+/// The creation or removal of a backup that is in progress.
 pub(super) struct Job {
     client: Asker,
     step: Step,
@@ -25,15 +28,16 @@ pub(super) struct Job {
 
 enum Step {
     Beginning(Plan),
-    /// So many cores have still to report; the first trouble of the others.
+    /// The cores are creating checkpoints. Holds the number of cores that have not reported, and the first error so
+    /// far.
     Linking(Plan, usize, Option<Trouble>),
     Ending,
 }
 
 impl Router {
-    /// Carries out a client's order. The outcome goes to `place`.
+    /// Starts a client's backup request. The outcome is delivered to the request later.
     pub(crate) fn backup(&mut self, place: Place, order: Order) -> Result<(), Failure> {
-        // It answers no write, so it does not matter which.
+        // `written` is unused for this request, so any value will do.
         let written = Written::Put;
         let core = match order {
             Order::Make(_) | Order::Remove(_) => 0,
@@ -44,7 +48,7 @@ impl Router {
         Ok(())
     }
 
-    /// Sets the gauge for the backups that earlier runs have made.
+    /// Sets the gauge for the size of the backups that earlier runs have created.
     pub(crate) async fn count_backups(&self) {
         if self.shards.rt.core() == 0 {
             count(&self.shards.rt, &self.dir, &self.shards.counters).await;
@@ -58,7 +62,7 @@ impl Router {
         }
     }
 
-    /// Carries out an order on this core.
+    /// Executes a backup request on this core.
     pub(super) fn backup_for(&mut self, asker: Asker, order: Order) {
         match order {
             Order::Make(_) | Order::Remove(_) if self.backup.is_some() => {
@@ -129,7 +133,7 @@ impl Router {
         });
     }
 
-    /// Takes in the report of a step, and begins the next.
+    /// Handles the result of a step, and starts the next one.
     pub(super) fn on_backup_step(&mut self, reply: Reply) {
         let (Reply::Backup(report), Some(job)) = (reply, self.backup.take()) else {
             return;
@@ -157,7 +161,7 @@ impl Router {
                         Some(trouble) => Err(trouble),
                     };
                     if made.is_err() {
-                        // What stays is listed, and can be removed later.
+                        // If the removal fails, the remains are listed and can be removed later.
                         backups::remove(rt, data, &plan.name).await.ok();
                     }
                     made
@@ -185,7 +189,7 @@ impl Router {
         });
     }
 
-    /// Runs `work` on the data directory as a task. Its report goes to the asker.
+    /// Runs `work` on the data directory in a task, and delivers its result as a reply.
     fn on_files(&self, asker: Asker, work: impl AsyncFnOnce(&Rt, &Path) -> Report + 'static) {
         let (rt, data) = (self.shards.rt.clone(), self.dir.clone());
         self.shards.reply_later(asker, async move {

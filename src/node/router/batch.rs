@@ -1,13 +1,9 @@
-//! One `POST /batch`: split by shard, one atomic record each, one answer when all are durable.
+//! Executes `POST /batch`: divides the items into parts, writes each part as one atomic record, and answers once.
 //!
-//! ```text
-//!  items ─▶ shard 0: record ─▶ our log            ─┐
-//!          shard 1: record ─▶ our log              ├─▶ all durable: 200; else which items failed and why
-//!          shard 2: record ─▶ mesh ─▶ their log   ─┘
-//! ```
-//!
-//! Atomic within a shard, not across shards; in a cluster, within a part: the items of one shard and one set of
-//! replicas, up to 4 MiB. If a key occurs more than once, only its last item in the array is written.
+//! On a standalone node, a part is the items of one shard. In a cluster, it is the items of one shard and one set of
+//! replicas, up to 4 MiB. A batch is not atomic across parts. If all parts are durable the client gets `200`, and
+//! otherwise the failed items and the reason. If a key occurs more than once, only its last item in the array is
+//! written.
 
 use std::borrow::Cow;
 
@@ -32,11 +28,11 @@ pub(crate) struct Change<'a> {
     pub expiry: Option<Expiry>,
 }
 
-/// What a key is to hold.
+/// The new content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content<'a> {
     Text(Cow<'a, str>),
-    /// Not UTF-8.
+    /// A value that is not UTF-8.
     Bytes(Vec<u8>),
     Deleted,
 }
@@ -83,8 +79,8 @@ pub(super) struct Batch {
     failure: Failure,
 }
 
-/// What the items of one record have in common. `piece` divides them further, so that a record between nodes fits into
-/// one frame.
+/// The key that groups items into one record. `piece` divides a large group further, so that each record fits into one
+/// frame between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Portion {
     shard: u16,
@@ -96,12 +92,12 @@ struct Portion {
 const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Router {
-    /// Writes many keys, each shard's part as one atomic record. The answer goes to `place`.
+    /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later.
     pub(crate) fn batch(&mut self, items: &[Change<'_>], needed: Need, place: Place) {
         let kept = self.divide(items);
         let batch = self.waiting.insert(Waiting::Batch(Batch {
             place,
-            // One for this function itself, so that no part can finish the batch before the last one has been sent.
+            // This function counts as one part, so that the batch cannot finish before the last part has been sent.
             parts_left: 1,
             items: kept.iter().map(|&(_, at)| at as u32).collect(),
             failed: Vec::new(),
@@ -171,13 +167,14 @@ impl Router {
         kept
     }
 
-    /// The replicas of a key as a sort key; the same for all keys if the node is alone.
+    /// The replicas of a key as a sort key. On a standalone node, it is the same for all keys.
     fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
         let placement =
             |cluster: &super::Cluster| cluster.members.layout.placement(Slice::of(hash.token()));
         self.cluster.as_deref().map(placement).unwrap_or_default()
     }
 
+    /// Records the outcome of one part, and answers the client after the last one.
     pub(super) fn settle_part(&mut self, ticket: u64, share: Share, outcome: Result<(), Failure>) {
         let Some(Waiting::Batch(batch)) = self.waiting.get_mut(ticket) else {
             return;
@@ -213,7 +210,7 @@ impl Router {
     }
 }
 
-/// Divides parts that are too large for one frame into pieces. `bytes_of`: the size of the item at that position.
+/// Divides parts that are too large for one frame into pieces. `bytes_of` returns the size of the item at a position.
 fn cut(kept: &mut [(Portion, usize)], bytes_of: impl Fn(usize) -> usize) {
     for whole in kept.chunk_by_mut(|(a, _), (b, _)| a == b) {
         let (mut piece, mut bytes) = (0, 0);
@@ -233,7 +230,7 @@ fn cut(kept: &mut [(Portion, usize)], bytes_of: impl Fn(usize) -> usize) {
 mod tests {
     use super::*;
 
-    /// What fits one frame is written as a whole or not at all, whatever the parts before it held.
+    /// A part that fits into one frame stays atomic, regardless of the size of the parts before it.
     #[test]
     fn only_a_part_that_is_too_large_is_cut() {
         const MIB: usize = 1 << 20;

@@ -1,13 +1,16 @@
-//! Puts one question to the replicas of a key, and goes on when a majority has answered (`cluster::tally`).
+//! Quorum queries: sends one request to the replicas of a key, and continues when a majority has replied. [`Tally`]
+//! counts the replies.
 //!
-//! ```text
-//!  before a write to a majority    Newest ──▶ the highest version ─▶ stamp above it ─▶ `write`
-//!  in a round of `decide`          Promise ─▶ the newest row ─▶ the asker
-//! ```
+//! There are two kinds:
 //!
-//! The first is why a later write wins whatever the clocks say. It touches no disk, and leaves with whatever else the
-//! turn has for that member. It goes to a bare majority, and to the others only if one of those fails or is slow. Nothing
-//! has been written when either fails. Answers count only in the epoch in which they were asked for.
+//! - Before a write to a majority, `Order::Newest` finds the newest version, and the write gets a higher one. A later
+//!   write therefore wins regardless of the clocks. This query normally touches no disk, and is sent together with the
+//!   loop iteration's other messages for that member. It goes to a bare majority, and to the other replicas only if one
+//!   of those fails or is slow.
+//! - In a Paxos round, `Order::Promise` is the prepare phase. It goes to all replicas, and yields the newest of their
+//!   rows.
+//!
+//! If either query fails, no row has been written. Replies count only in the epoch in which they were requested.
 
 use std::rc::Rc;
 
@@ -29,27 +32,34 @@ use crate::node::peer::peers::NotSent;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// A question on its way.
+/// A quorum query in flight.
 pub(super) struct Canvass {
     votes: Votes,
     purpose: Purpose,
 }
 
+/// What the result of a quorum query is used for.
 enum Purpose {
+    /// This write waits for its version.
     Write(Draft),
+    /// The prepare phase of a Paxos round, whose result goes to this address.
     Round(Asker),
 }
 
-/// What the answers so far add up to.
+/// The combined replies to a quorum query so far.
 struct Votes {
+    /// The placement in effect when the query began.
     planned_by: Rc<Layout>,
-    /// In the order in which they are asked, and how many there are.
+    /// The replicas in the order in which they are queried, and their number.
     replicas: ([NodeId; REPLICAS_MAX], usize),
     tally: Tally,
+    /// The replicas that have been queried, as a bit for each position.
     asked: Places,
+    /// The highest version reported.
     version: Version,
+    /// The newest row returned with a promise.
     row: Option<OwnedEntry>,
-    /// Why a replica has refused, if that says more than that it is missing.
+    /// A replica's reason for refusing, if it is more informative than "unavailable".
     refusal: Option<Failure>,
 }
 
@@ -88,18 +98,18 @@ impl Votes {
         self.tally.add(place, voice);
     }
 
-    /// Who is outbid tries again at once: the others may be silent.
+    /// True if the result is known. A preempted proposer retries at once, because the other replicas may never reply.
     fn are_in(&self) -> bool {
         self.tally.is_enough().is_some() || matches!(self.refusal, Some(Failure::Outbid(_)))
     }
 }
 
 impl Router {
-    /// Before anybody is asked about this key; `None`: the node is alone.
+    /// The initial state of a query for this key, or `None` on a standalone node.
     fn votes(&self, hash: KeyHash) -> Option<Votes> {
         let (layout, me, mut targets) = (self.layout()?, self.me(), [NOBODY; REPLICAS_MAX]);
         let count = self.targets(hash, &mut targets).len();
-        // The same member for most keys, so that the questions of a turn leave together.
+        // This order picks the same member for most keys, so that the queries of one loop iteration are sent together.
         targets[..count].sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
         let quorum = layout.quorum(
             Slice::of(hash.token()),
@@ -117,7 +127,7 @@ impl Router {
         })
     }
 
-    /// Learns what is in effect for the keys of a write, and then stamps and sends it.
+    /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
     pub(super) fn canvass_for_write(&mut self, draft: Draft) {
         let Some(mut votes) = self.votes(draft.hash) else {
             return self.reply(draft.client, Reply::Written(Err(Failure::Closed)));
@@ -133,7 +143,7 @@ impl Router {
         );
     }
 
-    /// Has a majority promise a ballot. The asker gets the newest of their rows.
+    /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
     pub(super) fn canvass_for_round(
         &mut self,
         asker: Asker,
@@ -160,7 +170,7 @@ impl Router {
         );
     }
 
-    /// Asks those that have been left out. The ticket must be that of a canvass.
+    /// Sends the query to the replicas that were left out. The ticket must belong to a quorum query.
     pub(super) fn widen_canvass(&mut self, ticket: u64) {
         let Some(Waiting::Canvass(mut canvass)) = self.waiting.lend(ticket) else {
             return;
@@ -181,7 +191,8 @@ impl Router {
         self.ask_replicas(canvass, draft.hash, Order::Newest { horizon, keys }, all);
     }
 
-    /// Sees to it that all replicas are asked, or a majority; all the same, if any of them disappoints or is not up.
+    /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
+    /// not up, or a replica has failed or is bootstrapping.
     fn ask_replicas(
         &mut self,
         (ticket, votes): (u64, &mut Votes),
@@ -212,6 +223,7 @@ impl Router {
         }
     }
 
+    /// Queries the local replica. Returns the reply if it is known at once.
     fn ask_self(&mut self, ticket: u64, message: &Message<'_>) -> Option<Reply> {
         let (members, asker) = (&self.cluster.as_ref()?.members, Asker::Request(ticket));
         let is_partial = |key: &&[u8]| {
@@ -234,6 +246,7 @@ impl Router {
         }
     }
 
+    /// Queries a peer. Returns the reply if it is known at once.
     fn ask_member(
         &mut self,
         node: NodeId,
@@ -241,7 +254,8 @@ impl Router {
         message: &Message<'_>,
     ) -> Option<Reply> {
         if self.is_old(node) && matches!(message, Message::Order(Order::Newest { .. })) {
-            // It cannot say. Until it is upgraded, writes are in the order of the clocks.
+            // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
+            // alone.
             return Some(Reply::Bound(Ok(Bound::default())));
         }
         let failure = match self
@@ -264,7 +278,7 @@ impl Router {
         }
     }
 
-    /// Takes in the answer of one replica; `None`: of this node.
+    /// Handles the reply of one replica. `node` is `None` for the local replica.
     pub(super) fn on_vote(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
         if let Some(node) = node.or(self.me())
             && let Some(Waiting::Canvass(canvass)) = self.waiting.get_mut(ticket)
@@ -287,7 +301,7 @@ impl Router {
         );
     }
 
-    /// Goes on with the answers that there are. The ticket must be that of a canvass.
+    /// Finishes a quorum query with the replies received so far. The ticket must belong to a quorum query.
     pub(super) fn end_canvass(&mut self, ticket: u64) {
         let Some(Waiting::Canvass(canvass)) = self.waiting.remove(ticket) else {
             return;
@@ -317,7 +331,7 @@ impl Router {
     }
 }
 
-/// A member's answer, as this node's own shards would give it.
+/// Converts a peer's response into the reply that a local shard would give.
 pub(super) fn reply_of(heard: Heard) -> Reply {
     Reply::Got(match heard {
         Heard::Bound { version, partial } => return Reply::Bound(Ok(Bound { version, partial })),

@@ -1,11 +1,11 @@
-//! `/cluster`: the members, and what each says of itself. Orders to change them go to core 0 too (`changing`).
+//! Serves `/cluster`: the members, and the status that each reports about itself. Requests for membership changes also
+//! pass through here, on their way to `node::reconfig` on core 0.
 //!
-//! ```text
-//!  any core ─▶ core 0 ─▶ survey of this node ─▶ Tell, to each member ─▶ Told by all, or PATIENCE ─▶ JSON
-//! ```
+//! Any core forwards the request to core 0. That core collects this node's status, asks each member for its own, and
+//! responds when all have replied or `PATIENCE` has passed.
 //!
-//! Members are asked only while clients ask, and once per `INTERVAL` however many do. Of a silent one, the last words
-//! are shown with their age.
+//! Members are queried only while clients ask, and at most once per `INTERVAL` however many clients do. For a member
+//! that does not reply, its last status is shown with its age.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,11 +33,12 @@ use crate::wire::observe::Observe;
 const INTERVAL: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Used on core 0 only.
+/// The state of the cluster status query. Used only on core 0.
 #[derive(Default)]
 pub(super) struct Census {
+    /// This node's status.
     own: Value,
-    /// The last words of each member, and when they came.
+    /// The latest status of each member, and when it arrived.
     told: Map<NodeId, (Instant, Value)>,
     asked_at: Option<Instant>,
     awaited: Vec<NodeId>,
@@ -45,9 +46,9 @@ pub(super) struct Census {
 }
 
 impl Router {
-    /// Describes the cluster. The outcome goes to `place`.
+    /// Requests the status of the cluster. The outcome is delivered to the request later.
     pub(crate) fn census(&mut self, place: Place) -> Result<(), Failure> {
-        // It answers no write, so it does not matter which.
+        // `written` is unused for this request, so any value will do.
         let asker = Asker::Client {
             place,
             written: Written::Put,
@@ -60,7 +61,8 @@ impl Router {
         Ok(())
     }
 
-    /// Has the members changed; `None`: the change under way cancelled. The outcome goes to `place`.
+    /// Requests a membership change or, with `None`, cancels the one in progress. The outcome is delivered to the
+    /// request later.
     pub(crate) fn change(
         &mut self,
         place: Place,
@@ -92,12 +94,12 @@ impl Router {
         }
     }
 
-    /// Answers the census of another member.
+    /// Answers another member's request for this node's status.
     pub(crate) fn tell_vitals(&mut self, job: Job) {
         self.survey_for(Recipient::Member(job));
     }
 
-    /// Goes on with a census once this node has been surveyed.
+    /// Continues a cluster status query once this node's own status has been collected.
     pub(super) fn ask_members(&mut self, client: Asker, own: &NodeStatus) {
         let now = self.now();
         let census = &mut self.census;
@@ -132,7 +134,7 @@ impl Router {
         }
     }
 
-    /// Answers the clients with what is known by now.
+    /// Answers the waiting clients with the statuses received so far.
     pub(super) fn end_census(&mut self) {
         self.census.awaited.clear();
         if self.census.clients.is_empty() {
@@ -150,7 +152,7 @@ impl Router {
 }
 
 impl Census {
-    /// A node that is alone has no name.
+    /// The cluster status of a standalone node, which has no name.
     fn of_one(&self) -> Value {
         let seen = json!({"name": "", "role": "member", "state": "up", "why": "", "zone": "", "copies": SLICES});
         let member = with_vitals(seen, Some((Duration::ZERO, &self.own)));
@@ -160,7 +162,8 @@ impl Census {
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
         let (config, view, roster) = (&members.config, members.view(), &members.peers.roster);
         let epoch = &roster.epoch;
-        // Requests are planned by a new epoch only once those who come have been dialled.
+        // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
+        // lag.
         let layout = match members.layout.number == epoch.number {
             true => Rc::clone(&members.layout),
             false => Rc::new(roster.layout()),
@@ -211,7 +214,7 @@ impl Census {
     }
 }
 
-/// How far the move is, by what its senders have said.
+/// The progress of a membership change, according to the reports of the members that stream rows.
 fn change<'a>(
     roster: &Roster,
     layout: &Layout,
@@ -249,7 +252,7 @@ fn change<'a>(
     })
 }
 
-/// Adds what a member has said of itself, so long ago, to how it is seen from here.
+/// Adds a member's own status report, and its age, to this node's view of that member.
 fn with_vitals(mut seen: Value, told: Option<(Duration, &Value)>) -> Value {
     if let (Value::Object(seen), Some((age, Value::Object(told)))) = (&mut seen, told) {
         seen.insert("age_ms".to_owned(), json!(age.as_millis() as u64));
@@ -260,7 +263,7 @@ fn with_vitals(mut seen: Value, told: Option<(Duration, &Value)>) -> Value {
     seen
 }
 
-/// What a node says of itself. Counters run from its start; rates are the reader's business.
+/// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
 pub(super) fn vitals(status: &NodeStatus) -> Value {
     let sum = |metrics: &[Metric]| metrics.iter().map(|it| status.sum.get(*it)).sum::<u64>();
     let disk = status.usage.unwrap_or_default().disk;

@@ -1,14 +1,12 @@
-//! Drives `cluster::decide`: one queue for each key with conditional writes, and one step of it at a time.
+//! The proposer for compare-and-set. It keeps one [`Queue`] for each key with conditional writes, and runs one step of
+//! it at a time.
 //!
-//! ```text
-//!  in a cluster   Look (`read`) ─▶ Promise (`canvass`) ─▶ Put (`write`) ─▶ the next ones
-//!                    ▲                  └──── outbid ───────┘
-//!                    └─────── Pause ◀─────────────┘
-//!  alone          Drain: earlier writes of the log ─▶ Look ─▶ Put ─▶ the next ones
-//! ```
+//! In a cluster, the steps are a majority read, Paxos prepare and Paxos accept, repeated for the requests that remain.
+//! A preempted round waits for a random backoff and starts again.
 //!
-//! A node that is alone makes no promises. Instead, plain writes of a key wait from the drain until the put is in the
-//! log, and all later ones behind them, which keeps their order.
+//! A standalone node needs no Paxos. It waits until earlier writes in the log are durable, reads the key and logs the
+//! new row. From the start of that wait until the row is in the log, plain writes of the key are held back. All later
+//! plain writes queue behind them, which preserves their order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -30,56 +28,65 @@ use crate::node::mailbox::Asker;
 use crate::node::mesh::{Failure, Heed, Motion, Reply};
 use crate::node::shards::Then;
 
-/// The pause after a lost round is random, below this; it doubles with each further one, so many times.
+/// The upper bound of the random backoff after a lost round. It doubles with each further lost round, at most
+/// `PAUSE_DOUBLINGS_MAX` times.
 const PAUSE_FIRST: Duration = Duration::from_millis(1);
 const PAUSE_DOUBLINGS_MAX: u32 = 7;
-/// A promise that no row has followed after one or two of these is settled by the node that made it.
+/// The interval between checks for abandoned promises. If no row has fulfilled a promise after one or two intervals,
+/// the node that made it runs a round to close it.
 const SWEEP_PAUSE: Duration = Duration::from_secs(2);
 
-/// The queues of one core.
+/// The compare-and-set queues of one core.
 #[derive(Default)]
 pub(super) struct Decisions {
-    /// Their tickets.
+    /// The ticket of each key's queue.
     by_key: BTreeMap<Box<[u8]>, u64>,
-    /// Plain writes that wait, on a node that is alone.
+    /// The plain writes that are held back on a standalone node.
     pub held: VecDeque<Draft>,
+    /// The time of the last check for abandoned promises.
     swept: Instant,
 }
 
+/// The proposer's state for one key.
 pub(super) struct Decision {
     key: Box<[u8]>,
     hash: KeyHash,
     shard: u16,
     queue: Queue<Mover, Failure>,
     step: Step,
-    /// The next ballot must exceed it.
+    /// The highest version or ballot seen for the key. The next ballot must exceed it.
     seen: Version,
-    /// Rounds lost in a row.
+    /// The number of consecutive lost rounds, which determines the backoff.
     lost: u32,
 }
 
-/// Who waits in a queue.
+/// A request that waits in a key's queue.
 #[derive(Clone, Copy)]
 struct Mover {
     asker: Asker,
     condition: Condition,
+    /// The member that forwarded the request, if any.
     from: Option<NodeId>,
 }
 
-/// What the next reply answers.
+/// The step in progress, to which the next reply belongs.
 enum Step {
-    /// Nothing: the queue is empty.
+    /// The queue is empty.
     Idle,
+    /// Waiting after a lost round.
     Pause,
+    /// On a standalone node, waiting for earlier writes in the log to become durable.
     Drain,
+    /// Reading the key to test the conditions.
     Look,
-    /// A ballot, and the epoch in which it is asked for: promises count in no other.
+    /// Paxos prepare, with the ballot and the epoch in which it was sent. Promises count only in that epoch.
     Promise(Version, u64),
+    /// Storing this row: Paxos accept or, on a standalone node, the write to the log.
     Put(OwnedEntry),
 }
 
 impl Router {
-    /// Carries out a motion here. Its key is of this core.
+    /// Queues a request with this node as the proposer. The key must belong to a shard of this core.
     pub(super) fn enqueue(
         &mut self,
         asker: Asker,
@@ -123,11 +130,11 @@ impl Router {
         self.put_away(ticket, decision);
     }
 
-    /// Takes in the outcome of a step, and begins the next.
+    /// Handles the result of the current step, and starts the next one.
     pub(super) fn on_step(&mut self, ticket: u64, reply: Reply) {
         let me = Asker::Decision(ticket);
         let Some(Waiting::Decision(mut decision)) = self.waiting.lend(ticket) else {
-            // The step has ended while it was being begun.
+            // The step finished while it was still being started, so its reply is delivered later.
             return self.shards.reply_soon(me, reply);
         };
         let outcome = match reply {
@@ -143,6 +150,8 @@ impl Router {
         self.put_away(ticket, decision);
     }
 
+    /// Replies to the requests that are decided, and then returns the key's state to its slot, or frees it if it is
+    /// idle.
     fn put_away(&mut self, ticket: u64, mut decision: Box<Decision>) {
         while let Some((
             Mover {
@@ -160,7 +169,7 @@ impl Router {
                 Verdict::Unknown => refusal(condition, Failure::Undecided),
             };
             match asker {
-                // These enqueue another write, which must find all queues in their places.
+                // These recipients enqueue another write, which requires every queue to be back in its slot.
                 Asker::Appeal(_) | Asker::AnyOf(_) => self.shards.reply_soon(asker, reply),
                 _ => self.reply(asker, reply),
             }
@@ -174,7 +183,7 @@ impl Router {
         self.release_held();
     }
 
-    /// `state`: what a look or a promise has shown.
+    /// Starts the step that follows a successful one. `state` is the row that a read or a prepare phase has found.
     fn step_on(
         &mut self,
         me: Asker,
@@ -220,6 +229,7 @@ impl Router {
         }
     }
 
+    /// Starts the step that follows a failed one.
     fn fall_back(
         &mut self,
         me: Asker,
@@ -234,7 +244,7 @@ impl Router {
             (Step::Look, Failure::Outbid(_)) => return self.begin(me, decision, true),
             (_, Failure::Outbid(_) | Failure::Uncertain { .. }) => {
                 let most = PAUSE_FIRST * (1 << decision.lost.min(PAUSE_DOUBLINGS_MAX));
-                // Plain writes never give way, so it is of no use to wait longer for them.
+                // Plain writes never back off, so a longer wait does not help against them.
                 decision.lost +=
                     u32::from(!matches!(failure, Failure::Outbid(by) if !by.has_fields()));
                 let pause_us = 1 + self.shards.rt.entropy() % most.as_micros() as u64;
@@ -249,13 +259,14 @@ impl Router {
         self.begin(me, decision, false)
     }
 
-    /// Begins anew for all that wait. `votes`: a look would not answer them.
+    /// Starts a new attempt for all queued requests. If the last argument is true, a read cannot decide them, so the
+    /// attempt begins with Paxos prepare.
     fn begin(&mut self, me: Asker, decision: &mut Decision, votes: bool) -> Step {
         if !decision.queue.begin(self.now()) {
             return Step::Idle;
         }
         if self.cluster.is_none() {
-            // Or a key with conditional writes all the time would hold them for ever.
+            // Otherwise a key with continuous conditional writes would hold plain writes back forever.
             self.release_held();
             let waits =
                 !planted::is(Bug::LogNotDrained) && self.shards.waits_for_log(decision.shard, me);
@@ -306,7 +317,7 @@ impl Router {
         Step::Put(row)
     }
 
-    /// Whether a plain write of these keys has to wait, on a node that is alone.
+    /// True if a plain write of these keys must be held back. Used only on a standalone node.
     #[inline]
     pub(super) fn holds_back<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
         let Decisions { by_key, held, .. } = &self.decisions;
@@ -331,7 +342,7 @@ impl Router {
         }
     }
 
-    /// Settles promises whose rounds have been given up, so that they do not add up.
+    /// Closes the promises of abandoned rounds, so that they do not accumulate.
     pub(crate) fn sweep_promises(&mut self) {
         let now = self.now();
         let Some(members) = self.cluster.as_ref().map(|cluster| &cluster.members) else {
@@ -354,7 +365,7 @@ impl Router {
                 .keeps(Slice::of(KeyHash::of(key).token()), members.config.me)
         };
         for key in keys.filter(|key| is_kept_here(key)).collect::<Vec<_>>() {
-            // Here, because another member's look need not meet this copy.
+            // This node must be the proposer, because another member's majority read might not include this replica.
             self.decide(
                 Asker::Nobody,
                 Motion {

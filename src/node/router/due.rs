@@ -1,4 +1,4 @@
-//! What ends or is repeated when nothing arrives: deadlines, hedges, questions about the node.
+//! The coordinator's timers: request deadlines, hedged requests, delayed retries and the timeouts of status requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,19 +9,21 @@ use crate::cluster::{read, write};
 use crate::node::mailbox::Asker;
 use crate::node::peer::links::Heard;
 
-/// Who is not answered within this time asks further replicas.
+/// The time after which an unanswered read or quorum query is also sent to further replicas.
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
-/// Pause between two attempts of a request that came too early.
+/// The delay before a request is retried that failed only because this node has just started.
 const EARLY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Router {
-    /// Whether a copy that calls itself incomplete may do so only because this node has just started.
+    /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
+    /// heard from this node yet.
     pub(super) fn is_early(&self) -> bool {
         self.cluster
             .as_ref()
             .is_some_and(|cluster| cluster.members.peers.is_new())
     }
 
+    /// Calls `begin` after `EARLY_PAUSE`, to restart a request.
     pub(super) fn again_soon(&mut self, begin: impl FnOnce(&mut Router) + 'static) {
         let ticket = self.waiting.insert(Waiting::Paused(Box::new(begin)));
         self.shards.wake_after(EARLY_PAUSE, Asker::Request(ticket));
@@ -33,7 +35,7 @@ impl Router {
         }
     }
 
-    /// When the next deadline, hedge, comparison, dial or ping is due, if nothing arrives before.
+    /// The next time at which a deadline, hedged request, anti-entropy step, connection attempt or ping is due.
     pub(crate) fn wake_at(&mut self) -> Option<Instant> {
         let survey = self.surveys.front().map(|(at, _)| *at);
         let own = [survey, self.watches.tick_at, self.shards.followers_due_at()];
@@ -64,7 +66,7 @@ impl Router {
         .min()
     }
 
-    /// Handles the deadlines and hedges that are due.
+    /// Handles all timers that are due.
     pub(crate) fn look_at_dues(&mut self) {
         let now = self.now();
         self.end_surveys(now);
@@ -95,7 +97,7 @@ impl Router {
         }
     }
 
-    /// As [`Router::set_deadline`], and has further replicas asked long before.
+    /// Like [`Router::set_deadline`], and also schedules a hedged request after `HEDGE_AFTER`.
     pub(super) fn set_hedged_deadline(&mut self, ticket: u64) {
         let now = self.now();
         if let Some(cluster) = &mut self.cluster {
@@ -106,7 +108,7 @@ impl Router {
         }
     }
 
-    /// Gives what waits under this ticket NETWORK_TIMEOUT from now.
+    /// Sets the deadline of the request with this ticket to `NETWORK_TIMEOUT` from now.
     pub(super) fn set_deadline(&mut self, ticket: u64) {
         let now = self.now();
         if let Some(cluster) = &mut self.cluster {
@@ -117,7 +119,7 @@ impl Router {
     }
 }
 
-/// Takes the first ticket whose time has come.
+/// Removes and returns the first ticket of the queue if it is due.
 pub(super) fn due(queue: &mut VecDeque<(Instant, u64)>, now: Instant) -> Option<u64> {
     let &(at, ticket) = queue.front()?;
     (at <= now).then(|| {

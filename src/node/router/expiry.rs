@@ -1,4 +1,4 @@
-//! Pure. When a value expires, as the request that writes it says.
+//! Pure. The expiry of a value, as specified in the request that writes it.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(crate) enum Expiry {
 }
 
 impl Expiry {
-    /// The fields and the state to store for a write at `now_ms`. A value that has already expired is a deletion.
+    /// The metadata and the state to store for a write at `now_ms`. A value that has already expired becomes a
+    /// deletion.
     pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (Fields, State<'_>) {
         let ttl = match self {
             Expiry::After(ttl) => ttl,

@@ -1,32 +1,27 @@
-//! Carries out the requests of clients: on the shards of this node and, in a cluster, on the replicas of their keys.
+//! The coordinator: executes client requests on this node's shards and, in a cluster, on the replicas of their keys.
 //!
-//! ```text
-//!                        ┌─ own copy ────────▶ Shards: a store here, or another core ─┐
-//!  request ─▶ write,     │                                                            ├─▶ reply ─▶ what waits ─▶ Outcome
-//!            read, scan ─┴─ other replicas ──▶ peer::peers ───────────────────────────┘
+//! A request goes to the local replica through [`Shards`], which may pass it to another core, and to remote replicas
+//! through the peer links. The replies complete the pending request, which yields an [`Outcome`] for the client.
 //!
-//!  one write            write       whose key, its version, W replicas; many at once: batch
-//!                       canvass     what a majority says first
-//!                       split       if its rows have other replicas than when they were put together
-//!  under a condition    motion      to the queue of its key, on whichever member
-//!                       decide      that queue; any_of: again, for a list of versions
-//!  one read             read        R replicas, read repair; one copy alone: own_read
-//!  one scan             scan        over streams: rows in order
-//!                       readers     who reads which part, and who reads on when a reader is lost
-//!  changes              watch       streams, which follow one replica of each key
-//!  how is the node      survey      asks every core
-//!  backups              backup      so does this
-//!  how is the cluster   census      asks every member; and orders to change it go to core 0
-//!  what takes too long  due
-//!  what comes of it     outcome
-//! ```
+//! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
+//!   rows no longer share their replicas.
+//! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
+//! - `cas` runs compare-and-set.
+//! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
+//! - `scan` merges the rows of shards and replicas in key order.
+//! - `timers` handles deadlines and hedged requests.
+//! - `outcome` defines the results that clients get.
 //!
-//! This file knows what waits and who gets a reply. A request of another core's client comes as an
-//! [`Ask`](super::mesh::Ask) and takes the same way. Everything that waits has a slot in `waiting`; a reply whose slot
-//! has been freed is dropped. When a connection closes, only its scans are freed: reads and writes keep their slots
-//! until they are answered.
+//! Watches, backups and the status of the node and the cluster also run on [`Router`]. Their code is in `node::watch`
+//! and `node::admin`.
 //!
-//! Absent: sockets and HTTP (`client`), links and which members are up (`peer`), what a replica has missed (`healing`).
+//! This file holds the table of pending requests and dispatches replies to them. A request from another core's client
+//! arrives as an [`Ask`] and takes the same path as a local one. Every pending request has a slot in `Router::waiting`,
+//! identified by a ticket, and a reply for a freed slot is dropped. When a connection closes, only its scans are freed:
+//! reads and writes keep their slots until they are answered.
+//!
+//! Sockets and HTTP are in `node::api`, links and failure detection in `node::peer`, and hinted handoff and repair in
+//! `node::repair`.
 
 mod any_of;
 mod backup;
@@ -93,49 +88,55 @@ use crate::rt::room::Grant;
 use crate::store::completions::Done;
 use crate::wire::message::Message;
 
-/// The requests of one core.
+/// The request coordinator of one core, with all requests that are in flight on that core.
 pub(crate) struct Router {
     pub shards: Shards,
-    /// This core's part in the cluster; `None`: the node is alone.
+    /// This core's cluster state, or `None` on a standalone node.
     pub cluster: Option<Box<Cluster>>,
+    /// The pending requests, by ticket.
     waiting: Slots<Waiting>,
     decisions: Decisions,
-    /// Reads that wait for the disk or another core.
+    /// The number of client reads that wait for the disk, another core or other replicas.
     reads_waiting: usize,
+    /// The number of open scans.
     scans: usize,
     watches: Watches,
-    /// When questions about the node's health are answered at the latest, by ticket.
+    /// The deadlines of pending node status requests, with their tickets.
     surveys: VecDeque<(Instant, u64)>,
     census: Census,
     started: Instant,
     /// The data directory.
     dir: PathBuf,
+    /// The backup operation in progress, if any.
     backup: Option<Box<backup::Job>>,
-    /// Outcomes for connections of this core; the loop hands them out.
+    /// Outcomes for this core's connections. The event loop delivers them.
     pub answered: Vec<(Place, Outcome)>,
-    /// Connections whose scan has something to send.
+    /// Connections whose scan or watch has output to send.
     pub stirred: Vec<Token>,
-    /// Connections whose large request may be read, or must be refused.
+    /// Connections whose large request has waited for memory. With a grant the body may be read; with `None` the
+    /// request must be rejected.
     pub admitted: Vec<(Token, Option<Grant>)>,
-    /// Answers to peers that have dialled this core; true: only a digest is wanted.
+    /// Replies to requests on this core's inbound links. The flag is true if the peer wants only a digest.
     pub peer_answers: Vec<(Job, bool, Reply)>,
 }
 
-/// What a core of a member has besides its shards.
+/// The state that a core has in addition to its shards when the node is a cluster member.
 pub(crate) struct Cluster {
     pub members: Membership,
     pub healing: Healing,
     pub changing: Changing,
-    /// When requests are given up, by ticket. One queue, because all have the same timeout.
+    /// The deadlines of pending requests, with their tickets. All requests have the same timeout, so a FIFO queue stays
+    /// sorted.
     deadlines: VecDeque<(Instant, u64)>,
-    /// When reads and canvasses ask further replicas.
+    /// The times at which reads and quorum queries send hedged requests, with their tickets.
     hedges: VecDeque<(Instant, u64)>,
+    /// Picks the reads with R = 1 that also compare all replicas.
     chance: fastrand::Rng,
 }
 
-/// What a ticket stands for.
+/// The state of a pending request, stored under its ticket.
 enum Waiting {
-    /// A disk read for a client that is answered from this node's own copy alone.
+    /// A disk read that the local replica answers alone.
     OwnRead(Box<OwnRead>),
     Writing(Box<Writing>),
     Reading(Box<Reading>),
@@ -145,13 +146,14 @@ enum Waiting {
     Appeal(Box<Appeal>),
     AnyOf(Box<AnyOf>),
     Split(Box<Split>),
-    /// A request that is begun again in a moment.
+    /// A request that is restarted after a short delay.
     Paused(Box<dyn FnOnce(&mut Router)>),
     Batch(Batch),
     Survey(Survey),
     Scan(Box<ScanRun>),
 }
 
+/// Fills the unused entries of a fixed-size array of targets.
 const NOBODY: Target = Target {
     node: NodeId(0),
     state: PeerState::Down,
@@ -192,7 +194,8 @@ impl Router {
         }
     }
 
-    /// Reads the wall clock; called once per turn.
+    /// Reads the wall clock, and passes the current clock skew and purge limit to the shards. Called once per iteration
+    /// of the event loop.
     pub(crate) fn tick(&mut self, now: Instant) {
         let wall_ms = self.shards.rt.wall_ms();
         self.shards.wall_ms = wall_ms;
@@ -205,7 +208,7 @@ impl Router {
         }
     }
 
-    /// Whether a connection of ours or another core is still owed an answer.
+    /// True if a local connection or another core still waits for a reply.
     pub(crate) fn is_busy(&self) -> bool {
         self.waiting.len() > 0 || self.shards.is_busy() || self.backup.is_some()
     }
@@ -214,7 +217,7 @@ impl Router {
         self.shards.rt.now()
     }
 
-    /// Whether this asks for more replicas than W and R.
+    /// True if `level` requires more replicas than the configured W and R.
     pub(crate) fn asks_for_more(&self, level: Level) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| {
             let usual = cluster.members.replicas_needed();
@@ -223,19 +226,18 @@ impl Router {
         })
     }
 
-    /// N; 1 for a node that is alone.
+    /// The replication factor N, which is 1 on a standalone node.
     fn copies(&self) -> u16 {
         let cluster = self.cluster.as_ref();
         cluster.map_or(1, |cluster| cluster.members.copies())
     }
 
-    /// Whether other members keep what this node keeps.
+    /// True if other members also store this node's keys.
     pub(crate) fn has_other_copies(&self) -> bool {
         self.copies() > 1
     }
 
-    /// Says more where a shard of ours is why no replica could serve a key: names its damaged file, or what is left of
-    /// its disk.
+    /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.
     fn blame(&self, failure: Failure, shard: u16) -> Failure {
         match (failure, self.shards.absence(shard)) {
             (Failure::Closed | Failure::Unavailable { alive: 0, .. }, it @ Failure::Damaged(_)) => {
@@ -255,13 +257,14 @@ impl Router {
         self.me() == Some(node)
     }
 
+    /// True if `node` runs a release before 0.5.0, which knows neither row metadata nor Paxos promises.
     fn is_old(&self, node: NodeId) -> bool {
         self.cluster
             .as_ref()
             .is_some_and(|cluster| cluster.members.peers.is_old(node))
     }
 
-    /// Requests to a majority heed promises; the others are promised no order.
+    /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
     fn heed_of(&self, needed: Need) -> Heed {
         match self.cluster.is_some() && needed.is_majority() {
             true => Heed::Promises,
@@ -269,7 +272,7 @@ impl Router {
         }
     }
 
-    /// The replicas of a key as they stand now, this node first; none if it is alone.
+    /// The replicas of a key with their current states, this node first. Empty on a standalone node.
     fn targets<'t>(&self, hash: KeyHash, out: &'t mut [Target; REPLICAS_MAX]) -> &'t [Target] {
         let slice = Slice::of(hash.token());
         let count = self
@@ -279,7 +282,8 @@ impl Router {
         &out[..count]
     }
 
-    /// What a request in a cluster is planned by. While it holds that, this core's links stay marked with its epoch.
+    /// The current replica placement, or `None` on a standalone node. While a request holds the returned reference, the
+    /// epoch watermark of this core's links does not advance past that epoch.
     fn layout(&self) -> Option<Rc<Layout>> {
         Some(Rc::clone(&self.cluster.as_ref()?.members.layout))
     }
@@ -290,7 +294,7 @@ impl Router {
             .map_or(0, |cluster| cluster.members.layout.number)
     }
 
-    /// For a round: a majority, or so many replicas if that is more.
+    /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
     fn at_least_majority(&self, count: u16) -> Need {
         let Need { count: least, of } = Need::majority(self.copies());
         Need {
@@ -299,6 +303,7 @@ impl Router {
         }
     }
 
+    /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
     fn enough_are_alive(&self, hash: KeyHash, needed: Need) -> Result<(), Failure> {
         let Some(cluster) = &self.cluster else {
             return Ok(());
@@ -326,7 +331,8 @@ impl Router {
         cluster.members.peers.send(node, hash, request, message)
     }
 
-    /// Does what another core asks for. The reply leaves at the end of the turn in which it is ready.
+    /// Executes a request from another core. The reply is sent at the end of the loop iteration in which it becomes
+    /// ready.
     pub(crate) fn on_ask(&mut self, core: usize, ticket: u64, ask: Ask) {
         let asker = Asker::Core { core, ticket };
         match ask {
@@ -354,21 +360,21 @@ impl Router {
         }
     }
 
-    /// Takes in a reply from another core.
+    /// Handles a reply from another core.
     pub(crate) fn on_foreign_reply(&mut self, from: usize, ticket: u64, reply: Reply) {
         if let Some((asker, reply)) = self.shards.on_reply(from, ticket, reply) {
             self.reply(asker, reply);
         }
     }
 
-    /// Takes in the log's answer to a write.
+    /// Handles the completion of a write to a shard's write-ahead log.
     pub(crate) fn on_done(&mut self, done: Done) {
         if let Some((asker, reply)) = self.shards.on_done(done) {
             self.reply(asker, reply);
         }
     }
 
-    /// Ready when a log, a task or another core has something to say.
+    /// Ready when a write-ahead log, a task or another core has a result for this core.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         // All must be polled, so that each registers the waker.
         let shards = self.shards.poll_any(cx);
@@ -381,10 +387,10 @@ impl Router {
         }
     }
 
-    /// Delivers what tasks have brought, and returns how many there were. Each may be a page with a row of 8 MiB: after
-    /// `TURN_BUDGET` the others are left for the next turn.
+    /// Delivers the results of finished tasks, and returns their number. Each may be a page with a row of 8 MiB, so
+    /// after `TURN_BUDGET` the rest is left for the next loop iteration.
     pub(crate) fn take_arrivals(&mut self) -> usize {
-        // What is asked for meanwhile waits too, so that a long scan is spread over many turns.
+        // Results that arrive during this call wait too, so that a long scan is spread over many loop iterations.
         let replies = self.shards.arrived();
         let cluster = self.cluster.as_ref();
         let news = cluster.map_or(0, |cluster| cluster.healing.arrived());
@@ -413,7 +419,7 @@ impl Router {
         taken
     }
 
-    /// Delivers a reply to its asker.
+    /// Delivers a reply to the request that waits for it.
     fn reply(&mut self, asker: Asker, reply: Reply) {
         match asker {
             Asker::Client { place, written } => self.answer(place, written, reply),
@@ -471,7 +477,7 @@ impl Router {
         }
     }
 
-    /// Answers a client of this core.
+    /// Converts a reply into an outcome for a client of this core.
     fn answer(&mut self, place: Place, written: Written, reply: Reply) {
         let outcome = match reply {
             Reply::Got(found) => {
@@ -484,14 +490,14 @@ impl Router {
             Reply::Json(json) => Ok(Outcome::Json(json)),
             Reply::Backup(report) => Ok(Outcome::Backup(report)),
             Reply::Changed(changed) => Ok(Outcome::Changed(changed)),
-            // Scans and surveys have slots of their own.
+            // Scans and node status requests have their own slots, and are not answered here.
             _ => return,
         };
         let outcome = outcome.unwrap_or_else(Outcome::Failed);
         self.answered.push((place, outcome));
     }
 
-    /// Takes in what this node's own shards say to a request that waits.
+    /// Passes a reply from this node's shards to the pending request with this ticket.
     fn on_reply(&mut self, ticket: u64, reply: Reply) {
         match (self.waiting.get_mut(ticket), reply) {
             (Some(Waiting::OwnRead(_)), Reply::Got(got)) => self.on_own_read(ticket, got),
@@ -508,7 +514,7 @@ impl Router {
         }
     }
 
-    /// Handles what peers have answered. True when there was something.
+    /// Handles the responses that peers have sent. Returns true if there were any.
     pub(crate) fn take_heard(&mut self) -> bool {
         let Some(cluster) = &mut self.cluster else {
             return false;
@@ -558,7 +564,7 @@ impl Router {
         }
     }
 
-    /// Notes that the answer which a read or write is about to get comes with a higher promise.
+    /// Records that the response which a read or write is about to get reported a higher Paxos promise.
     fn note_outbid(&mut self, ticket: u64, (node, by): (NodeId, Version), what: What) {
         match self.waiting.get_mut(ticket) {
             Some(Waiting::Reading(reading)) => reading.note_outbid(by, what),
@@ -567,6 +573,7 @@ impl Router {
         }
     }
 
+    /// Passes a peer's response to the repair, streaming or purge task that sent the request.
     fn heal(&mut self, ticket: u64, node: NodeId, what: What, heard: Heard) {
         let Some(cluster) = &mut self.cluster else {
             return;

@@ -1,12 +1,14 @@
-//! Brings a conditional write to the queue of its key, and so whatever else has met a promise.
+//! Forwards compare-and-set requests to the proposer of their key.
 //!
-//! ```text
-//!  a client's conditional write ──────────────┐
-//!  a plain write that was outbid: `Missed` ───┼─▶ the core of the key ─▶ its first replica that is up ─▶ `decide`
-//!  a read that was outbid: `Never` ───────────┘                           refuses: the next, at last this node
-//! ```
+//! Three kinds of request take this path:
 //!
-//! A write that was passed on is never sent again unless it was refused: it might be done twice.
+//! - A client's conditional write.
+//! - A plain write that was preempted by a promise, with `Condition::Missed`.
+//! - A read that was preempted by a promise, with `Condition::Never`.
+//!
+//! A request goes to the core that owns its key, and from there to the first replica that is up. If that replica
+//! refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only after a
+//! definite refusal, because it could otherwise be applied twice.
 
 use super::outcome::Denied;
 use super::write::Draft;
@@ -26,27 +28,28 @@ use crate::node::peer::links::{Heard, What};
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// Rows of one batch that are asked about at a time.
+/// The maximum number of rows of one preempted write that are resolved concurrently.
 const APPEALS_MAX: usize = 64;
 
-/// A motion that another member carries out.
+/// A compare-and-set request that was forwarded to another member.
 pub(super) struct Forwarded {
     asker: Asker,
     motion: Motion,
-    /// The place of that member among the replicas.
+    /// The position of that member among the key's replicas.
     leader: usize,
 }
 
-/// A plain write that enough replicas have stored, but too few without a higher promise. Each of its rows is in effect,
-/// or is written again.
+/// A plain write that enough replicas have stored, but too few of them without a higher promise. For each row, the
+/// proposer either confirms that it took effect or writes it again.
 pub(super) struct Appeal {
-    /// With the rows that have not been asked about.
+    /// The write, with the rows that have not been sent to the proposer yet.
     draft: Draft,
+    /// The number of rows whose outcome is not known yet.
     unanswered: usize,
 }
 
 impl Router {
-    /// Whether requests may have a condition or a time to live.
+    /// Fails if requests may not have a condition or a TTL at present. Both need rows with metadata.
     pub(crate) fn may_use_fields(&self) -> Result<(), Denied> {
         let may = self
             .cluster
@@ -55,7 +58,7 @@ impl Router {
         may.map_err(|why| Denied::NotServing { why, write: true })
     }
 
-    /// As [`Router::write_needed`], for a conditional write.
+    /// Like [`Router::write_needed`], but for a conditional write, which needs at least a majority.
     pub(crate) fn decision_needed(&self, level: Level) -> Result<Need, Denied> {
         let (needed, least) = (self.write_needed(level)?.count, majority(self.copies()));
         if needed < least && level != Level::Default {
@@ -65,12 +68,12 @@ impl Router {
             .map(|()| self.at_least_majority(needed))
     }
 
-    /// Whether a write at this level can be made conditional without needing more of the cluster than it does already.
+    /// True if a write at this level can be made conditional without needing more replicas than it already does.
     pub(crate) fn can_deduplicate(&self, level: Level) -> bool {
         self.write_needed(level).is_ok_and(Need::is_majority) && self.may_use_fields().is_ok()
     }
 
-    /// Has a conditional write carried out. The outcome goes to the asker.
+    /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
     pub(crate) fn decide(&mut self, asker: Asker, motion: Motion) {
         let hash = KeyHash::of(&motion.key);
         let shard = hash.shard(self.shards.owners.shards());
@@ -89,7 +92,7 @@ impl Router {
         self.reply(asker, refusal(motion.proposal.condition, failure));
     }
 
-    /// A motion that only learns what a key holds, and so settles what was promised for it.
+    /// Builds a request that only reads a key through its proposer, which also closes the key's open promises.
     pub(super) fn inquiry(&self, key: Box<[u8]>) -> Motion {
         let proposal = Proposal {
             condition: Condition::Never,
@@ -106,7 +109,8 @@ impl Router {
         }
     }
 
-    /// The first replica from this place on that is up, unless that is this node.
+    /// The first replica at or after position `from` that is up, with its position. `None` if there is none, or if it
+    /// is this node.
     fn leader(&self, hash: KeyHash, from: usize) -> Option<(usize, NodeId)> {
         let members = &self.cluster.as_ref()?.members;
         let replicas = members
@@ -121,6 +125,7 @@ impl Router {
         leader.filter(|(_, node)| !self.is_me(*node))
     }
 
+    /// Sends the request to the first usable replica at or after position `from`, or else queues it on this node.
     fn forward(&mut self, asker: Asker, motion: Motion, from: usize) {
         let hash = KeyHash::of(&motion.key);
         let Some((leader, node)) = self.leader(hash, from).filter(|_| motion.from.is_none()) else {
@@ -150,7 +155,7 @@ impl Router {
         self.set_deadline(ticket);
     }
 
-    /// Takes in what the other member says.
+    /// Handles the proposer's response to a forwarded request.
     pub(super) fn on_forwarded(&mut self, ticket: u64, heard: Heard) {
         let Some(Waiting::Forwarded(forwarded)) = self.waiting.remove(ticket) else {
             return;
@@ -161,7 +166,7 @@ impl Router {
             leader,
         } = *forwarded;
         if let Heard::Verdict { version, .. } = heard {
-            // The client's next write through this node must win, to however few replicas it goes.
+            // The client's next write through this node must get a higher version, whatever its consistency level.
             self.shards.observe(version);
         }
         let outcome = match heard {
@@ -183,7 +188,7 @@ impl Router {
         self.reply(asker, Reply::Written(outcome));
     }
 
-    /// Finds out what has become of a plain write that was outbid.
+    /// Resolves a preempted plain write through the proposers of its keys.
     pub(super) fn appeal(&mut self, draft: Draft) {
         let unanswered = draft.rows.len();
         let ticket = self
@@ -220,7 +225,7 @@ impl Router {
         let outcome = match reply {
             Reply::Written(Ok(_)) if appeal.unanswered > 0 => return self.appeal_next(ticket),
             Reply::Written(Ok(version)) => Ok(*version),
-            // Replicas have the row, whatever was refused since.
+            // Replicas have stored the row, so the outcome is unknown even if this step was refused.
             _ => Err(Failure::Undecided),
         };
         let client = appeal.draft.client;
@@ -229,7 +234,8 @@ impl Router {
     }
 }
 
-/// A failure, in the words of a read or a write: whichever has asked for this condition.
+/// Wraps a failure in the reply type that the requester expects: that of a read for `Condition::Never`, and otherwise
+/// that of a write.
 pub(super) fn refusal(condition: Condition, failure: Failure) -> Reply {
     match (condition, failure) {
         (Condition::Never, _) => Reply::Got(Err(failure)),

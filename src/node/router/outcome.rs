@@ -1,4 +1,5 @@
-//! Pure. What comes of a client's request, and why one is not begun. How clients are told is in `client`.
+//! Pure. The outcomes of client requests, and the reasons for rejecting one before it starts. `node::api` encodes them
+//! as HTTP responses.
 
 use super::survey::{NodeStatus, Purpose};
 use crate::base::record::OwnedEntry;
@@ -12,7 +13,7 @@ use crate::node::peer::standing::NotServing;
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Found(Option<OwnedEntry>),
-    /// The write is durable; with its version if it is a single one.
+    /// The write is durable. The version is given for a single write, but not for a batch.
     Written(Written, Option<Version>),
     Failed(Failure),
     /// Some parts of a batch are durable, others are not.
@@ -33,19 +34,19 @@ pub(crate) struct Partly {
     pub failure: Failure,
 }
 
-/// Why a request is not begun.
+/// The reason for rejecting a request before it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Denied {
-    /// A consistency that cannot be met with this number of copies.
+    /// The consistency level cannot be met with this replication factor.
     Level { copies: u16 },
-    /// A conditional write to fewer replicas than this.
+    /// A conditional write asked for fewer replicas than `least`, which is a majority.
     Minority { least: u16 },
-    /// This node may not answer from what it holds. `write`: the request was a write.
+    /// This node may not serve requests at present. `write` is true if the request was a write.
     NotServing { why: NotServing, write: bool },
 }
 
 impl Outcome {
-    /// The length of the value it carries; 0 without one.
+    /// The length of the value in this outcome, or 0 if there is none.
     pub(crate) fn value_bytes(&self) -> usize {
         match self {
             Outcome::Found(Some(entry)) => entry.as_entry().value().map_or(0, <[u8]>::len),

@@ -1,4 +1,5 @@
-//! A read that this node's own copy answers alone, but not at once: it is another core's, or needs the disk.
+//! Reads that the local replica answers alone, but not immediately, because the client is on another core or the row is
+//! on disk.
 
 use std::rc::Rc;
 
@@ -10,7 +11,7 @@ use crate::node::mailbox::Asker;
 use crate::node::mesh::{Failure, Heed, Reply};
 use crate::store::{Got, Store};
 
-/// A read that is answered from this node's own copy alone.
+/// A pending disk read that the local replica answers alone.
 pub(super) struct OwnRead {
     client: Asker,
     key: Box<[u8]>,
@@ -19,7 +20,7 @@ pub(super) struct OwnRead {
 }
 
 impl Router {
-    /// Answers a client from this node's own copy.
+    /// Answers a read from the local replica.
     pub(super) fn read_alone(
         &mut self,
         client: Asker,
@@ -43,7 +44,7 @@ impl Router {
         }
     }
 
-    /// As [`Router::read_alone`], for a key that must be read from disk.
+    /// Like [`Router::read_alone`], for a key that must be read from disk or must wait for memory.
     pub(super) fn read_own(
         &mut self,
         client: Asker,
@@ -66,7 +67,7 @@ impl Router {
         );
     }
 
-    /// Takes in the disk's answer to [`Router::read_own`].
+    /// Handles the result of [`Router::read_own`].
     pub(super) fn on_own_read(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
         let Some(Waiting::OwnRead(own)) = self.waiting.remove(ticket) else {
             return;
@@ -94,8 +95,9 @@ impl Router {
     }
 }
 
-/// Whether this answer would take a client that has seen `after` back in time: a node that is alone may have been
-/// restored from a backup. An absent key is not stale: `after` may have been a deletion that is forgotten by now.
+/// True if the found version is older than `after`, which the client has already seen. This can happen on a standalone
+/// node that was restored from a backup. An absent key is not stale, because `after` may have been a deletion whose
+/// tombstone has been purged.
 pub(super) fn is_stale(found: Option<Version>, after: Version) -> bool {
     found.is_some_and(|found| found < after)
 }

@@ -1,16 +1,13 @@
-//! One read: this node's own copy, or R replicas, and the repair of those that are behind.
+//! Coordinates a read of one key, from the local replica or from R replicas, with read repair.
 //!
-//! ```text
-//!  get ─▶ shard ─┬─ another core's ─▶ Ask::Get ─▶ its read_for
-//!                ├─ ours, R = 1, complete ─▶ the store alone, in memory or from disk (`own_read`)
-//!                └─ else ─▶ machine ─ Full, Digest, Repair ─┬─ this node ──▶ get, apply ─┐
-//!                                                           └─ a peer ──▶ event_of ──────┴─▶ on_read ─▶ Answer, Finished
-//! ```
+//! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
+//! without a state machine (`Router::reads_alone`). All other reads run the [`Read`] state machine, which requests rows
+//! and digests from the replicas and repairs the stale ones.
 //!
-//! With R=1 this node's store answers alone where it may (`reads_alone`), without a machine. Such a read is not hedged:
-//! another replica may be behind, and a client must be able to read here what it has written through this node. A
-//! damaged block is no answer, though: then all other replicas are asked (`read_elsewhere`). Where the whole shard is
-//! closed or lost, this copy counts as little as one that is still being sent its rows.
+//! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
+//! through this node. If the local read hits a corrupt block, all other replicas are asked instead
+//! (`Router::read_elsewhere`). If the whole shard is closed or wiped, the local replica is treated like a bootstrapping
+//! one.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -37,43 +34,49 @@ use crate::store::Got;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// One in this many reads with R=1 compares all replicas, so that stale ones are found even if nothing else looks; the
-/// others ask one.
+/// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
+/// checks them. The other reads ask one replica.
 const CHECK_ONE_IN: u32 = 16;
 
-/// A read on its way.
+/// A read over replicas that is in flight.
 pub(super) struct Reading {
     machine: Read,
+    /// Holds the epoch watermark of the links back while the read is in flight.
     _planned_by: Rc<Layout>,
     client: Asker,
     key: Box<[u8]>,
     hash: KeyHash,
     needed: Need,
-    /// This node's shard is open and has not lost everything.
+    /// True if the local shard is open and has not been wiped.
     has_rows: bool,
+    /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
+    /// error.
     own_lost: bool,
     heed: Heed,
-    /// A replica has promised this, which is more than it holds: the queue of the key must answer (`motion`).
+    /// A ballot that a replica has promised above its row. The key's proposer must then answer the read.
     outbid: Option<Version>,
-    /// A repair was told of a promise, which may be that of another key. It is stored, so another read can tell.
+    /// True if a read repair was preempted. The promise may belong to another key, and the repair was stored anyway, so
+    /// the read is repeated to find out.
     is_unsure: bool,
-    /// A replica has said that its copy is incomplete.
+    /// True if a replica has reported that it is bootstrapping.
     met_partial: bool,
+    /// The oldest version that the client accepts.
     after: Version,
+    /// The number of times that the read has been restarted.
     repeats: usize,
     is_answered: bool,
 }
 
-/// What a read must achieve.
+/// The requirements of a read.
 struct Demand {
-    /// Replicas that must have answered.
+    /// The number of replicas that must answer.
     needed: Need,
     /// An answer with an older version does not count.
     after: Version,
-    /// This node's own copy cannot be read and may be the only one that has the key, so its absence elsewhere is no
-    /// answer.
+    /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
+    /// error.
     own_lost: bool,
-    /// How often it was begun before.
+    /// The number of times that the read has been restarted.
     repeats: usize,
 }
 
@@ -83,7 +86,7 @@ impl Reading {
         self.outbid = Some(by);
     }
 
-    /// What this node's own copy tells the machine.
+    /// Converts the local replica's result into an event for the state machine.
     fn own_event(&mut self, me: NodeId, got: Result<Option<OwnedEntry>, Failure>) -> read::Event {
         if let Err(Failure::Outbid(by)) = got {
             self.outbid = Some(by);
@@ -117,7 +120,7 @@ impl Router {
         self.needed(level, cluster.members.quorums.1)
     }
 
-    /// Fails when too many reads are waiting: each may return a value of the maximum length.
+    /// Fails if too many reads are pending, because each may return a value of the maximum length.
     fn may_wait(&self) -> Result<(), Failure> {
         if self.reads_waiting < READS_WAITING_MAX {
             Ok(())
@@ -126,7 +129,8 @@ impl Router {
         }
     }
 
-    /// Looks up a key. `Some`: `read` has run or the lookup has failed; `None`: the outcome goes to `place` later.
+    /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
+    /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
     pub(crate) fn get<R>(
         &mut self,
         key: &[u8],
@@ -137,7 +141,7 @@ impl Router {
         self.shards.counters.count(Metric::Reads);
         let hash = KeyHash::of(key);
         let shard = hash.shard(self.shards.owners.shards());
-        // A read answers no write, so it does not matter which.
+        // `written` is unused for a read, so any value will do.
         let written = Written::Put;
         let client = Asker::Client { place, written };
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
@@ -162,7 +166,7 @@ impl Router {
         });
         let got = match got {
             Some(Ok(Got::Answer(Ok(answer)))) => return Some(answer),
-            // In memory, but it has to wait for room to be answered.
+            // The value is in memory, but the response must wait for the memory budget.
             Some(Ok(Got::Answer(Err(bytes)))) => Some(Ok(bytes)),
             Some(Ok(Got::Disk(miss))) => Some(Ok(miss.bytes())),
             Some(Err(error)) => Some(Err(error)),
@@ -185,7 +189,7 @@ impl Router {
         None
     }
 
-    /// Has a key read of which the store is not on this core, or closed.
+    /// Starts a read whose shard is closed or belongs to another core.
     fn get_away(
         &mut self,
         client: Asker,
@@ -212,7 +216,7 @@ impl Router {
         Ok(())
     }
 
-    /// Reads a key of ours for a client of another core.
+    /// Coordinates a read of one of this core's keys for a client of another core.
     pub(super) fn read_for(
         &mut self,
         asker: Asker,
@@ -227,7 +231,7 @@ impl Router {
         }
     }
 
-    /// Whether this node's store alone answers such a read. The answer may still be too old ([`is_stale`]).
+    /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
     fn reads_alone(&mut self, hash: KeyHash, needed: Need, after: Version) -> bool {
         let Some(cluster) = &mut self.cluster else {
             return true;
@@ -240,12 +244,12 @@ impl Router {
             && members.layout.lists_of(slice, me) == [true; 2]
             && !members.is_partial(slice, me)
             && self.shards.has_rows(shard)
-            // The only copy is a majority.
+            // With N = 1, the only replica is a majority, so the read must respect promises.
             && (members.copies() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
             && cluster.chance.u32(..CHECK_ONE_IN) > 0
     }
 
-    /// Reads from all other replicas, because this node's own copy cannot be read.
+    /// Reads from all other replicas, because the local replica cannot be read.
     pub(super) fn read_elsewhere(
         &mut self,
         client: Asker,
@@ -269,13 +273,13 @@ impl Router {
         self.start_read(client, key, hash, demand);
     }
 
-    /// Reads a key of ours from a majority.
+    /// Reads one of this core's keys from a majority.
     pub(super) fn read_majority(&mut self, asker: Asker, key: &[u8], hash: KeyHash) {
         let demand = Demand::of_client(Need::majority(self.copies()), Version::ZERO);
         self.start_read(asker, key, hash, demand);
     }
 
-    /// Starts a read over the replicas; the entry goes to the client.
+    /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
     fn start_read(&mut self, client: Asker, key: &[u8], hash: KeyHash, demand: Demand) {
         let Demand { needed, after, .. } = demand;
         self.shards.observe(after);
@@ -293,7 +297,8 @@ impl Router {
             .shards
             .has_rows(hash.shard(self.shards.owners.shards()));
         let partial = partial || own && !has_rows;
-        // What this node's copy could have answered alone is here only to be compared.
+        // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
+        // all replicas.
         let drawn = own && !partial && after == Version::ZERO;
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
         let plan = read::Plan {
@@ -329,7 +334,7 @@ impl Router {
         self.drive_read(ticket, reading, actions);
     }
 
-    /// Takes in a peer's answer to a question of a read.
+    /// Handles a peer's response to a request of a read.
     pub(super) fn on_peer_read(&mut self, ticket: u64, (node, what): (NodeId, What), heard: Heard) {
         if let (Heard::Refused(Why::Partial), Some(Waiting::Reading(reading))) =
             (&heard, self.waiting.get_mut(ticket))
@@ -348,7 +353,7 @@ impl Router {
         self.start_read(reading.client, &reading.key, reading.hash, demand);
     }
 
-    /// Passes an event to the machine of a read, and does what it asks for.
+    /// Passes an event to the state machine of a read, and executes the resulting actions.
     pub(super) fn on_read(&mut self, ticket: u64, event: read::Event) {
         let is_read = matches!(self.waiting.get_mut(ticket), Some(Waiting::Reading(_)));
         let Some(Waiting::Reading(mut reading)) =
@@ -361,6 +366,7 @@ impl Router {
         self.drive_read(ticket, reading, actions);
     }
 
+    /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
     fn drive_read(&mut self, ticket: u64, mut reading: Box<Reading>, first: Vec<read::Action>) {
         let mut actions = VecDeque::from(first);
         let mut more = Vec::new();
@@ -421,7 +427,7 @@ impl Router {
         self.waiting.give_back(ticket, Waiting::Reading(reading));
     }
 
-    /// Hands a read over that has met a promise.
+    /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.
     fn give_way(&mut self, reading: Reading, by: Version) {
         let client = reading.client;
         match client {
@@ -443,7 +449,7 @@ impl Router {
         reading.machine.on(event, actions);
     }
 
-    /// Asks another replica; returns an event if the outcome is known at once.
+    /// Requests a row or digest from a peer. Returns an event if the request fails at once.
     fn ask_peer(
         &mut self,
         node: NodeId,
@@ -459,7 +465,7 @@ impl Router {
         sent.is_err().then_some(read::Event::Failed(node))
     }
 
-    /// Brings a replica up to the newest version.
+    /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
     fn repair(&mut self, node: NodeId, ticket: u64, reading: &Reading) -> Option<read::Event> {
         let Some(newest) = reading.machine.newest() else {
             return Some(read::Event::RepairFailed(node));
@@ -482,7 +488,7 @@ impl Router {
         (!sent).then_some(read::Event::RepairFailed(node))
     }
 
-    /// Takes in this node's own copy, which the machine asked for.
+    /// Handles the local replica's row, which the state machine has requested.
     pub(super) fn on_own_copy(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
         if let Some(me) = self.me()
             && let Some(Waiting::Reading(reading)) = self.waiting.get_mut(ticket)
@@ -492,7 +498,7 @@ impl Router {
         }
     }
 
-    /// Takes in whether this node's own copy could be repaired.
+    /// Handles the result of a read repair of the local replica.
     pub(super) fn on_own_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
         let Some(me) = self.me() else {
             return;
@@ -508,7 +514,7 @@ impl Router {
     }
 }
 
-/// What a peer's answer to a question of a read tells the machine.
+/// Converts a peer's response into an event for the state machine.
 fn event_of(node: NodeId, what: What, heard: Heard) -> read::Event {
     match (what, heard) {
         (What::Full, Heard::Got(entry)) => read::Event::Full(node, entry),
@@ -519,7 +525,7 @@ fn event_of(node: NodeId, what: What, heard: Heard) -> read::Event {
     }
 }
 
-/// What a client is told about a read.
+/// Converts the state machine's outcome into the result for the client.
 fn found(
     outcome: read::Outcome,
     newest: Option<&OwnedEntry>,

@@ -1,17 +1,14 @@
-//! Who reads which part of a scan: R replicas of each slice, chosen at its start, and others in place of those that are
-//! lost on the way.
+//! Chooses the replicas that serve a scan: R replicas of each slice at the start, and replacements for those that fail.
 //!
-//! ```text
-//!  b: ..──g  link lost, refusal, or no page within NETWORK_TIMEOUT
-//!  c:      └─▶ after g, the slices that b had ..
-//! ```
+//! Suppose that replica B has returned its rows up to key g, and then loses its link, refuses, or sends no page within
+//! `NETWORK_TIMEOUT`. Another replica continues with B's slices after g. B's rows up to g still count, so R replicas
+//! have answered for every key, and the client notices nothing. The scan fails if no replica that is up can take over.
 //!
-//! What b has shown up to g counts, so R replicas have answered for every key, and the client notices nothing. The scan
-//! fails if no replica that is up can take over. A member that could not read on after some key is not asked for that
-//! again, but it may be once others have come further: it was perhaps restarted, and now it is their turn.
+//! A member that failed after some key is not asked again from that key. It may be asked once the scan has moved
+//! further, because it may have been restarted and its replacement may be the next to stop.
 //!
-//! Pages are asked for by the latest layout only: with a new epoch all readers are chosen anew, and so they are when
-//! one is lost while rows move.
+//! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, and also
+//! when one fails during a joint epoch.
 
 use super::streams::{Sources, Stream};
 use super::{Router, Waiting};
@@ -26,14 +23,14 @@ use crate::node::peer::membership::Membership;
 /// The peers that take part in one scan.
 pub(super) struct Readers {
     needed: Need,
-    /// In which they were chosen.
+    /// The epoch in which the replicas were chosen.
     epoch: u64,
     asked: Vec<Asked>,
-    /// Who could not read on, and after which key that was.
+    /// The members that have failed, each with the key after which it could not continue.
     lost: Vec<(NodeId, Option<Box<[u8]>>)>,
 }
 
-/// A page that a peer has still to send.
+/// A page request to a peer that has not been answered.
 struct Asked {
     stream: usize,
     node: NodeId,
@@ -50,7 +47,7 @@ impl Readers {
         }
     }
 
-    /// Notes that a page has been asked for.
+    /// Records that a page has been requested.
     pub(super) fn asked(&mut self, stream: usize, node: NodeId, deadline: Instant) {
         self.asked.push(Asked {
             stream,
@@ -59,19 +56,19 @@ impl Readers {
         });
     }
 
-    /// Notes that the page has come. False if nobody waits for it any more.
+    /// Records that a page has arrived. Returns false if the page is no longer expected.
     pub(super) fn answered(&mut self, stream: usize) -> bool {
         let at = self.asked.iter().position(|asked| asked.stream == stream);
         at.map(|at| self.asked.swap_remove(at)).is_some()
     }
 
-    /// A peer that has let a deadline pass.
+    /// Returns a peer that has missed a deadline, if any.
     pub(super) fn overdue(&self, now: Instant) -> Option<NodeId> {
         let late = self.asked.iter().find(|asked| asked.deadline <= now);
         late.map(|asked| asked.node)
     }
 
-    /// How the scan fails if nobody can read in place of one of so many copies.
+    /// The failure to report if no replica can replace a failed one.
     pub(super) fn one_short(&self, copies: u16) -> Failure {
         let needed = self.needed.among(copies);
         Failure::Unavailable {
@@ -86,7 +83,7 @@ impl Readers {
         self.lost.push((node, after));
     }
 
-    /// Whether this peer has already failed to read on from there.
+    /// True if this peer has already failed at or after this position.
     fn has_lost(&self, node: NodeId, after: Option<&[u8]>) -> bool {
         let mut lost = self.lost.iter();
         lost.any(|(lost, from)| *lost == node && after <= from.as_deref())
@@ -103,7 +100,7 @@ impl Router {
         }
     }
 
-    /// Chooses all readers anew if they are of an earlier epoch.
+    /// Chooses all replicas again if they were chosen in an earlier epoch.
     pub(super) fn follow_epoch(&mut self, ticket: u64) {
         if matches!(self.waiting.get(ticket), Some(Waiting::Scan(run)) if run.readers.epoch != self.epoch())
         {
@@ -111,7 +108,8 @@ impl Router {
         }
     }
 
-    /// `lost`: a reader that has failed in this way, and is left out with all that have failed before.
+    /// Chooses all replicas of a scan again. `lost` names a replica that has just failed, and how. It is excluded,
+    /// together with those that failed earlier in the same epoch.
     pub(super) fn choose_anew(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
         let (own_shards, epoch) = (self.shards.owners.shards(), self.epoch());
         let (Some(Waiting::Scan(run)), Some(cluster)) =
@@ -137,8 +135,8 @@ impl Router {
         }
     }
 
-    /// Has other replicas read on in place of a member, which may be this one. If there are too few, the scan fails, and
-    /// in this way.
+    /// Continues the scan on other replicas in place of `node`, which may be this node. If too few remain, the scan
+    /// fails with `failure`.
     pub(super) fn replace_reader(&mut self, ticket: u64, node: NodeId, failure: Failure) {
         let own_shards = self.shards.owners.shards();
         let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket) else {
@@ -201,7 +199,7 @@ fn sources(
     })
 }
 
-/// One stream for each shard of each node.
+/// Expands a scan plan into one source for each shard of each node.
 pub(super) fn streams(
     members: &Membership,
     own_shards: u16,

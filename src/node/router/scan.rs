@@ -1,15 +1,13 @@
-//! One scan: asks for pages as rows leave, and hands the answer out in pieces.
+//! Coordinates a range scan: requests pages as rows are sent to the client, and returns the response in chunks.
 //!
-//! ```text
-//!  pages ─▶ streams ─▶ body ──(whole and at most SCAN_BUFFER_BYTES)──▶ Piece::Last
-//!                       └─────(longer)──▶ Piece::Part .., as fast as the client takes them ─▶ Piece::Last
-//! ```
+//! A response of at most `SCAN_BUFFER_BYTES` is returned as a single [`Piece::Last`]. A longer one is returned as a
+//! series of [`Piece::Part`], as fast as the client reads them, followed by [`Piece::Last`].
 //!
-//! Backpressure: rows are written only when the client has room for them, and pages are requested only as rows leave. A
-//! client that does not read stops the scan, with at most two pages per stream in memory.
+//! Backpressure: rows are encoded only when the client can take them, and pages are requested only as rows are
+//! consumed. A client that does not read stops the scan, with at most two pages per source in memory.
 //!
-//! With a limit the answer is always whole: it ends at the limit or at about SCAN_BUFFER_BYTES, whichever comes first,
-//! and says after which key the rest begins.
+//! A scan with a limit is always returned in one piece. It ends at the limit or at about `SCAN_BUFFER_BYTES`, whichever
+//! comes first, and names the key after which the rest begins.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -27,41 +25,43 @@ use crate::node::peer::links::{Heard, What};
 use crate::store::{Page, ScanRange};
 use crate::wire::message::{self as wire, Message, Why};
 
-/// A scan on its way to one client.
+/// A scan in progress for one client.
 pub(super) struct ScanRun {
     pub(super) place: Place,
+    /// True if the client has set a limit on the number of rows.
     limited: bool,
     pub(super) scan: Scan,
-    /// Rows for the client. If `taken`, it has got them, and they are dropped before others are written.
+    /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
+    /// more are written.
     body: Vec<u8>,
     taken: bool,
     progress: Progress,
-    /// Part of the answer has been handed out.
+    /// True once part of the response has been handed to the connection.
     flows: bool,
     pub(super) failure: Option<Failure>,
-    /// The part of the core's bytes for scans that belongs to this one.
+    /// This scan's share of `Memory::scans`, the bytes that the core's scans hold.
     counted: usize,
     pub(super) readers: Readers,
 }
 
-/// What a scan has for its client.
+/// The next output of a scan for its client.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
-    /// Pages are on their way; the connection is added to [`Router::stirred`] when they arrive.
+    /// Pages have been requested. The connection is added to [`Router::stirred`] when they arrive.
     Waiting,
     /// Rows, with more to follow.
     Part(&'a [u8]),
-    /// The last rows, or all. `after`: a limit has ended the answer, and rows may follow this key.
+    /// The last rows, or all of them. `after` is set if a limit ended the response, and more rows may follow that key.
     Last {
         rows: &'a [u8],
         after: Option<&'a [u8]>,
     },
-    /// The rest of the answer will not come.
+    /// The scan has failed, and the rest of the response will not come.
     Failed(Failure),
 }
 
 impl ScanRun {
-    /// Whether there is something for the connection to take.
+    /// True if there is output or a failure for the connection to take.
     fn is_ripe(&self) -> bool {
         self.failure.is_some()
             || match self.progress {
@@ -70,7 +70,7 @@ impl ScanRun {
             }
     }
 
-    /// Updates the sum of the bytes that all scans hold.
+    /// Updates this scan's share of `sum`, the bytes that all scans hold.
     fn recount(&mut self, sum: &Cell<usize>) {
         let held = self.scan.held_bytes() + self.body.len();
         sum.set(sum.get() - self.counted + held);
@@ -79,7 +79,7 @@ impl ScanRun {
 }
 
 impl Router {
-    /// Starts a scan and returns its ticket, under which [`Router::next_piece`] hands out the answer.
+    /// Starts a scan, and returns the ticket with which [`Router::next_piece`] fetches the response.
     pub(crate) fn start_scan(
         &mut self,
         place: Place,
@@ -112,7 +112,7 @@ impl Router {
         Ok(ticket)
     }
 
-    /// Forgets a scan that is done or has lost its connection. Pages still on their way are dropped.
+    /// Frees a scan that has finished or lost its connection. Pages that arrive later are dropped.
     pub(crate) fn end_scan(&mut self, ticket: u64) {
         if let Some(Waiting::Scan(run)) = self.waiting.remove(ticket) {
             self.scans -= 1;
@@ -121,8 +121,8 @@ impl Router {
         }
     }
 
-    /// Writes rows while there is room in the body, and requests the pages that are needed next. A scan that would grow
-    /// the sum of what all scans hold beyond the limit fails before it has written anything.
+    /// Encodes rows while the body has space, and requests the pages that are needed next. A scan that would push the
+    /// memory of all scans over the limit fails before it encodes anything.
     fn advance(&mut self, ticket: u64, bytes_max: usize) {
         self.follow_epoch(ticket);
         let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket) else {
@@ -146,12 +146,12 @@ impl Router {
             return;
         }
         if writes {
-            // About the length of the rows at hand: one allocation instead of a dozen doublings.
+            // Reserving about the size of the buffered rows takes one allocation instead of a dozen doublings.
             run.body.reserve(run.scan.held_bytes().min(bytes_max));
             run.progress = run.scan.write(&mut run.body, bytes_max);
             run.recount(bytes);
         }
-        // Each page that cannot be asked for makes others wanted.
+        // A page request that fails replaces its source, which can make further pages necessary.
         while let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket)
             && run.failure.is_none()
             && let Some((at, range, rows_max)) = run.scan.next_wanted()
@@ -212,7 +212,8 @@ impl Router {
         }
     }
 
-    /// Takes in a page of a peer. If it has none to give, others read on in its place.
+    /// Handles a peer's response to a page request. If the peer has no page to give, other replicas continue in its
+    /// place.
     pub(super) fn on_peer_page(&mut self, ticket: u64, (node, at): (NodeId, usize), heard: Heard) {
         let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket) else {
             return;
@@ -238,7 +239,7 @@ impl Router {
         self.go_on(ticket);
     }
 
-    /// Has others read on in place of peers that have not sent their pages in time.
+    /// Replaces the peers that have not sent their pages in time.
     pub(super) fn on_scan_overdue(&mut self, ticket: u64) {
         let now = self.now();
         while let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket)
@@ -249,7 +250,7 @@ impl Router {
         }
     }
 
-    /// Takes in a page of a shard of this node. If that is damaged, others read on in its place.
+    /// Handles a page from a local shard. If the shard is corrupt, other replicas continue in its place.
     pub(super) fn on_page(&mut self, ticket: u64, at: usize, page: Result<Page, Failure>) {
         let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket) else {
             return;
@@ -275,7 +276,7 @@ impl Router {
         self.go_on(ticket);
     }
 
-    /// Writes what can be written now, and tells the connection if there is something for it.
+    /// Encodes the rows that are available, and wakes the connection if there is output for it.
     fn go_on(&mut self, ticket: u64) {
         if let Some(Waiting::Scan(run)) = self.waiting.get_mut(ticket)
             && run.failure.is_none()
@@ -289,8 +290,8 @@ impl Router {
         }
     }
 
-    /// Hands out the part of the answer that is ready. Only for a connection's first unanswered request; after the last
-    /// piece or a failure the caller ends the scan.
+    /// Returns the part of the response that is ready. Call this only for a connection's first unanswered request.
+    /// After the last chunk or a failure, the caller must end the scan.
     pub(crate) fn next_piece(&mut self, ticket: u64) -> Piece<'_> {
         if matches!(self.waiting.get(ticket), Some(Waiting::Scan(run)) if run.taken) {
             self.advance(ticket, SCAN_PAGE_BYTES);

@@ -1,5 +1,5 @@
-//! A write of several rows that was put together in one epoch and is carried out in the next: its keys may have
-//! different replicas by then. It becomes several writes with one answer.
+//! Splits a multi-row write that was grouped in one epoch and is executed in another, when its keys no longer share
+//! their replicas. The parts are separate writes with one combined reply.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,18 @@ use crate::base::version::Version;
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Failure, Reply};
 
+/// A write that was split, and waits for its parts.
 pub(super) struct Split {
     client: Asker,
+    /// The number of parts that have not replied.
     left: usize,
-    /// What the parts that have answered add up to.
+    /// The combined outcome of the parts that have replied.
     outcome: Option<Result<Version, Failure>>,
 }
 
 impl Router {
-    /// Returns the write if all its rows have the same replicas, and carries it out otherwise.
+    /// Returns the write if all its rows have the same replicas. Otherwise starts one write for each set of replicas,
+    /// and returns `None`.
     pub(super) fn unless_split(&mut self, draft: Draft) -> Option<Draft> {
         let layout = self.cluster.as_ref().map(|cluster| &cluster.members.layout);
         let Some(layout) =
@@ -50,6 +53,7 @@ impl Router {
         None
     }
 
+    /// Handles the reply of one part, and replies to the client after the last one.
     pub(super) fn on_split(&mut self, ticket: u64, reply: &Reply) {
         let (Some(Waiting::Split(split)), Reply::Written(part)) =
             (self.waiting.get_mut(ticket), reply)

@@ -1,17 +1,13 @@
-//! Pure. One range scan: asks streams for pages, merges them, and writes their rows in order.
+//! Pure. The merge of one range scan: requests pages from its sources, merges them, and encodes their rows in key
+//! order.
 //!
-//! ```text
-//!  this node, shard 0: page ▶ page ▶ ..  ─┐
-//!  this node, shard 1: page ▶ page ▶ ..  ─┼─ Merge: smallest key, greatest version ─▶ RowWriter
-//!  peer n2, shard 0:   page ▶ end        ─┘
-//! ```
+//! A source is one shard of one node. A standalone node has one source for each shard. In a cluster, each slice is read
+//! from R replicas: a node's sources cover the slices for which it was chosen, tombstones included, and the merge picks
+//! the newest version of each key. The sources of a failed node end with the rows that they have returned, and other
+//! sources continue from there.
 //!
-//! A node that is alone has one stream per shard. In a cluster each slice of the ring is read by R replicas: a node's
-//! streams cover the slices it was chosen for, tombstones included, and the merge picks the newest version of each key.
-//! Streams of a node that is lost end with what they have shown, and others read on from there.
-//!
-//! Memory: two pages per stream at most plus the caller's buffer. Not a snapshot of one moment: each row was current at
-//! some moment of the scan, and a key present throughout is never missed.
+//! A scan holds at most two pages per source, plus the caller's buffer. It is not a snapshot: each row was current at
+//! some moment of the scan, and a key that is present throughout is never missed.
 
 use crate::base::limits::{PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
@@ -21,39 +17,39 @@ use crate::base::slices::Slices;
 use crate::cluster::merge::{Disorder, Merge, Next};
 use crate::store::ScanRange;
 
-/// How the rows of an answer are written.
+/// The encoder for the rows of a response.
 pub(crate) struct RowWriter {
-    /// Appends one row; `first`: none came before it.
+    /// Appends one row. `first` is true for the first row of the response.
     pub row: fn(out: &mut Vec<u8>, row: Row<'_>, first: bool),
-    /// Ends the answer; `cut`: a limit has ended it, and more rows may follow.
+    /// Ends the response. The flag is true if a limit ended it, and more rows may follow.
     pub end: fn(out: &mut Vec<u8>, rows: u64, cut: bool),
-    /// The most bytes that one byte of a row becomes.
+    /// The maximum number of output bytes for one byte of a row.
     pub growth: usize,
 }
 
-/// Which rows one stream of pages covers.
+/// One source of pages: a shard of a node, restricted to some slices.
 #[derive(Clone, Debug)]
 pub(crate) struct Stream {
-    /// `None`: this node.
+    /// The peer, or `None` for this node.
     pub node: Option<NodeId>,
     pub shard: u16,
-    /// The number of shards that the node had when the stream was chosen.
+    /// The number of shards that the node had when the source was chosen.
     pub shards: u16,
-    /// `None`: all slices.
+    /// The slices to read, or `None` for all.
     pub slices: Option<Box<Slices>>,
 }
 
-/// The streams that a scan merges.
+/// The sources that a scan merges.
 pub(crate) struct Sources {
     pub streams: Vec<Stream>,
-    /// How many streams cover each key (R). With only one, tombstones are not needed.
+    /// The number of sources that cover each key, normally R. With only one, tombstones are not needed.
     pub copies: u16,
 }
 
-/// What a lost node has left to be read.
+/// The part of a scan that a failed node has left unread.
 pub(crate) struct Rest {
     pub slices: Slices,
-    /// Everything up to this key has been read; `None`: nothing has.
+    /// Everything up to this key has been read. `None` means that nothing has.
     pub after: Option<Box<[u8]>>,
 }
 
@@ -66,26 +62,27 @@ pub(crate) struct Scan {
     writer: &'static RowWriter,
     rows_left: u64,
     rows_written: u64,
-    /// Rows that have ended by this time are left out, and so many were.
+    /// Rows that have expired by this time are left out.
     pub now_ms: u64,
+    /// The number of tombstones and expired rows that were left out.
     rows_ended: u64,
-    /// The key of the last row, kept only where the answer may be cut.
+    /// The key of the last row written, recorded only where the response may be truncated.
     last_key: Vec<u8>,
 }
 
-/// How far [`Scan::write`] came.
+/// Why [`Scan::write`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// A page must arrive first.
     Blocked,
-    /// The buffer is as long as asked for.
+    /// The buffer has reached the requested length.
     Full,
-    /// The object is complete. `cut`: the limit ended it and rows may follow [`Scan::last_key`].
+    /// The response is complete. The flag is true if the limit ended it, and rows may follow [`Scan::last_key`].
     Done { cut: bool },
 }
 
 impl Sources {
-    /// Every shard of a node that is alone.
+    /// The sources of a standalone node: all of its shards.
     pub(crate) fn alone(shards: u16) -> Sources {
         let stream = |shard| Stream {
             node: None,
@@ -101,7 +98,7 @@ impl Sources {
 }
 
 impl Scan {
-    /// Both ends are inclusive, `None` is open. The scan ends after `rows_max` rows.
+    /// Both bounds are inclusive, and `None` is unbounded. The scan ends after `rows_max` rows.
     pub(crate) fn new(
         from: Option<Box<[u8]>>,
         to: Option<Box<[u8]>>,
@@ -127,7 +124,7 @@ impl Scan {
         }
     }
 
-    /// Takes the next page to request: from which stream, of which part of the range, and how many rows at most.
+    /// Returns the next page to request: the index of its source, its key range and its maximum number of rows.
     pub(crate) fn next_wanted(&mut self) -> Option<(usize, ScanRange, usize)> {
         let (at, after) = self.merge.wanted()?;
         let range = ScanRange {
@@ -146,7 +143,7 @@ impl Scan {
         self.sources.streams.get(at)
     }
 
-    /// The slices that a node reads; `None`: this one.
+    /// The slices that are read from a node, where `None` is this node.
     pub(crate) fn read_by(&self, node: Option<NodeId>) -> Slices {
         let mut read = Slices::NONE;
         for stream in self.sources.streams.iter().filter(|it| it.node == node) {
@@ -155,13 +152,13 @@ impl Scan {
         read
     }
 
-    /// Whether nothing more is expected of a stream.
+    /// True if no more pages are expected from a source.
     pub(crate) fn has_ended(&self, at: usize) -> bool {
         self.merge.has_ended(at)
     }
 
-    /// Gives up all streams of a peer, or of this node (`None`), and returns what others must read in its place; `None`:
-    /// it has shown everything.
+    /// Abandons all sources of a peer, or of this node for `None`, and returns what other replicas must read in its
+    /// place. Returns `None` if the node has already returned everything.
     pub(crate) fn lose(&mut self, node: Option<NodeId>) -> Option<Rest> {
         let slices = self.read_by(node);
         let mut after = None;
@@ -181,7 +178,7 @@ impl Scan {
         Some(Rest { slices, after })
     }
 
-    /// Gives up all streams, and has these read on from where the slowest was.
+    /// Abandons all sources, and continues with the given ones from the position of the slowest.
     pub(crate) fn begin_anew(&mut self, sources: Sources) {
         let nodes: Vec<Option<NodeId>> = self
             .sources
@@ -199,15 +196,16 @@ impl Scan {
         }
     }
 
-    /// Adds streams that read on after this key.
+    /// Adds sources that continue after the given key.
     pub(crate) fn read_on(&mut self, streams: Vec<Stream>, after: Option<&[u8]>) {
         self.merge.extend(streams.len(), after);
         self.sources.streams.extend(streams);
     }
 
-    /// The number of rows to request. With a limit, a row of the answer is in a given one of S streams with probability
-    /// R / S; three standard deviations more than that share make a second page rare, and a short scan over many shards
-    /// does not read 256 rows from each. One more row tells whether any follows the last.
+    /// The number of rows to request for one page. With a limit, a row of the response is in a given one of S sources
+    /// with probability R / S. Requesting three standard deviations more than that share makes a second page rare, and
+    /// a short scan over many shards does not read 256 rows from each. One additional row shows whether any follow the
+    /// last.
     fn page_rows(&self) -> usize {
         let streams = self.sources.streams.len() as f64;
         let chance = (f64::from(self.sources.copies) / streams).min(1.0);
@@ -216,7 +214,7 @@ impl Scan {
         (guess.ceil() as usize).clamp(1, SCAN_PAGE_ROWS)
     }
 
-    /// Adds a page that was requested. `Err`: its rows are out of order or out of range, so its stream cannot be
+    /// Adds a page that was requested. Fails if its rows are out of order or out of range, so that its source cannot be
     /// trusted.
     pub(crate) fn add(
         &mut self,
@@ -235,7 +233,7 @@ impl Scan {
         self.merge.add(at, rows, resume)
     }
 
-    /// Appends as much of the answer as is known, until `out` holds `bytes_max` bytes.
+    /// Appends the rows that are available, until `out` holds `bytes_max` bytes.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Progress {
         loop {
             if self.rows_left == 0 {
@@ -270,22 +268,22 @@ impl Scan {
         Progress::Done { cut }
     }
 
-    /// Ends the answer with the rows written so far, as a limit would.
+    /// Ends the response after the rows written so far, as a limit would.
     pub(crate) fn cut(&mut self) {
         self.rows_left = 0;
     }
 
-    /// Bytes of the pages that wait in the merge.
+    /// The bytes of the pages that are buffered in the merge.
     pub(crate) fn held_bytes(&self) -> usize {
         self.merge.held_bytes()
     }
 
-    /// The most that the rows of the next [`Scan::write`] can come to.
+    /// An upper bound for the bytes that the next [`Scan::write`] appends.
     pub(crate) fn write_bytes_max(&self, bytes_max: usize) -> usize {
         (self.writer.growth * self.held_bytes()).min(bytes_max + PUT_BODY_BYTES_MAX)
     }
 
-    /// Key of the last row written, once a limit or [`Progress::Full`] has stopped there.
+    /// The key of the last row written. Valid once a limit or [`Progress::Full`] has stopped the scan there.
     pub(crate) fn last_key(&self) -> &[u8] {
         &self.last_key
     }
@@ -337,7 +335,7 @@ mod tests {
         add(&mut scan, 0, &["a", "e"], false);
         assert_eq!(scan.write(&mut out, 999), Progress::Blocked);
         assert_eq!(out, br#"{"a":"a","b":"b","d":"d""#);
-        let (shard, range, _) = scan.next_wanted().expect("shard 1 ran dry");
+        let (shard, range, _) = scan.next_wanted().expect("shard 1 needs another page");
         assert_eq!((shard, range.after.as_deref()), (1, Some(&b"d"[..])));
         add(&mut scan, 1, &[], false);
         assert_eq!(scan.write(&mut out, 999), Progress::Done { cut: false });
@@ -380,7 +378,8 @@ mod tests {
         }
     }
 
-    /// One row beyond the limit tells whether any follow; the others are for streams with more than their share.
+    /// One row beyond the limit shows whether any follow. The other extra rows are for sources that have more than
+    /// their share.
     #[test]
     fn a_page_is_no_longer_than_the_limit_needs() {
         for (shards, limit, want) in [(1, Some(100), 101), (4, Some(100), 39), (1, None, 256)] {
@@ -396,7 +395,7 @@ mod tests {
         }
     }
 
-    /// Zeros are the worst, with six bytes each.
+    /// Zero bytes are the worst case, because each is escaped as six bytes.
     #[test]
     fn rows_are_written_within_their_bound() {
         let zeros = "\0".repeat(50_000);

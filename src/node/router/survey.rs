@@ -1,4 +1,5 @@
-//! How the node is: asks every core about itself and its shards, and adds what the other members look like from here.
+//! The status of this node: sums the counters of all cores and their shards, and adds this node's view of the other
+//! members.
 
 use std::time::Duration;
 
@@ -16,36 +17,36 @@ use crate::node::sight::View;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
-/// How long a question about the node's health waits for its other cores: a disk may hold one for hours.
+/// How long a health check waits for the other cores. A stalled disk can block a core for hours.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What is asked for.
+/// The endpoint for which the status is collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Health,
-    /// The state in a word. `endpoints`: and what else can be asked for.
+    /// The front page, with the state as one word. If `endpoints` is true, it also lists the other endpoints.
     Front {
         endpoints: bool,
     },
     Metrics,
-    /// The same for Prometheus, with what the process uses.
+    /// The metrics in Prometheus format, with the resource usage of the process.
     Exposition,
 }
 
 impl Purpose {
-    /// Whether the answer must come soon, whatever the other cores are doing.
+    /// True if the response must come soon, regardless of what the other cores are doing.
     fn is_health(self) -> bool {
         matches!(self, Purpose::Health | Purpose::Front { .. })
     }
 }
 
-/// Who gets the result.
+/// The recipient of the collected status.
 #[derive(Clone, Copy)]
 pub(super) enum Recipient {
     Client(Place, Purpose),
-    /// The census of this node, for this client.
+    /// This node's cluster status query, on behalf of this client.
     Census(Asker),
-    /// That of another member.
+    /// Another member's cluster status query.
     Member(Job),
 }
 
@@ -58,9 +59,10 @@ impl Recipient {
     }
 }
 
-/// How the node is.
+/// The status of the whole node.
 #[derive(Debug)]
 pub(crate) struct NodeStatus {
+    /// The counters, summed over the cores that have replied.
     pub sum: Snapshot,
     pub cores: usize,
     pub shards: u16,
@@ -69,25 +71,25 @@ pub(crate) struct NodeStatus {
     pub stopping: bool,
     /// `None` in simulation.
     pub backend: Option<Backend>,
-    /// `None`: the node is alone.
+    /// `None` on a standalone node.
     pub members: Option<MembersStatus>,
-    /// Only for [`Purpose::Exposition`] and for a census.
+    /// Collected only for [`Purpose::Exposition`] and for the cluster status.
     pub usage: Option<Usage>,
 }
 
-/// How the other members look from here.
+/// This node's view of the other members.
 #[derive(Debug)]
 pub(crate) struct MembersStatus {
     pub view: View,
-    /// N: how many members keep each key.
+    /// The replication factor N.
     pub copies: u16,
-    /// Name of each other member.
+    /// The name of each other member.
     pub names: Vec<(NodeId, String)>,
     pub purge_report: PurgeReport,
     pub purge_warning: Option<PurgeWarning>,
 }
 
-/// Not all cores have answered yet.
+/// A status request that waits for the counters of other cores.
 pub(super) struct Survey {
     to: Recipient,
     left: usize,
@@ -95,7 +97,7 @@ pub(super) struct Survey {
 }
 
 impl NodeStatus {
-    /// The node's state in a word.
+    /// The node's state as one word.
     pub(crate) fn word(&self) -> &'static str {
         let members = self.members.as_ref();
         let full = self.sum.get(Metric::ShardsFull) > 0;
@@ -105,7 +107,7 @@ impl NodeStatus {
         match members.map_or("ok", |members| members.view.status()) {
             _ if self.stopping => "stopping",
             "ok" | "degraded" if full => "disk_full",
-            // Other members can send what is missing.
+            // Other replicas can send the missing rows.
             "ok" if damaged && members.is_some_and(|members| members.copies > 1) => "degraded",
             "ok" if damaged => "damaged",
             "ok" if low => "disk_low",
@@ -118,7 +120,7 @@ impl NodeStatus {
         self.members.as_ref()?.purge_warning.as_ref()
     }
 
-    /// As [`Router::reasons_against`].
+    /// True if the node is ready for requests; see [`Router::reasons_against`].
     pub(crate) fn is_ready(&self) -> bool {
         let view = self.members.as_ref().map(|members| &members.view);
         reasons(view, self.stopping).is_empty()
@@ -126,7 +128,7 @@ impl NodeStatus {
 }
 
 impl Router {
-    /// Gathers the counters of all cores. The outcome goes to `place`.
+    /// Collects the counters of all cores. The outcome is delivered to the request later.
     pub(crate) fn survey(&mut self, place: Place, purpose: Purpose) -> Result<(), Failure> {
         if !purpose.is_health() {
             self.other_cores()
@@ -144,7 +146,7 @@ impl Router {
     pub(super) fn survey_for(&mut self, to: Recipient) {
         let sum = Box::new(self.snapshot());
         let left = self.other_cores().count();
-        // A busy node must not look like a broken one: its health is then what this core knows.
+        // A busy node must not look broken, so if another core is overloaded, the status is what this core knows.
         if left == 0
             || self
                 .other_cores()
@@ -163,7 +165,7 @@ impl Router {
         }
     }
 
-    /// Answers the questions about health that have waited long enough, with what is known by now.
+    /// Answers the health checks that have timed out, with the counters collected so far.
     pub(super) fn end_surveys(&mut self, now: Instant) {
         while let Some(ticket) = due(&mut self.surveys, now) {
             if let Some(Waiting::Survey(survey)) = self.waiting.remove(ticket) {
@@ -224,15 +226,18 @@ impl Router {
         }
     }
 
-    /// Why a load balancer should send no requests to this node now; empty when it is ready. A full disk is no reason:
-    /// the node still reads, and the other replicas take what is written through it. And disks of one size fill up
-    /// together: no node would be left to read from.
+    /// The reasons why a load balancer should send no requests to this node now. The list is empty if the node is
+    /// ready.
+    ///
+    /// A full disk is not a reason: the node still serves reads, and the other replicas store what is written through
+    /// it. Also, disks of the same size fill up together, so no node would be left to read from.
     pub(crate) fn reasons_against(&self, stopping: bool) -> Vec<&'static str> {
         let view = self.cluster.as_ref().map(|cluster| cluster.members.view());
         reasons(view.as_ref(), stopping)
     }
 
-    /// This core's counters with those of its shards and its cache, and what it owes to other members.
+    /// This core's counters, with those of its shards and its cache, and of the data that it still has to send to other
+    /// members.
     pub(super) fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.shards.snapshot();
         if let Some(cluster) = &self.cluster {

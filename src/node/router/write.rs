@@ -1,21 +1,24 @@
-//! One write: whose key it is, its version, and the replicas that must have it.
+//! Coordinates a plain write: assigns its version, sends it to the replicas and waits for W acknowledgements.
 //!
-//! ```text
-//!  write ─▶ shard ─┬─ another core's ──▶ Ask::Write ─▶ its write_for ─┐
-//!                  └─ ours ──▶ write_for: stamp ◀─────────────────────┘
-//!                                 ├─ alone ──────▶ log ─▶ Written
-//!                                 └─ in a cluster ▶ machine ─ Send ─┬─ this node ──▶ apply ─▶ on_own_write ─┐
-//!                                                                   └─ a peer ─────▶ event_of ──────────────┴─▶ on_write
-//!                                                                                       ─▶ Answer, Hint, Finished
-//! ```
+//! A write passes through these functions, in this order:
 //!
-//! The core that owns the key coordinates, whether or not this node is a replica of it; versions are stamped here, once.
-//! A write to a majority asks first what it must exceed (`canvass`), and counts only where no more is promised (`motion`).
-//! The rows are kept until the machine is finished: a hint may still need them long after the client has been answered.
-//! If the client goes away, nothing changes: the write still goes to all replicas.
+//! 1. `Router::write` is the entry point for a client's write of one key. Batches enter at the next step.
+//! 2. `Router::write_rows` routes rows to the core that owns their shard, which coordinates the write whether or not
+//!    this node is a replica.
+//! 3. `Router::write_for` runs on that core and assigns the version, exactly once. A write to a majority first asks a
+//!    majority for the newest version (`quorum_query`).
+//! 4. On a standalone node, `Router::write_alone` appends the rows to the write-ahead log, and the write ends there.
+//! 5. In a cluster, `Router::start_write` creates the state machine that replicates the rows. Paxos proposals enter
+//!    here.
+//! 6. `Router::drive_write` executes the state machine's actions, at first and after each event: it sends the rows,
+//!    stores hints and answers the client.
 //!
-//! Invariants: everything a machine asks for is done before it is given the next event; an event for a ticket that is
-//! gone does nothing.
+//! For a write to a majority, a replica that has promised a higher ballot does not count towards that majority
+//! (`cas::forward`). The rows are kept until the state machine finishes, because a hint may need them long after the
+//! client was answered. If the client disconnects, the write still goes to all replicas.
+//!
+//! Invariants: all actions of the state machine are executed before it gets the next event, and an event for a freed
+//! ticket is ignored.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -42,29 +45,31 @@ use crate::node::shards::Then;
 use crate::wire::message::{Message, Why};
 use crate::wire::order::Order;
 
-/// Rows that share one preference list and one shard of this core, and who wants them written.
+/// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
 pub(super) struct Draft {
     pub client: Asker,
     pub rows: Vec<OwnedRow>,
-    /// Of the first key.
+    /// The hash of the first key.
     pub hash: KeyHash,
     pub shard: u16,
     pub needed: Need,
-    /// In which the rows were found to share their replicas.
+    /// The epoch in which the rows were found to share their replicas.
     pub epoch: u64,
 }
 
-/// A write on its way to its replicas.
+/// A write that has been sent to its replicas and is not finished.
 pub(super) struct Writing {
     machine: Write,
+    /// Holds the epoch watermark of the links back while the write is in flight.
     _planned_by: Rc<Layout>,
     draft: Draft,
     version: Version,
-    /// Replicas that have stored it under a higher promise, and the highest of those.
+    /// The replicas that stored the write below a higher promise. `promised` is the highest of those ballots.
     outbid: Vec<NodeId>,
     promised: Version,
-    /// Who is owed a hint if the row of a round is chosen. Until then it must not outlive the disks that promised it.
+    /// For a Paxos proposal, the replicas that missed it. Their hints are stored only once it is chosen; otherwise a
+    /// hint could deliver it after the acceptors have lost their promises. `None` for a plain write.
     unhinted: Option<Vec<NodeId>>,
 }
 
@@ -87,7 +92,7 @@ impl Router {
         self.needed(level, cluster.members.quorums.0)
     }
 
-    /// The number of replicas that `level` means for this node.
+    /// The number of replicas that `level` requires, where `default` applies to `Level::Default`.
     pub(super) fn needed(&self, level: Level, default: u16) -> Result<Need, Denied> {
         let copies = self.copies();
         let needed = level.needed(default, copies);
@@ -96,7 +101,8 @@ impl Router {
             .ok_or(Denied::Level { copies })
     }
 
-    /// Writes one key; the version of the row says only whether it has fields. `Ok`: the outcome goes to `place` later.
+    /// Starts a client's write of one key. The row's version only indicates whether the row has metadata; the real
+    /// version is assigned later. After `Ok`, the outcome is delivered to the request later.
     pub(crate) fn write(
         &mut self,
         row: Row<'_>,
@@ -110,15 +116,17 @@ impl Router {
         self.write_rows((shard, needed), &mut [row], asker)
     }
 
-    /// Stamps rows of one shard with one version and writes them, whichever core owns it. `Ok`: the asker is told the
-    /// outcome later.
+    /// Routes rows of one shard to the core that owns it, where they are written with one common version. On a
+    /// standalone node, rows of a local shard usually go straight to the log, without being copied. After `Ok`, the
+    /// outcome is delivered later as a reply.
     pub(super) fn write_rows(
         &mut self,
         (shard, needed): (u16, Need),
         rows: &mut [Row<'_>],
         asker: Asker,
     ) -> Result<(), Failure> {
-        // Even a shard that is closed has its writes coordinated here, for the other replicas.
+        // This core coordinates the writes of its shard even if the shard is closed, because other replicas can store
+        // them.
         let is_ours = self.shards.is_ours(shard);
         if is_ours && self.cluster.is_none() && !self.holds_back(rows.iter().map(|row| row.key)) {
             return self.stamp_and_log(shard, rows, asker);
@@ -139,7 +147,8 @@ impl Router {
         Ok(())
     }
 
-    /// Stamps and writes rows of a shard of ours. The asker is told the version.
+    /// Coordinates a write on the core that owns its shard: assigns the version, if necessary after a quorum query, and
+    /// starts the write. The reply to `client` carries the version.
     pub(super) fn write_for(
         &mut self,
         client: Asker,
@@ -175,11 +184,12 @@ impl Router {
         }
     }
 
-    /// Whether a write to so many replicas gets its version only when others have answered.
+    /// True if a write with this quorum gets its version only after other replicas have reported their newest one.
     pub(crate) fn is_stamped_later(&self, needed: Need) -> bool {
         self.heed_of(needed) != Heed::Nothing
     }
 
+    /// Completes a write on a standalone node: assigns a version and appends the rows to the local log.
     pub(super) fn write_alone(&mut self, draft: &Draft) {
         let mut rows: Vec<Row<'_>> = draft.rows.iter().map(OwnedRow::as_row).collect();
         if let Err(failure) = self.stamp_and_log(draft.shard, &mut rows, draft.client) {
@@ -200,8 +210,9 @@ impl Router {
         self.shards.log(shard, rows, asker, Then::Stamped(version))
     }
 
-    /// Sends a write to its replicas under this version; the outcome goes to its client. `door`: the node that has the
-    /// client, whose copy is waited for so that it can be read there.
+    /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
+    /// The last argument is the node that has the client's connection. If that node is a replica, its acknowledgement
+    /// is awaited, so that the client can read its own write there.
     pub(super) fn start_write(&mut self, mut draft: Draft, version: Version, door: Option<NodeId>) {
         let version = stamp(
             draft.rows.iter_mut().map(|row| &mut row.entry.version),
@@ -229,7 +240,7 @@ impl Router {
         self.drive_write(ticket, writing, actions);
     }
 
-    /// Passes an event to the machine of a write, and does what it asks for.
+    /// Passes an event to the state machine of a write, and executes the resulting actions.
     pub(super) fn on_write(&mut self, ticket: u64, event: write::Event) {
         let is_write = matches!(self.waiting.get_mut(ticket), Some(Waiting::Writing(_)));
         let Some(Waiting::Writing(mut writing)) =
@@ -242,7 +253,7 @@ impl Router {
         self.drive_write(ticket, writing, actions);
     }
 
-    /// Takes in whether this node's own copy is durable.
+    /// Handles the local replica's result for a write.
     pub(super) fn on_own_write(&mut self, ticket: u64, outcome: Result<(), Failure>) {
         let Some(me) = self.me() else {
             return;
@@ -261,7 +272,7 @@ impl Router {
         self.on_write(ticket, event);
     }
 
-    /// Does what the machine asks for, and passes it the events that follow at once.
+    /// Executes the actions of a write's state machine, and feeds back the events that they cause immediately.
     fn drive_write(&mut self, ticket: u64, mut writing: Box<Writing>, first: Vec<write::Action>) {
         let mut actions = VecDeque::from(first);
         let mut more = Vec::new();
@@ -269,13 +280,13 @@ impl Router {
             match action {
                 write::Action::Send(node) => match self.send_write(node, ticket, &writing) {
                     Ok(()) => {}
-                    // Its own copy comes first, so nobody has the write yet. If others stored it now, reads through
-                    // this node would not show what it has acknowledged.
+                    // The local replica is sent the write first, so no replica has it yet. If the others stored it now,
+                    // reads through this node would miss a write that it has acknowledged.
                     Err(write::Refusal::Busy) if self.is_me(node) => {
                         self.reply(writing.draft.client, Reply::Written(Err(Failure::Busy)));
                         return self.waiting.free(ticket);
                     }
-                    // The machine is told only after everything it asked for has been done.
+                    // The state machine gets the event only after all its actions have been executed.
                     Err(refusal) => more.push(write::Event::Refused(node, refusal)),
                 },
                 write::Action::Hint(node) => match &mut writing.unhinted {
@@ -296,6 +307,8 @@ impl Router {
         self.waiting.give_back(ticket, Waiting::Writing(writing));
     }
 
+    /// Replies to the client. A plain write that has no majority without preempted replicas goes to the key's proposer
+    /// instead.
     fn answer_write(&mut self, writing: &mut Writing, outcome: write::Outcome) {
         let Draft {
             client,
@@ -353,7 +366,7 @@ impl Router {
             })
     }
 
-    /// What has a member store these rows. One of an earlier version has promised nothing.
+    /// Builds the write message for a replica. Peers before 0.5.0 have no Paxos state, so they get a plain `Write`.
     pub(super) fn write_message<'a>(
         &self,
         node: NodeId,
@@ -366,7 +379,7 @@ impl Router {
         }
     }
 
-    /// Keeps the write for a replica that has missed it.
+    /// Stores a hint for a replica that has missed the write.
     fn owe(&mut self, node: NodeId, writing: &Writing) {
         if let Some(cluster) = &mut self.cluster {
             let (members, healing) = (&cluster.members, &mut cluster.healing);
@@ -381,7 +394,7 @@ impl Router {
     }
 }
 
-/// Gives rows a version; each goes on saying whether it has fields. Returns that of the last.
+/// Gives rows a version, keeping each row's metadata flag. Returns the version of the last row.
 fn stamp<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Version) -> Version {
     rows.fold(version, |_, row| {
         *row = version.with_fields(row.has_fields());
@@ -389,7 +402,7 @@ fn stamp<'a>(rows: impl Iterator<Item = &'a mut Version>, version: Version) -> V
     })
 }
 
-/// What a peer's answer to a write tells the machine.
+/// Converts a peer's response to a write into an event for the state machine.
 pub(super) fn event_of(node: NodeId, heard: &Heard) -> write::Event {
     match heard {
         Heard::Written | Heard::Outbid(_) => write::Event::Applied(node),
@@ -404,7 +417,7 @@ pub(super) fn event_of(node: NodeId, heard: &Heard) -> write::Event {
     }
 }
 
-/// What a client is told about a write.
+/// Converts the state machine's outcome into the result for the client.
 fn written(outcome: write::Outcome, version: Version, needed: u16) -> Result<Version, Failure> {
     match outcome {
         write::Outcome::Stored { .. } => Ok(version),

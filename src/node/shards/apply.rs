@@ -1,20 +1,22 @@
-//! Makes rows durable that come with their versions: those of other members, of repairs and of hints.
+//! Stores rows that already have their versions: replicated writes, repairs and hints.
 
 use super::{Shards, Then, Ticket};
 use crate::base::record::{OwnedRow, Row};
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Ask, Bound, Failure, Heed, OwnCopy, Reply};
 
-/// A request that went to several shards.
+/// A request that was divided among several shards.
 pub(super) struct Gather {
     asker: Asker,
+    /// The number of parts that have not replied.
     left: usize,
-    /// What those that have answered add up to.
+    /// The combined reply of the parts that have replied.
     sum: Reply,
 }
 
 impl Shards {
-    /// Makes rows durable, those of each shard as one record. The outcome goes to the asker.
+    /// Makes rows durable, with one record for each shard. The rows must be grouped by shard. After `Ok`, the outcome
+    /// is delivered later as a reply.
     pub(crate) fn apply_all(
         &mut self,
         rows: &[(u16, Row<'_>)],
@@ -41,7 +43,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Makes rows of one shard durable, whichever core owns it. The outcome goes to the asker.
+    /// Makes rows of one shard durable, on the core that owns it. After `Ok`, the outcome is delivered later as a
+    /// reply.
     pub(crate) fn apply(
         &mut self,
         shard: u16,
@@ -52,14 +55,14 @@ impl Shards {
         if let Some(store) = self.local(shard) {
             let promised = (heed != Heed::Nothing).then(|| store.promised_against(rows));
             let then = promised.flatten().map_or(Then::Applied, Then::Outbid);
-            // The next write to any of these keys is stamped here, and must win.
+            // The next write to any of these keys gets its version on this core, and that version must be higher.
             for row in rows {
                 self.observe(row.entry.version);
             }
             return self.log(shard, rows, asker, then);
         }
         let core = self.way_to(shard).map_err(|failure| match failure {
-            // Nothing was written, so it is owed.
+            // Nothing was written, so the coordinator must store a hint.
             Failure::Damaged(_) => Failure::Closed,
             other => other,
         })?;
@@ -68,7 +71,8 @@ impl Shards {
         Ok(())
     }
 
-    /// Returns who waits for so many parts in the asker's place. `sum`: the reply if there were none.
+    /// Returns an address that collects the given number of replies, combines them and passes the result on. The last
+    /// argument is the initial value of the result.
     pub(super) fn gather(&mut self, asker: Asker, left: usize, sum: Reply) -> Asker {
         Asker::Gather(
             self.tickets
@@ -76,7 +80,7 @@ impl Shards {
         )
     }
 
-    /// Takes in the reply to one part of a request to several shards; returns that of the whole with the last.
+    /// Handles the reply to one part of a request to several shards. After the last part, returns the combined reply.
     pub(crate) fn gathered(&mut self, ticket: u64, reply: Reply) -> Option<(Asker, Reply)> {
         let Some(Ticket::Gather(gather)) = self.tickets.get_mut(ticket) else {
             return None;
@@ -102,7 +106,8 @@ impl Shards {
     }
 }
 
-/// Sorts rows by shard and key and keeps only the newest row of each key: a record holds each key once.
+/// Sorts rows by shard and key, and keeps only the newest row of each key, because a record may hold each key only
+/// once.
 pub(crate) fn newest_of_each(rows: &mut Vec<(u16, Row<'_>)>) {
     rows.sort_by(|a, b| {
         (a.0, a.1.key)

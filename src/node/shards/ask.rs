@@ -1,4 +1,4 @@
-//! Asks other cores, and serves those that ask.
+//! Sends requests to other cores, and serves their requests for this core's shards.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::node::mesh::{Ask, Failure, Heed, Kind, Msg, OwnCopy, Reply};
 use crate::store::Got;
 
 impl Shards {
-    /// Fails when that core has enough to do for this one.
+    /// Fails if this core has too many unanswered requests to `core`.
     pub(crate) fn may_ask(&self, core: usize) -> Result<(), Failure> {
         if self.in_flight[core] < MESH_IN_FLIGHT_MAX {
             Ok(())
@@ -21,7 +21,7 @@ impl Shards {
         }
     }
 
-    /// Asks another core; the asker gets its reply.
+    /// Sends a request to another core. The reply is delivered later.
     pub(crate) fn ask(&mut self, core: usize, asker: Asker, ask: Ask) {
         let is_page = matches!(ask, Ask::Own(OwnCopy::Scan { .. } | OwnCopy::Follow(_)));
         self.in_flight[core] += usize::from(!is_page);
@@ -31,7 +31,7 @@ impl Shards {
         self.port.send(core, Msg(Kind::Ask { ticket, ask }));
     }
 
-    /// Takes in a reply from another core.
+    /// Handles a reply from another core, and returns it with its recipient.
     pub(crate) fn on_reply(
         &mut self,
         from: usize,
@@ -46,19 +46,19 @@ impl Shards {
         }
     }
 
-    /// Answers another core. The reply leaves at the end of the turn.
+    /// Replies to another core. The reply is sent at the end of the loop iteration.
     pub(crate) fn answer(&mut self, core: usize, ticket: u64, reply: Reply) {
         self.port.send(core, Msg(Kind::Reply { ticket, reply }));
     }
 
-    /// Runs a task, whose reply goes to the asker.
+    /// Spawns a task, and delivers its result as a reply.
     pub(crate) fn reply_later(&self, asker: Asker, task: impl Future<Output = Reply> + 'static) {
         let mailbox = Rc::clone(&self.mailbox);
         self.rt
             .spawn(async move { mailbox.push((asker, task.await)) });
     }
 
-    /// Does what another core asks of our shards. The asker gets its reply when it is ready.
+    /// Executes another core's request for a local shard. The reply is delivered when it is ready.
     pub(crate) fn serve(&mut self, asker: Asker, ask: OwnCopy) {
         match ask {
             OwnCopy::Fetch { key, hash, heed } => {
@@ -97,7 +97,8 @@ impl Shards {
         }
     }
 
-    /// Reads this node's own copy of a key of ours; the entry goes to the asker if it is not returned.
+    /// Reads one of this core's keys from the local replica. If the entry is not returned, it is delivered later as a
+    /// reply.
     pub(crate) fn fetch(
         &mut self,
         key: &[u8],

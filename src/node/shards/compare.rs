@@ -1,12 +1,11 @@
-//! Walks over a range for another member that compares its rows with ours.
+//! The receiving side of anti-entropy: compares a key range of a local shard with a peer's checksum.
 //!
-//! ```text
-//!  Compare ─▶ the core of the shard ─▶ task: walk the range, add up ─┬─ the same sum ─▶ Same
-//!                                                                    └─ another ──────▶ Heads, as many as fit
-//! ```
+//! A task on the core that owns the shard scans the range and computes its checksum. If the checksums are equal, the
+//! reply says so. Otherwise it lists as many key hashes and versions as fit. Rows that the peer lacks are not sent
+//! here, but in this node's own anti-entropy pass.
 //!
-//! The other member gets the rows of ours that it lacks when this node compares. Each core makes one walk at a time,
-//! with a pause after each page and a limited number of pages; other requests are refused as busy, and come again.
+//! Each core runs one such scan at a time, with a limited number of pages and a pause after each. Other requests are
+//! refused as busy, and their senders retry.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,7 +21,7 @@ use crate::store::Store;
 use crate::wire::compare::{Head, Sum};
 
 impl Shards {
-    /// Compares a range of a shard, whichever core owns it. The outcome goes to the asker.
+    /// Compares a range of a shard, on the core that owns it. The result is delivered later as a reply.
     pub(crate) fn compare(&mut self, question: Question, asker: Asker) {
         let core = self.owners.core_of(question.shard);
         if core != self.rt.core() {
@@ -50,7 +49,7 @@ impl Shards {
     }
 }
 
-/// The right to walk, given back when it is dropped.
+/// The exclusive right to run a comparison on this core. It is released on drop.
 struct WalkPermit(Rc<Cell<bool>>);
 
 impl WalkPermit {
@@ -65,7 +64,7 @@ impl Drop for WalkPermit {
     }
 }
 
-/// What one walk needs.
+/// The resources of one comparison task.
 struct Walk {
     rt: Rt,
     store: Rc<Store>,
@@ -133,7 +132,7 @@ mod tests {
     use crate::store::shared::Shared;
     use crate::wire::compare::Window;
 
-    /// A page that is full with the last key of the range ends the walk.
+    /// A full page that ends with the last key of the range completes the comparison.
     #[test]
     fn a_range_that_fills_its_page_is_walked_once() {
         let world = World::new(1);
@@ -179,7 +178,7 @@ mod tests {
                 sum,
                 range,
                 rows: 3,
-                // A second page would exceed what an answer may list.
+                // A second page would exceed the number of versions that a reply may list.
                 heads_max: 3,
             };
             walk.compare(question).await

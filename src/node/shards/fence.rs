@@ -1,17 +1,18 @@
-//! Tells when all that this core has begun on its own copy so far is over: writes are durable, reads have read.
+//! A barrier that detects when all operations that this core has started on the local replica so far have finished:
+//! writes are durable, and reads have read their rows.
 
 use std::rc::{Rc, Weak};
 
 use super::{Shards, Ticket};
 
-/// What was under way at one moment.
+/// The operations that were in flight when the barrier was created.
 pub(crate) struct Fence {
     tickets: Vec<u64>,
     reads: Vec<Weak<()>>,
 }
 
 impl Shards {
-    /// Includes what an `earlier` one still waits for.
+    /// Creates a barrier for the operations now in flight, including those for which `earlier` still waits.
     pub(crate) fn fence(&mut self, earlier: Option<Fence>) -> Fence {
         let mut reads = earlier.map(|fence| fence.reads).unwrap_or_default();
         reads.push(Rc::downgrade(&std::mem::take(&mut self.generation)));
@@ -21,6 +22,7 @@ impl Shards {
         Fence { tickets, reads }
     }
 
+    /// True if all operations of the barrier have finished.
     pub(crate) fn is_past(&self, fence: &Fence) -> bool {
         let is_open = |ticket: &u64| self.tickets.get(*ticket).is_some();
         fence.reads.iter().all(|reads| reads.strong_count() == 0)

@@ -1,9 +1,10 @@
-//! Answers those who ask a shard for its changes, and keeps them waiting while there are none.
+//! Serves long-poll requests for a shard's change feed, and holds them while there are no changes.
 //!
-//! Every `FOLLOW_WAIT` all who wait are answered, with nothing. That moves their positions on and clears out those who
-//! have gone, so no request is ever cancelled.
+//! Every `FOLLOW_WAIT`, all waiting requests get an empty reply. This advances their positions and removes the requests
+//! of subscribers that have gone, so no request ever needs to be cancelled.
 //!
-//! This file also drives each feed's index of expiries: it has expired keys added to the feed, and runs the scans.
+//! This file also drives each feed's expiry index: it adds expired keys to the feed, and runs the scans that fill the
+//! index.
 
 use std::cell::{Cell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,45 +24,49 @@ use crate::node::mesh::{Ask, Failure, OwnCopy, Reply};
 use crate::store::Store;
 use crate::store::feed::{Feed, FeedMemory};
 
-/// The shortest and the longest pause between two looks at the expiries.
+/// The shortest interval between two polls of the expiry indexes.
 const EXPIRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The longest interval between two polls of the expiry indexes.
 const EXPIRY_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// The most expired keys that a core adds to its feeds in one look. Streams can keep up with this rate, so that keys
-/// which expire together do not overflow a feed.
+/// The maximum number of expired keys that a core adds to its feeds in one poll. Watches can keep up with this rate, so
+/// keys that expire together do not overflow a feed.
 const EXPIRED_KEYS_PER_LOOK: usize = 2048;
 
 /// A request for changes.
 struct Follower {
     asker: Asker,
     follow: Box<Follow>,
-    /// Whether it subscribes to expiries.
+    /// True if the request subscribes to expiries.
     subscribes: bool,
 }
 
-/// Of one core.
+/// The change feed requests that wait on one core.
 #[derive(Default)]
 pub(super) struct Followers {
-    /// The shards that have a feed.
+    /// The queue of each shard that has a feed.
     queues: BTreeMap<u16, Queue>,
+    /// The memory held by the waiting requests.
     bytes: usize,
-    /// `None`: there is no feed.
+    /// When all waiting requests are answered next, or `None` if there is no feed.
     release_at: Option<Instant>,
-    /// When to look at the expiries; `None` while there is no subscription.
+    /// When the expiry indexes are polled next, or `None` while there is no subscription.
     expiries_at: Option<Instant>,
-    /// The part of `Memory::scans` that the indexes of expiries hold.
+    /// The part of `Memory::scans` that the expiry indexes hold.
     expiry_bytes: usize,
-    /// Whether the task that scans for expiries is running. A core has only one.
+    /// True while the task that scans for expiries is running. A core has only one.
     is_scanning: Rc<Cell<bool>>,
 }
 
-/// Who waits for one shard.
+/// The requests that wait for changes of one shard.
 #[derive(Default)]
 struct Queue {
     by_prefix: Map<Box<[u8]>, Vec<Follower>>,
-    /// Of the prefixes that are no whole keys: a write costs a lookup for each, however many wait.
+    /// The lengths of the watched prefixes, not counting exact keys. A write costs one lookup for each length, however
+    /// many requests wait.
     lengths: BTreeSet<usize>,
-    /// Nobody who waits wants a change before this.
+    /// No waiting request needs a change before this position.
     seen: Position,
+    /// The time of the latest request.
     asked_at: Instant,
 }
 
@@ -85,7 +90,7 @@ impl Queue {
             .push(follower);
     }
 
-    /// Takes out those for whom there is a change, or `all`.
+    /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
     fn take(&mut self, feed: Option<&Feed>, all: bool) -> Vec<Follower> {
         let (mut taken, from) = (Vec::new(), self.seen);
         match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
@@ -120,7 +125,7 @@ impl Queue {
 }
 
 impl Shards {
-    /// Asks a shard for its changes, whichever core owns it.
+    /// Requests the changes of a shard from the core that owns it.
     pub(crate) fn follow(&mut self, mut follow: Box<Follow>, asker: Asker) {
         if !self.is_ours(follow.shard) {
             let core = self.owners.core_of(follow.shard);
@@ -185,8 +190,8 @@ impl Shards {
         });
     }
 
-    /// The feed of a shard. Its ring and its index of expiries each get an eighth of the memory for requests. The index
-    /// counts towards the memory of scans, and leaves them at least half of that.
+    /// The feed of a shard. Its ring buffer and its expiry index each get an eighth of the memory budget for requests.
+    /// The index counts towards the memory of scans, and leaves them at least half of it.
     fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
         let of_core = self.rt.room().size() as usize / 8 / self.owners.cores();
         let memory = FeedMemory {
@@ -196,14 +201,14 @@ impl Shards {
         store.feed(memory, self.now_ms())
     }
 
-    /// When [`Shards::look_at_followers`] is due although nothing is written.
+    /// When [`Shards::look_at_followers`] must run next even if nothing is written.
     pub(crate) fn followers_due_at(&self) -> Option<Instant> {
         let release_at = self.followers.release_at?;
         let expiries_at = self.followers.expiries_at.unwrap_or(release_at);
         Some(release_at.min(expiries_at))
     }
 
-    /// Answers those for whom something was written, or who have waited long enough. Called once per turn.
+    /// Answers the requests that have a matching change or have waited long enough. Called once per loop iteration.
     pub(crate) fn look_at_followers(&mut self, now: Instant) {
         let Some(release_at) = self.followers.release_at else {
             return;
@@ -241,7 +246,7 @@ impl Shards {
         }
     }
 
-    /// Adds expired keys to the feeds, starts the scans that are needed, and decides when to look again.
+    /// Adds expired keys to the feeds, starts the scans that are needed, and schedules the next poll.
     fn look_at_expiries(&mut self, now: Instant) {
         let shards = self.followers.queues.keys();
         let keys_max = EXPIRED_KEYS_PER_LOOK.div_ceil(shards.len().max(1));

@@ -1,18 +1,15 @@
-//! This node's own data, on whichever of its cores it lies.
+//! Access to this node's local data, on whichever core a shard lives.
 //!
-//! ```text
-//!              ┌─ ours ──▶ Store::get / write ─────────────▶ answered now, or by ticket: log, disk
-//!  key ─▶ shard┤                                                                     │
-//!              └─ theirs ─▶ Ask{ticket} ─▶ their Shards ─▶ Reply{ticket} ─────────────┴─▶ (Asker, Reply)
-//! ```
+//! Each core has one [`Shards`]. It reads and writes the core's own stores directly, and sends a request through the
+//! mesh for any other shard. A caller identifies itself only by an [`Asker`], which is returned with the reply. Results
+//! that are not available at once come from [`Shards::on_done`] (the write-ahead log), [`Shards::on_reply`] (another
+//! core) or [`Shards::next_arrived`] (a task).
 //!
-//! One per core. It knows who asks only as an [`Asker`], which it hands back with the reply: what is not known at once
-//! comes out of [`Shards::on_done`], [`Shards::on_reply`] or [`Shards::next_arrived`].
+//! At most `MESH_IN_FLIGHT_MAX` requests to one core may be unanswered; beyond that, clients get `503`. Scan pages and
+//! change feed requests are exempt, because each scan or watch has only one for each shard, and the number of scans and
+//! watches is limited.
 //!
-//! Bound: at most `MESH_IN_FLIGHT_MAX` requests to one core are unanswered; beyond that, clients get 503. The pages of
-//! a scan and the requests of a watcher are exempt (one per shard, and both are limited in number).
-//!
-//! Absent: other replicas (`router`), and where rows of this node that others lack are kept (`healing`).
+//! Other replicas are the job of `node::coordinator`, and hints that of `node::repair`.
 
 mod apply;
 mod ask;
@@ -58,31 +55,34 @@ pub(crate) struct Shards {
     pub rt: Rt,
     pub owners: Owners,
     pub shared: Rc<Shared>,
-    /// The block of shards this core owns, in order.
+    /// The contiguous block of shards that this core owns, in order.
     places: Vec<Place>,
     pub port: Port<Msg>,
+    /// The hybrid logical clock of this core.
     pub clock: Clock,
-    /// Wall clock of this turn, milliseconds.
+    /// The wall clock of this loop iteration, in milliseconds.
     pub wall_ms: u64,
-    /// How far most members' clocks are ahead of that, if this node's is wrong.
+    /// If this node's clock is skewed, how far the clocks of most members are ahead of `wall_ms`.
     pub skew_ms: Option<i64>,
     pub counters: Rc<Counters>,
     pub memory: Rc<Memory>,
     pub logger: Logger,
     /// Replies of this core's own tasks.
     mailbox: Rc<Mailbox<(Asker, Reply)>>,
+    /// The operations that wait for a log or another core.
     tickets: Slots<Ticket>,
-    /// By shard of this core, the ticket of the last write that was stamped on its way into the log.
+    /// For each shard of this core, the ticket of the last write that was given its version as it entered the log.
     last_stamped: Vec<Option<u64>>,
-    /// Who waits for such tickets.
+    /// The requests that wait for such a write to become durable, by its ticket.
     behind: Map<u64, Vec<Asker>>,
-    /// Unanswered requests to each core, pages of scans excepted.
+    /// The number of unanswered requests to each core, not counting scan pages and change feed requests.
     in_flight: Vec<usize>,
     pages: Pages,
     followers: Followers,
-    /// Whether a shard of this core is being walked over for another member.
+    /// True while this core is scanning a shard for a peer's anti-entropy request.
     comparing: Rc<Cell<bool>>,
-    /// Every read that has to wait holds it. A new one begins with each [`Fence`].
+    /// Every read that has to wait holds a clone of this. Each [`Fence`] replaces it, and can thus tell when all
+    /// earlier reads have finished.
     generation: Rc<()>,
 }
 
@@ -92,26 +92,26 @@ enum Place {
     Shut(Shut),
 }
 
-/// A shard that cannot be opened, because a file of it is damaged.
+/// A shard that cannot be opened, because one of its files is corrupt.
 #[derive(Clone, Debug)]
 pub(crate) struct Shut {
     pub why: &'static str,
-    /// To try again with.
+    /// The options for the next attempt to open the shard.
     pub options: Options,
-    /// It was found with the same wrong bytes so often that its rows count as lost.
+    /// True if the same corruption was found so often that the shard's rows count as lost.
     pub is_lost: Cell<bool>,
 }
 
-/// What a ticket stands for.
+/// The operation that waits under a ticket.
 enum Ticket {
-    /// Something that another core does for the asker. True: it reads or writes rows of this node's own copy.
+    /// A request to another core. The flag is true if it reads or writes rows of the local replica.
     Asked(Asker, bool),
-    /// Rows on their way into our log.
+    /// Rows that are being written to a local log.
     Logged {
         asker: Asker,
         then: Then,
     },
-    /// A promise on its way there.
+    /// A Paxos promise that is being written to a local log.
     Promised {
         asker: Asker,
         key: Box<[u8]>,
@@ -120,18 +120,19 @@ enum Ticket {
     Gather(Gather),
 }
 
-/// What the writer of rows is told once they are durable.
+/// The reply that the writer gets once its rows are durable.
 #[derive(Clone, Copy)]
 pub(crate) enum Then {
+    /// Plain success, for rows that already had their versions.
     Applied,
-    /// The version that they got here.
+    /// The version that the rows were assigned here.
     Stamped(Version),
-    /// That this had been promised when they came.
+    /// The higher ballot that had been promised when the rows arrived.
     Outbid(Version),
 }
 
 impl Shards {
-    /// `origin`: what versions stamped by this core carry.
+    /// `origin` identifies this node and core in the versions that the core assigns.
     pub(crate) fn new(
         rt: &Rt,
         owners: Owners,
@@ -164,21 +165,21 @@ impl Shards {
         }
     }
 
-    /// Adds the next shard of this core's block. `newest`: its greatest version. `floor`: a version above everything
-    /// this node has stamped; zero if that is not known.
+    /// Adds the next shard of this core's block. `newest` is its highest version. `floor` is above every version that
+    /// this node has assigned, or zero if no such bound is known.
     pub(crate) fn add_store(&mut self, store: Rc<Store>, newest: Version, floor: Version) {
         self.places.push(Place::Open(store));
         match floor {
             Version::ZERO => self.clock.observe(newest),
-            // Anything above the floor was stamped by another member: it is followed no further than while the node
-            // runs.
+            // Any version above the floor was assigned by another member, so the clock follows it only within the same
+            // limit as at run time.
             _ => self.observe(newest),
         }
     }
 
-    /// Notes that the next shard of this core's block stays closed. `options`: those it could not be opened with.
+    /// Records that the next shard of this core's block could not be opened with `options`, and stays closed.
     pub(crate) fn shut(&mut self, why: String, options: Options) {
-        // Once for each damaged shard of a process.
+        // This leaks only once for each corrupt shard of a process.
         let why = why.leak();
         let is_lost = Cell::new(false);
         self.places.push(Place::Shut(Shut {
@@ -188,13 +189,13 @@ impl Shards {
         }));
     }
 
-    /// Takes in a shard that could be opened after all.
+    /// Replaces a failed shard with the store that has now been opened.
     pub(crate) fn reopen(&mut self, at: usize, store: Rc<Store>, newest: Version) {
         self.places[at] = Place::Open(store);
         self.observe(newest);
     }
 
-    /// The open shards of this core, each with its place in the block.
+    /// The open shards of this core, each with its index in the block.
     pub(crate) fn open(&self) -> impl Iterator<Item = (usize, &Rc<Store>)> {
         let places = self.places.iter().enumerate();
         places.filter_map(|(at, place)| match place {
@@ -203,7 +204,7 @@ impl Shards {
         })
     }
 
-    /// The closed ones.
+    /// The shards of this core that could not be opened, each with its index in the block.
     pub(crate) fn closed(&self) -> impl Iterator<Item = (usize, &Shut)> {
         let places = self.places.iter().enumerate();
         places.filter_map(|(at, place)| match place {
@@ -212,7 +213,7 @@ impl Shards {
         })
     }
 
-    /// Takes all stores, for the end.
+    /// Removes and returns all stores, for shutdown.
     pub(crate) fn take_stores(&mut self) -> Vec<Rc<Store>> {
         let places = std::mem::take(&mut self.places).into_iter();
         let stores = places.filter_map(|place| match place {
@@ -222,7 +223,7 @@ impl Shards {
         stores.collect()
     }
 
-    /// Why a shard is not ours, or not open.
+    /// The failure to report for a shard that is not open on this core.
     pub(crate) fn absence(&self, shard: u16) -> Failure {
         match self.place(shard) {
             Some(Place::Shut(shut)) => Failure::Damaged(shut.why),
@@ -230,7 +231,8 @@ impl Shards {
         }
     }
 
-    /// The core to ask for a shard that is not open here.
+    /// Returns the core that owns a shard which is not open here. Fails if that is this core, or if that core is
+    /// overloaded.
     pub(crate) fn way_to(&self, shard: u16) -> Result<usize, Failure> {
         let core = self.owners.core_of(shard);
         match core == self.rt.core() {
@@ -239,12 +241,12 @@ impl Shards {
         }
     }
 
-    /// Whether a reply of the log or of another core is still to come.
+    /// True if a reply from a log or another core is outstanding.
     pub(crate) fn is_busy(&self) -> bool {
         self.tickets.len() > 0
     }
 
-    /// Whether this core has that shard, open or not.
+    /// True if this core owns the shard, whether or not it is open.
     pub(crate) fn is_ours(&self, shard: u16) -> bool {
         self.owners.core_of(shard) == self.rt.core()
     }
@@ -254,7 +256,7 @@ impl Shards {
         self.places.get(usize::from(at))
     }
 
-    /// The store of a shard, if it is ours and open.
+    /// The store of a shard, if this core owns it and it is open.
     pub(crate) fn local(&self, shard: u16) -> Option<&Rc<Store>> {
         match self.place(shard) {
             Some(Place::Open(store)) => Some(store),
@@ -262,12 +264,12 @@ impl Shards {
         }
     }
 
-    /// The same, by its place in the block.
+    /// The store with index `at` in this core's block, if it is open.
     pub(crate) fn store_at(&self, at: usize) -> Option<&Rc<Store>> {
         self.local(self.first() + at as u16)
     }
 
-    /// Whether a shard of ours is open and has not lost everything: other replicas answer for it until then.
+    /// True if a shard of this core is open and has not been wiped. Otherwise other replicas answer for it.
     pub(crate) fn has_rows(&self, shard: u16) -> bool {
         self.local(shard).is_some_and(|store| !store.is_hollow())
     }
@@ -277,17 +279,18 @@ impl Shards {
         self.owners.shards_of(self.rt.core()).start
     }
 
-    /// A version for a write that this core coordinates.
+    /// Assigns a version to a write that this core coordinates.
     pub(crate) fn stamp(&mut self) -> Version {
         self.clock.stamp(self.wall_ms)
     }
 
-    /// Has later stamps of this core win over a version that was met, unless that is far ahead of the wall clock.
+    /// Advances the clock so that later versions of this core exceed `version`, unless that is far ahead of the wall
+    /// clock.
     pub(crate) fn observe(&mut self, version: Version) {
         self.clock.observe_within(version, self.wall_ms);
     }
 
-    /// Writes rows of a shard of ours into its log.
+    /// Appends rows to the write-ahead log of one of this core's shards.
     pub(crate) fn log(
         &mut self,
         shard: u16,
@@ -297,7 +300,8 @@ impl Shards {
     ) -> Result<(), Failure> {
         let store = self.local(shard).map(Rc::clone);
         let store = store.ok_or_else(|| self.absence(shard))?;
-        // A member with W = 1 may write faster than this disk. It keeps hints then; our own clients would be refused.
+        // A peer with W = 1 may write faster than this disk can. Refusing its writes early makes it store hints, and
+        // leaves queue space for this node's own clients.
         let is_guest = matches!(asker, Asker::Peer(_) | Asker::Gather(_));
         if is_guest && store.is_queue_half_full() {
             return Err(Failure::Busy);
@@ -312,7 +316,7 @@ impl Shards {
         Ok(())
     }
 
-    /// Frees the ticket of what a log has refused.
+    /// Frees the ticket of a write that the log has refused, and returns the failure.
     fn take_back(&mut self, shard: u16, ticket: u64, refused: Refused) -> Failure {
         self.tickets.remove(ticket);
         match refused {
@@ -321,7 +325,8 @@ impl Shards {
         }
     }
 
-    /// Whether writes that were stamped for a shard of ours are not visible yet. If so, the asker is told when they are.
+    /// True if writes that were assigned versions for a local shard are not visible yet. In that case, a reply is
+    /// delivered when they are.
     pub(crate) fn waits_for_log(&mut self, shard: u16, asker: Asker) -> bool {
         let last = self.last_stamped[usize::from(shard - self.first())];
         let last = last.filter(|ticket| self.tickets.get(*ticket).is_some());
@@ -331,7 +336,7 @@ impl Shards {
         last.is_some()
     }
 
-    /// That there is no room for puts, and what is left if it is the disk of a shard of ours.
+    /// The failure for a full disk. It includes the free space if this core's own shard is the one that rejects puts.
     pub(crate) fn fullness(&self, shard: u16) -> Failure {
         let full = self.local(shard).filter(|store| store.refuses_puts());
         let left = full.and_then(|store| store.disk_space());
@@ -341,7 +346,7 @@ impl Shards {
         }))
     }
 
-    /// Takes in the log's answer to a write.
+    /// Handles the completion of a log write. Returns the reply and its recipient, if the reply is ready.
     pub(crate) fn on_done(&mut self, done: Done) -> Option<(Asker, Reply)> {
         if !self.behind.is_empty() {
             for asker in self.behind.remove(&done.ticket).unwrap_or_default() {
@@ -369,7 +374,7 @@ impl Shards {
         }
     }
 
-    /// Asks for room for a large request of a client. Whether there is any, the connection hears later.
+    /// Requests memory for a client's large request. The result is delivered to the connection later.
     pub(crate) fn wait_for_room(&self, token: Token, bytes: u64) {
         self.counters.count(Metric::MemoryWaits);
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
@@ -379,8 +384,8 @@ impl Shards {
         });
     }
 
-    /// Goes on with a lookup that needs a block from the disk, or room for a large value. `bytes`: at least the length
-    /// of the value.
+    /// Continues, in a task, a read that needs a block from disk or memory for a large value. `bytes` is an upper bound
+    /// for the length of the value.
     pub(crate) fn read_later(
         &self,
         (store, bytes): (Rc<Store>, usize),
@@ -413,17 +418,18 @@ impl Shards {
                 }
             };
             mailbox.push((asker, Reply::Got(got)));
-            // The loop takes all replies, and counts what it keeps of them, before it begins another read.
+            // The event loop takes all replies, and accounts for the memory that it keeps, before it starts another
+            // read.
             memory.disk_reads.update(|sum| sum - small);
         });
     }
 
-    /// Hands a reply to the loop, for an asker that cannot take it now.
+    /// Queues a reply for the event loop, for a recipient that cannot take it now.
     pub(crate) fn reply_soon(&self, asker: Asker, reply: Reply) {
         self.mailbox.push((asker, reply));
     }
 
-    /// Tells the asker when this time has passed.
+    /// Delivers an empty reply after the given delay.
     pub(crate) fn wake_after(&self, pause: Duration, asker: Asker) {
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
         self.rt.spawn(async move {
@@ -432,7 +438,7 @@ impl Shards {
         });
     }
 
-    /// The number of replies that [`Shards::next_arrived`] returns now.
+    /// The number of replies that [`Shards::next_arrived`] can return now.
     pub(crate) fn arrived(&self) -> usize {
         self.mailbox.len()
     }
@@ -442,7 +448,7 @@ impl Shards {
         self.mailbox.pop()
     }
 
-    /// Ready when a log, a task or another core has something to say.
+    /// Ready when a write-ahead log, a task or another core has a result for this core.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         // Every source must be polled, so that each registers the waker.
         let message = self.port.poll_arrived(cx).is_ready();
@@ -454,8 +460,8 @@ impl Shards {
         }
     }
 
-    /// Bytes of all rows of this core, and of the tables that may have rows which were given up. A closed shard has
-    /// some.
+    /// Returns the bytes of all rows of this core, and the bytes of the tables that await cleanup. A closed shard
+    /// counts as one byte of rows, so that it does not look empty.
     pub(crate) fn data_bytes(&self) -> (u64, u64) {
         self.open()
             .fold((self.closed().count() as u64, 0), |sum, (_, store)| {
@@ -478,7 +484,7 @@ impl Shards {
         snapshot.add(Metric::ShardsClosed, self.closed().count() as u64);
         let (hits, misses) = self.shared.cache_stats();
         if self.rt.core() == 0 {
-            // All cores share it.
+            // All cores share this budget, so only one of them reports it.
             snapshot.add(Metric::MemoryRequests, self.rt.room().held());
         }
         snapshot.add(Metric::MemoryCache, self.shared.cache_bytes());

@@ -1,4 +1,4 @@
-//! Pure. Which core owns which shard: contiguous blocks, a pure function of two numbers.
+//! Pure. Maps shards to cores in contiguous blocks. The map depends only on the numbers of shards and cores.
 //!
 //! ```text
 //! 5 shards, 2 cores:   shard  0 1 2 3 4
@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-/// The owner map of one start. Every core holds an equal copy.
+/// The map from shards to cores for one run of the process. It is the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owners {
     shards: u16,
@@ -18,7 +18,7 @@ pub(crate) struct Owners {
 }
 
 impl Owners {
-    /// Both must be at least 1.
+    /// Both numbers must be at least 1.
     pub(crate) fn new(shards: u16, cores: usize) -> Owners {
         assert!(shards > 0 && cores > 0, "{shards} shards on {cores} cores");
         Owners { shards, cores }

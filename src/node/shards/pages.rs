@@ -1,4 +1,4 @@
-//! Pages of scans, of which only a few are read at a time.
+//! Reads the pages of scans, only a few at a time.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use crate::node::mailbox::Asker;
 use crate::node::mesh::{Ask, OwnCopy, Reply};
 use crate::store::{Page, ScanRange};
 
-/// How many pages are being read, and which wait because that are enough.
+/// The number of pages being read, and the requests that wait because that number is at its limit.
 #[derive(Default)]
 pub(super) struct Pages {
     reading: Rc<Cell<usize>>,
@@ -26,8 +26,8 @@ struct Wanted {
 }
 
 impl Shards {
-    /// Reads one page of a shard, whichever core owns it: at once if it is in memory, otherwise in a task. Either way
-    /// it comes as if from a task, so that a long scan is spread over many turns of the core.
+    /// Reads one page of a shard, on the core that owns it: at once if it is in memory, and otherwise in a task. The
+    /// reply always goes through the mailbox, so that a long scan is spread over many loop iterations.
     pub(crate) fn scan(&mut self, shard: u16, range: ScanRange, rows_max: usize, asker: Asker) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
@@ -48,7 +48,7 @@ impl Shards {
         self.read_pages();
     }
 
-    /// Begins to read pages that are wanted, if not too many are being read. Called again when replies have been taken.
+    /// Starts queued page reads, up to the limit. Called again after replies have been taken.
     pub(crate) fn read_pages(&mut self) {
         while self.pages.reading.get() < self.memory.pages_reading_max()
             && let Some(wanted) = self.pages.wanted.pop_front()
@@ -59,7 +59,7 @@ impl Shards {
                     .closed()
                     .any(|(at, shut)| shut.is_lost.get() && self.first() + at as u16 == shard);
                 let page = match wanted.range.remains && is_lost {
-                    // Nothing is left, and whoever asks need not wait for more.
+                    // The shard's rows are lost, so the requester need not wait for more.
                     true => Ok(Page::default()),
                     false => Err(self.absence(shard)),
                 };
@@ -72,7 +72,7 @@ impl Shards {
             self.rt.start(async move {
                 let _held = wanted.generation;
                 let page = match wanted.rows_max {
-                    // Only to hear whether all of the shard can be read.
+                    // A request for no rows only checks that the whole shard is readable.
                     0 => store.vouch(),
                     rows_max => store.scan(&wanted.range, rows_max, SCAN_PAGE_BYTES).await,
                 };

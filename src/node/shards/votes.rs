@@ -1,4 +1,5 @@
-//! This node's part in the order of writes: it names its newest versions, stamps above those of others, and promises.
+//! The local replica's part in ordering writes: it reports its newest versions, assigns versions above those of other
+//! replicas, and makes Paxos promises.
 
 use std::rc::Rc;
 
@@ -9,17 +10,18 @@ use crate::base::version::Version;
 use crate::node::mailbox::Asker;
 use crate::node::mesh::{Ask, Bound, Failure, OwnCopy, Reply};
 
-/// Keys that are looked up between two yields.
+/// The number of keys that a task looks up between two yields.
 const LOOKUPS_PER_SLICE: usize = 128;
 
 impl Shards {
-    /// The time by which values end: the wall clock of this turn or, if that is wrong, that of most members.
+    /// The time against which expiry is tested: the wall clock of this loop iteration or, if that is skewed, the clock
+    /// of most members.
     pub(crate) fn now_ms(&self) -> u64 {
         self.wall_ms
             .saturating_add_signed(self.skew_ms.unwrap_or(0))
     }
 
-    /// The clock of this core follows any version up to this one.
+    /// The highest version that this core's clock is willing to follow.
     pub(crate) fn horizon(&self) -> Version {
         let ahead = Version::at_ms(self.wall_ms + CLOCK_SKEW_MAX.as_millis() as u64);
         Version {
@@ -28,7 +30,7 @@ impl Shards {
         }
     }
 
-    /// A version above `seen`, whatever the clocks say.
+    /// Assigns a version above `seen`, regardless of the clocks.
     pub(crate) fn stamp_above(&mut self, seen: Version) -> Version {
         if self.skew_ms.is_none() && seen <= self.horizon() {
             self.clock.observe(seen);
@@ -38,8 +40,8 @@ impl Shards {
         self.clock.stamp_beyond(seen, self.rt.entropy())
     }
 
-    /// Names a version that none of these keys exceeds here; it goes to the asker if it is not returned. `partial`:
-    /// this copy is known to be.
+    /// Finds a version that none of these keys exceeds on this node. If the result is not returned, it is delivered
+    /// later as a reply. `partial` is true if the local replica is known to be bootstrapping.
     pub(crate) fn newest(
         &mut self,
         keys: &[&[u8]],
@@ -70,8 +72,9 @@ impl Shards {
         None
     }
 
-    /// The same for keys of one shard. The newest version of the whole shard costs nothing. Keys are looked up only if
-    /// that is beyond the horizon: one row of a clock that ran away must not take all others along.
+    /// Like [`Shards::newest`], for keys of one shard. The newest version of the whole shard is known without a lookup.
+    /// Keys are looked up only if that version is beyond the horizon, so that one row from a runaway clock does not
+    /// push the versions of all other keys into the future.
     pub(super) fn newest_in(
         &mut self,
         shard: u16,
@@ -124,8 +127,8 @@ impl Shards {
         None
     }
 
-    /// Promises a ballot, whichever core owns the key. When that is durable, the asker gets the newest row. `adds`: it
-    /// is of no use on a full disk.
+    /// Promises a ballot on the core that owns the key. When the promise is durable, the reply carries the key's newest
+    /// row. If `adds` is true, the round can only add data, so a full disk refuses the promise.
     pub(crate) fn promise(
         &mut self,
         key: Box<[u8]>,

@@ -1,8 +1,7 @@
-//! Pure. `next`: where a stream may go on.
+//! Pure. The token with which a watch resumes, which clients see as `next`.
 //!
-//! ```text
-//! 1, then base64url of: sum u64, passed_ms varint, a varint for each source; or 0, which is nowhere
-//! ```
+//! Its text is `1`, followed by the base64url encoding of the fingerprint (u64), `passed_ms` (varint) and one varint
+//! for each source. The token `0` matches no watch.
 
 use std::fmt;
 
@@ -11,19 +10,19 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::base::codec::{Cursor, put_varint};
 
-/// The default fits no stream, so it leads to the state.
+/// The position of a watch in all its sources. The default matches no watch, so it causes the state to be sent again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bookmark {
-    /// Over the keys watched, and the feed and slices of each source.
+    /// A hash of the watched keys, and of the feed and slices of each source.
     pub(super) sum: u64,
-    /// The latest end of a value that the client knows to have passed.
+    /// The latest expiry time that the client knows to have passed.
     pub(super) passed_ms: u64,
-    /// The number reached in each feed.
+    /// The sequence number reached in each feed.
     pub(super) numbers: Vec<u64>,
 }
 
 impl Bookmark {
-    /// What cannot be read is nowhere: another version may have written it.
+    /// Parses a token. An invalid one yields the default, because another release may have written it.
     pub(crate) fn parse(text: &[u8]) -> Bookmark {
         let read = |bytes: Vec<u8>| {
             let mut cursor = Cursor::new(&bytes);
@@ -56,7 +55,7 @@ impl fmt::Display for Bookmark {
         self.numbers
             .iter()
             .for_each(|number| put_varint(&mut bytes, *number));
-        // The digit also keeps it from looking like a flag.
+        // The leading digit also keeps the token from looking like a command line flag.
         write!(out, "1{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }

@@ -1,5 +1,5 @@
-//! Pure. The expiries that one stream remembers itself, because their shard does not report them: the shard is on a
-//! member before 0.9.0 or lacks the memory, or the stream serves a read that waits and has not subscribed.
+//! Pure. The expiries that a watch tracks itself, because their shard does not report them. That happens if the shard
+//! is on a member before 0.9.0 or lacks the memory, or if the watch serves a blocking read and has not subscribed.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,17 +9,18 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::rows::Rows;
 use crate::base::version::Version;
 
-/// What a key costs here besides its length.
+/// The memory that a tracked key needs in addition to its length.
 const KEY_OVERHEAD_BYTES: usize = 128;
 
+/// The pending expiries of one watch, indexed by key and by time.
 #[derive(Default)]
 pub(super) struct Ends {
     by_key: BTreeMap<Rc<[u8]>, u64>,
     by_time: BTreeMap<(u64, Rc<[u8]>), Version>,
     pub bytes: usize,
-    /// Set if some could not be kept: when the state must be sent again to tell of them.
+    /// Set if some expiries could not be tracked: the time at which the state must be sent again to report them.
     pub restate_ms: Option<u64>,
-    /// The latest end that has passed. If the clock is set back before it, values come back without a write.
+    /// The latest expiry time that has passed. If the clock is set back before it, values reappear without a write.
     pub passed_ms: u64,
 }
 
@@ -28,7 +29,7 @@ impl Ends {
         self.by_key.is_empty() && self.restate_ms.is_none()
     }
 
-    /// Takes note of a row that is shown. `has_room`: there is memory for further keys.
+    /// Tracks the expiry of a row that the client is sent. `has_room` is true if there is memory for more keys.
     pub(super) fn note(&mut self, row: Row<'_>, now_ms: u64, has_room: bool) {
         let was_kept = self.forget(row.key);
         let (entry, Some(ends_ms)) = row.entry.shown(0) else {
@@ -47,7 +48,7 @@ impl Ends {
         }
     }
 
-    /// Records the expiry of a row that the client is not shown, if it has expired.
+    /// Advances `passed_ms` if the row has expired, so that the client does not see its value.
     pub(super) fn pass(&mut self, row: Row<'_>, now_ms: u64) {
         let passed = row.entry.shown(0).1.filter(|ends_ms| *ends_ms <= now_ms);
         self.passed_ms = self.passed_ms.max(passed.unwrap_or(0));
@@ -62,7 +63,7 @@ impl Ends {
         true
     }
 
-    /// Takes out a page of those that have ended, as deletions.
+    /// Removes up to a page of expired keys, and returns them as tombstones.
     pub(super) fn take_ended(&mut self, now_ms: u64) -> Rows {
         let mut rows = Rows::default();
         while let Some(((ends_ms, key), &version)) = self.by_time.first_key_value()

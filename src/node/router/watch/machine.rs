@@ -1,16 +1,17 @@
-//! Pure. One stream: what to ask of each source next, and what to tell the client.
+//! Pure. The state machine of one watch: what to request from each source next, and which events to send to the client.
 //!
-//! ```text
-//!  Locate ─ all have answered ─┬─ the bookmark fits ───────────────────┬─▶ Wait ⇄ CatchUp
-//!                              └─ begin ─▶ Page ⇄ CatchUp ─ last page ─┘
-//! ```
+//! 1. The watch asks every source for the current position of its change feed.
+//! 2. If the client's resume token does not match these sources, the watch sends the current state, page by page.
+//! 3. The watch then waits for changes, and catches up whenever it is behind.
 //!
-//! Each key has one source, and a source has one request at a time: so what is shown of a key was read after what was
-//! shown before. The position is taken before the first page, so no write falls between the state and the changes.
-//! Pages alternate with changes, or the feed could forget that position while a long state is read.
+//! Each key has one source, and a source has one request in flight at a time, so each row sent for a key was read after
+//! the previous one. The feed position is taken before the first page, so no write falls between the state and the
+//! changes. Pages alternate with changes, because the feed could otherwise drop that position while a large state is
+//! read.
 //!
-//! A stream subscribes to expiries, so that its sources report them as changes. If a source does not confirm that, the
-//! stream remembers that source's expiries itself (`ends`), and reads its keys for this purpose if no state is sent.
+//! A watch subscribes to expiries, so that its sources report them as changes. If a source does not confirm the
+//! subscription, the watch tracks that source's expiries itself, in [`Ends`]. If no state is sent, it reads that
+//! source's keys just for this purpose.
 
 use std::collections::VecDeque;
 
@@ -26,26 +27,33 @@ use crate::node::mesh::Failure;
 use crate::node::router::streams::Stream;
 use crate::store::{Page, ScanRange};
 
-/// What a client is told.
+/// An event for the client.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The state follows: a key that is not named before `End` has no value.
+    /// The current state follows. A key that is not listed before `End` has no value.
     Begin,
+    /// The state is complete.
     End(Bookmark),
-    /// With the time by which their expiries count, which is set when the event is taken.
+    /// Rows, with the time against which their expiries are tested. That time is set when the event is taken.
     Rows(Rows, u64),
+    /// The position from which the client can resume.
     Next(Bookmark),
-    /// The last event.
+    /// The watch has failed. No event follows.
     Failed(Failure),
 }
 
+/// The next request to one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// Get the current position of the feed.
     Locate,
-    /// Others have not been located yet.
+    /// Send nothing until the other sources have reported their positions.
     Rest,
+    /// Read a page of the current state.
     Page,
+    /// Read changes, without waiting.
     CatchUp,
+    /// Wait for changes.
     Wait,
 }
 
@@ -53,32 +61,32 @@ pub(super) enum Step {
 pub(super) struct Cursor {
     pub source: Stream,
     pub step: Step,
-    /// The ticket of the request under way, and when it was made.
+    /// The ticket of the request in flight, and when it was sent.
     pub asked: Option<(u64, Instant)>,
     at: Position,
-    /// The key after which its state goes on.
+    /// The key after which the source's state continues.
     after: Option<Box<[u8]>>,
-    /// Set if the source reports expiries: its clock in its last answer. It may have reported any expiry up to then.
+    /// If the source reports expiries, its clock in its latest reply. It may have reported any expiry up to that time.
     clock_ms: Option<u64>,
-    /// Set while its keys are read only to learn their expiries: when the stream began.
+    /// The time at which the watch began. Set only while the source's keys are read just to learn their expiries.
     priming_from_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Where to go on once the sources are located; `None`: in the present.
+    /// The sources are asked for their positions. The watch then resumes from this token, or at the present for `None`.
     Locating(Option<Bookmark>),
-    /// So many sources have not sent their last page.
+    /// The state is being sent, and this many sources have not returned their last page.
     State(usize),
     Changes,
     Failed,
 }
 
-/// What the ends of values are judged by.
+/// The time and the memory status with which expiries are handled.
 #[derive(Clone, Copy)]
 pub(super) struct Moment {
     pub now_ms: u64,
-    /// There is memory to remember more of them.
+    /// True if there is memory to track more expiries.
     pub has_room: bool,
 }
 
@@ -86,13 +94,13 @@ pub(super) struct Machine {
     pub keys: Keys,
     pub cursors: Vec<Cursor>,
     pub ends: Ends,
-    /// Whether the sources are asked to report expiries.
+    /// True if the sources are asked to report expiries.
     subscribes: bool,
-    /// How far the feeds have advanced since the client was last told where it stands.
+    /// How far the feeds have advanced since the client was last sent its position.
     changes_since_beat: u64,
     phase: Phase,
     events: VecDeque<Event>,
-    /// Of the rows in `events`.
+    /// The bytes of the rows in `events`.
     pub bytes: usize,
 }
 
@@ -127,7 +135,7 @@ impl Machine {
         self.cursors = sources.into_iter().map(cursor).collect();
     }
 
-    /// Gives up the sources. If the next ones are the same, the stream goes on without the state.
+    /// Drops the sources. If the same ones are chosen again, the watch continues without sending the state.
     pub(super) fn close(&mut self) {
         if matches!(self.phase, Phase::State(_) | Phase::Changes) {
             self.phase = Phase::Locating(Some(self.reached()));
@@ -135,6 +143,7 @@ impl Machine {
         self.cursors.clear();
     }
 
+    /// Drops the sources and the position, so that the state is sent again.
     fn restate(&mut self) {
         self.phase = Phase::Locating(Some(Bookmark::default()));
         self.cursors.clear();
@@ -146,7 +155,7 @@ impl Machine {
         self.events.push_back(Event::Failed(failure));
     }
 
-    /// Whether the client must read before more is asked for.
+    /// True if the client must read events before more data is requested.
     pub(super) fn is_full(&self) -> bool {
         self.bytes >= SCAN_PAGE_BYTES
     }
@@ -155,7 +164,8 @@ impl Machine {
         !self.events.is_empty()
     }
 
-    /// Takes the oldest event. Its rows are judged now, because they may have waited for a slow client.
+    /// Takes the oldest event. The expiries of its rows are tested now, because the rows may have waited for a slow
+    /// client.
     pub(super) fn next_event(&mut self, now_ms: u64) -> Option<Event> {
         let mut event = self.events.pop_front()?;
         match &mut event {
@@ -172,7 +182,7 @@ impl Machine {
         Some(event)
     }
 
-    /// Whether the request of a cursor subscribes to expiries.
+    /// True if the request of this cursor subscribes to expiries.
     fn subscribes_at(&self, at: usize) -> bool {
         let cursor = &self.cursors[at];
         cursor.clock_ms.is_some() || self.subscribes && cursor.step == Step::Locate
@@ -211,7 +221,7 @@ impl Machine {
                 self.ends.note(row, from_ms, moment.has_room);
             }
         } else {
-            // The source's clock may be ahead. A value whose expiry it has reported already must not be shown.
+            // The source's clock may be ahead. A value whose expiry the source has already reported must not be sent.
             let judged_ms = moment.now_ms.max(cursor.clock_ms.unwrap_or(0));
             let mut live = Rows::default();
             live.reserve(page.rows.len(), page.rows.byte_len());
@@ -267,7 +277,7 @@ impl Machine {
         }
     }
 
-    /// All sources have said where their feeds stand.
+    /// Starts to deliver events, once all sources have reported their feed positions.
     fn begin(&mut self, now_ms: u64) {
         self.cursors
             .iter_mut()
@@ -295,7 +305,7 @@ impl Machine {
         self.beat();
     }
 
-    /// Shows the rows of a source, and remembers their expiries unless the source reports them.
+    /// Queues the rows of a source for the client, and tracks their expiries unless the source reports them.
     fn show_of(&mut self, at: usize, rows: Rows, moment: Moment) {
         if self.cursors[at].clock_ms.is_none() {
             rows.iter()
@@ -311,13 +321,14 @@ impl Machine {
         }
     }
 
-    /// Tells the client where it stands.
+    /// Queues an event with the current position, which also serves as a heartbeat.
     pub(super) fn beat(&mut self) {
         self.changes_since_beat = 0;
         self.events.push_back(Event::Next(self.bookmark()));
     }
 
-    /// Reports the expiries that this stream remembers; but not while the stream is behind, as they may have been renewed.
+    /// Reports the tracked expiries that have passed. Does nothing while the watch is behind, because the values may
+    /// have been renewed.
     pub(super) fn look_at_ends(&mut self, moment: Moment) {
         let is_current = |cursor: &Cursor| {
             cursor.clock_ms.is_some() || cursor.step == Step::Wait && cursor.asked.is_some()
@@ -334,7 +345,8 @@ impl Machine {
         }
     }
 
-    /// Where another stream may go on. That stream would not know the expiries that this one remembers.
+    /// The token for the client. It matches nothing while this watch tracks expiries, because a resumed watch would not
+    /// know them.
     fn bookmark(&self) -> Bookmark {
         match self.ends.is_empty() {
             true => self.reached(),
@@ -342,6 +354,7 @@ impl Machine {
         }
     }
 
+    /// The token for the current position, regardless of tracked expiries.
     fn reached(&self) -> Bookmark {
         let is_priming = |cursor: &Cursor| cursor.priming_from_ms.is_some();
         if self.phase != Phase::Changes || self.cursors.iter().any(is_priming) {

@@ -1,11 +1,13 @@
-//! The streams of one core: each pulls the state and then the changes of its keys from the shards that hold them.
+//! The watches of one core. Each watch pulls first the current state of its keys, and then their changes, from the
+//! shards that hold them.
 //!
-//! ```text
-//!  store::feed ◀── shards::followers ◀── Follow, here or over a link ◀── machine ──▶ events ──▶ client::watch
-//! ```
+//! A watch's [`Machine`] sends requests to its sources, which are local shards or shards of peers. There,
+//! `shards::subscribers` answers them from the store's change feed. The state machine turns the replies into events,
+//! which `node::api` sends to the client.
 //!
-//! A stream asks only while its client reads. Requests that wait get small answers; of those that may bring a page, and
-//! so a value of 8 MiB, a core has few under way. Whatever goes wrong with a source, the stream chooses all anew.
+//! A watch sends requests only while its client reads. Long-poll requests get small replies. Other requests may return
+//! a page, and thus a value of 8 MiB, so a core has only a few of them in flight. After any failure of a source, the
+//! watch chooses all its sources again.
 
 pub(crate) mod bookmark;
 mod ends;
@@ -37,17 +39,18 @@ use crate::store::Page;
 use crate::wire::message::{Message, Why};
 use crate::wire::observe::Observe;
 
-/// How often streams are looked at, while there are any: for deadlines, ends of values, and another attempt.
+/// The interval at which watches are polled for timeouts, expired values and retries, while any watch exists.
 const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Watches {
     all: BTreeMap<u64, Box<Watch>>,
     last_id: u64,
     requests: Slots<Request>,
-    /// How many of them may bring a page, and who waits because that are enough.
+    /// The number of requests in flight that may return a page.
     large: usize,
+    /// The watches that wait because that number is at its limit.
     queue: VecDeque<u64>,
-    /// Held for the ends of values.
+    /// The memory that the watches hold for expiries.
     ends_bytes: usize,
     pub tick_at: Option<Instant>,
 }
@@ -55,18 +58,20 @@ pub(super) struct Watches {
 struct Watch {
     machine: Machine,
     connection: Token,
-    /// When the connection wants to be served although nothing has happened.
+    /// The time from which the connection is woken even if nothing has happened.
     until: Option<Instant>,
+    /// When the client is next sent its position, as a heartbeat.
     beat_at: Instant,
-    /// Who has refused since the last beat; `None`: this node.
+    /// The nodes that have refused a request since the last heartbeat, where `None` is this node.
     barred: Vec<(Option<NodeId>, Failure)>,
-    /// It asks for nothing before the next tick.
+    /// True if the watch sends no requests before the next tick.
     is_paused: bool,
     is_queued: bool,
-    /// Its part of the sums: bytes of events, and of ends.
+    /// This watch's share of the memory counters: the bytes of its events, and of its expiries.
     counted: (usize, usize),
 }
 
+/// A request to a source that has not been answered.
 struct Request {
     watch: u64,
     cursor: usize,
@@ -94,11 +99,11 @@ impl Watches {
 }
 
 impl Router {
-    /// Starts a stream and returns its id; `None`: there are too many. Without `after` it begins in the present. The
-    /// connection is added to [`Router::stirred`] when there are events, and from `until` on.
+    /// Starts a watch and returns its id, or `None` if there are too many. Without `after`, the watch begins at the
+    /// present. The connection is added to [`Router::stirred`] when there are events, and from `until` on.
     ///
-    /// A stream with `until` serves a read that waits. It remembers the expiry of its one key itself, so that it wakes by
-    /// the clock that will judge the read.
+    /// A watch with `until` serves a blocking read. It tracks the expiry of its one key itself, so that it wakes by the
+    /// same clock that the read uses to test the expiry.
     pub(crate) fn start_watch(
         &mut self,
         connection: Token,
@@ -132,7 +137,7 @@ impl Router {
         Some(id)
     }
 
-    /// Forgets a stream, if it still exists. Answers on their way to it are dropped.
+    /// Removes a watch, if it still exists. Replies that arrive for it later are dropped.
     pub(crate) fn end_watch(&mut self, id: u64) {
         if let Some(watch) = self.watches.all.remove(&id) {
             let (events, ends) = watch.counted;
@@ -144,7 +149,7 @@ impl Router {
         }
     }
 
-    /// Takes the oldest event of a stream. Once there is none, more is asked for.
+    /// Takes the oldest event of a watch. If there is none, more data is requested.
     pub(crate) fn next_event(&mut self, id: u64) -> Option<Event> {
         let machine = &mut self.watches.all.get_mut(&id)?.machine;
         let event = machine.next_event(self.shards.now_ms());
@@ -154,15 +159,15 @@ impl Router {
         event
     }
 
-    /// Has all streams of this core choose their sources anew, as they must when the ring has changed. Those that get
-    /// other shards or slices than before send the state again.
+    /// Makes all watches of this core choose their sources again, as they must after the ring has changed. A watch that
+    /// gets different shards or slices sends the state again.
     pub(crate) fn choose_watch_sources_anew(&mut self) {
         for watch in self.watches.all.values_mut() {
             watch.machine.close();
         }
     }
 
-    /// Asks for all that a stream can take now, and tells its connection if there is something for it.
+    /// Sends all requests for which a watch has capacity, and wakes its connection if it has events.
     fn advance_watch(&mut self, id: u64) {
         let Some(watch) = self.watches.all.get_mut(&id) else {
             return;
@@ -321,14 +326,14 @@ impl Router {
         }
     }
 
-    /// Does what is due. Called once per turn.
+    /// Handles the timers of all watches. Called once per loop iteration.
     pub(super) fn look_at_watches(&mut self, now: Instant) {
         if self.watches.tick_at.is_none_or(|at| at > now) {
             return;
         }
         self.watches.tick_at = (!self.watches.all.is_empty()).then_some(now + TICK);
         if self.read_needed(Level::One).is_err() {
-            // They will find none.
+            // This node may not serve reads, so the watches will find no sources, and fail.
             self.choose_watch_sources_anew();
         }
         for ticket in self.unanswered(now) {
@@ -347,7 +352,7 @@ impl Router {
         }
     }
 
-    /// The requests to members that are down, or take too long.
+    /// The tickets of the requests to members that are down or have timed out.
     fn unanswered(&self, now: Instant) -> Vec<u64> {
         let lost = |cursor: &Cursor| {
             let members = &self.cluster.as_ref()?.members;

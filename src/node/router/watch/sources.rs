@@ -1,5 +1,5 @@
-//! Which shards a stream follows: one replica for each slice, this node where it is one. While rows move, one of the
-//! old list.
+//! Chooses the shards that a watch reads: one replica for each slice, preferably this node. During a membership change,
+//! the replica is one of the old configuration.
 
 use crate::base::follow::Keys;
 use crate::base::hash::KeyHash;
@@ -12,7 +12,8 @@ use crate::node::router::NOBODY;
 use crate::node::router::readers::streams;
 use crate::node::router::streams::{Sources, Stream};
 
-/// `members`: `None` if the node is alone. `barred`: who has failed this stream, and how.
+/// Chooses the sources for `keys`. `members` is `None` on a standalone node. `barred` lists the nodes that have failed
+/// this watch, and how.
 pub(super) fn choose(
     members: Option<&mut Membership>,
     own_shards: u16,
