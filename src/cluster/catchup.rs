@@ -1,56 +1,65 @@
-//! Pure. What this node's own copy still lacks, and whose word makes it complete.
+//! Pure. Tracks whether the local replica is bootstrapping: which slices it lacks, and which members must report before
+//! it is complete.
+//!
+//! Each other member goes through these states:
 //!
 //! ```text
-//!             ┌─ owes nothing ───────────────────────────────┐
-//!  Unheard ───┤                                              ▼
-//!             └─ owes: all of this copy is incomplete ─▶ Owing ─ owes nothing ─▶ Clear        all Clear: complete
+//!             ┌─ nothing pending ─────────────────────────────────────────────────────┐
+//!  Unheard ───┤                                                                       ▼
+//!             └─ rows pending: a new replica is incomplete ─▶ Owing ─ nothing pending ─▶ Clear    all Clear: complete
 //! ```
 //!
-//! A node with a new disk, or with keys that others kept before, is a replica by name but lacks the rows. From its own
-//! store it would say "not found" of what the others have, and if it counted towards R it would hide what was
-//! acknowledged. The members that have the rows know what is still to be sent: their marks (`hints`) stay on their
-//! disks until this node has everything on stable storage. So each ping asks them, and three of their answers count:
+//! A node with a new disk, or with slices that other nodes replicated before, is a replica without its rows. It would
+//! answer "not found" for keys that the others have and, if it counted towards R, hide acknowledged writes. The members
+//! that have the rows know what they must still send: their dirty slices ([`super::hints`]) stay on their disks until
+//! this node has all rows on stable storage. Each pong reports whether rows are pending, and three kinds of report
+//! count:
 //!
-//! * the first word that a new data directory hears of a member: if that member owes something, this node came without
-//!   it. A directory that was a member's before has its rows, even if a new member brings more ([`CatchUp::settle`]);
-//! * the word that it has accepted this directory in place of another ([`CatchUp::on_replaced`]). It may have sent all
-//!   it has before this node hears it for the first time, and what it missed itself is with others;
-//! * the word that it owes nothing any more. All members must have said so, not only those that owed something: each
-//!   may hold what no other does, and one that was never heard may have the rows and be out of reach.
+//! - The first report that a new data directory gets from a member. If rows are pending, the directory lacks them. A
+//!   directory that has been a member's before has its rows, even if a new member brings more ([`CatchUp::settle`]).
+//! - The report that a member has accepted this directory in place of another ([`CatchUp::on_replaced`]). That member
+//!   may have sent all its rows before its first report, and the rows that it has missed itself are on other members.
+//! - The report that nothing is pending any more. All members must have reported this, not only those that had rows
+//!   pending. Each may hold rows that no other has, and a member that has never reported may have rows and be
+//!   unreachable.
 //!
-//! A debt that arises later does not count: that member has lost some hints for a copy that is otherwise complete, as
-//! after any absence. If it counted, two members that were partitioned for hours would both stop answering.
+//! Rows that become pending later do not count. They mean that a member has lost hints for a replica that is otherwise
+//! complete, as after any outage. If they counted, two members that had been partitioned for hours would both stop
+//! answering.
 //!
-//! So a member that never comes back keeps an incomplete copy incomplete, until it is replaced or taken out of the
-//! list. As long as no member has said that it owes anything, nothing is known to be missing: the first node of a new
-//! cluster serves.
+//! A member that never returns therefore keeps an incomplete replica incomplete, until that member is replaced or
+//! removed. As long as no member has reported pending rows, nothing is known to be missing, so the first node of a new
+//! cluster can serve.
 
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 use crate::base::slices::{Slice, Slices};
 
-/// One per core. Each core hears the members by itself, so two cores may differ for a moment.
+/// The bootstrap state of the local replica. Each core has its own and gets the members' reports itself, so two cores
+/// may briefly disagree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatchUp {
-    /// The incomplete slices; `None`: there are none. Every read asks this.
+    /// The incomplete slices, or `None` if there are none. Every read checks this.
     lacks: Option<Box<Slices>>,
-    /// By [`NodeId`].
+    /// The state of each member, indexed by [`NodeId`].
     debts: Vec<Debt>,
-    /// The data directory is new: no earlier process was a member with it.
+    /// True if the data directory is new: no earlier process has been a member with it.
     fresh: bool,
 }
 
-/// What another member has to send before this copy is complete.
+/// Whether another member must still send rows before the local replica is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Debt {
-    /// It has never said.
+    /// The member has not reported yet.
     Unheard,
+    /// The member still has rows to send.
     Owing,
+    /// The member has reported that nothing is pending. This state is final.
     Clear,
 }
 
 impl CatchUp {
-    /// Starts with no member heard and nothing known to be missing.
+    /// Returns the initial state, in which no member has reported and nothing is known to be missing.
     #[must_use]
     pub fn new(members: usize, me: NodeId) -> CatchUp {
         let mut debts = vec![Debt::Unheard; members];
@@ -62,30 +71,30 @@ impl CatchUp {
         }
     }
 
-    /// Notes that this data directory was a member's before, and got what it was owed then.
+    /// Records that this data directory has been a member's before, and received its rows then.
     pub fn settle(&mut self) {
         self.fresh = false;
     }
 
-    /// Whether the data directory is new and some member has not yet said what it has for it.
+    /// True if the data directory is new, and some member has not yet reported whether it has rows for it.
     #[must_use]
     pub fn is_fresh(&self) -> bool {
         self.fresh && self.debts.contains(&Debt::Unheard)
     }
 
-    /// Stops waiting for a member that has left, or has come without anything for this copy.
+    /// Stops waiting for a member that has left, or that has joined without any rows for this replica.
     pub fn release(&mut self, node: NodeId) {
         self.debts
             .resize(self.debts.len().max(node.index() + 1), Debt::Clear);
         self.on(node, false);
     }
 
-    /// Takes over what an earlier process knew of a member.
+    /// Restores the state of a member that an earlier process has persisted.
     pub fn restore(&mut self, node: NodeId, debt: Debt) {
         self.debts[node.index()] = debt;
     }
 
-    /// Notes that these slices are incomplete until all members are clear.
+    /// Marks the given slices as incomplete until no member has rows pending. Does nothing if that is the case already.
     pub fn miss(&mut self, slices: &Slices) {
         if !slices.is_empty() && !self.is_clear() && !planted::is(Bug::PartialAnswers) {
             let lacks = self.lacks.get_or_insert_with(|| Box::new(Slices::NONE));
@@ -93,7 +102,7 @@ impl CatchUp {
         }
     }
 
-    /// Takes a member's word on whether it has something to send. True if that changes anything.
+    /// Handles a member's report on whether it has rows to send. Returns true if the state has changed.
     pub fn on(&mut self, node: NodeId, owes: bool) -> bool {
         let debt = &mut self.debts[node.index()];
         match (*debt, owes) {
@@ -114,8 +123,8 @@ impl CatchUp {
         true
     }
 
-    /// Takes a member's word that it has accepted this data directory in place of another. True if that changes
-    /// anything.
+    /// Handles a member's report that it has accepted this data directory in place of another. Returns true if the
+    /// state has changed.
     pub fn on_replaced(&mut self) -> bool {
         if !self.fresh || self.is_clear() || self.lacks.as_deref() == Some(&Slices::ALL) {
             return false;
@@ -128,18 +137,19 @@ impl CatchUp {
         self.debts.iter().all(|debt| *debt == Debt::Clear)
     }
 
+    /// Returns whether this member must still send rows.
     #[must_use]
     pub fn debt(&self, node: NodeId) -> Debt {
         self.debts[node.index()]
     }
 
-    /// Whether this node's copy of a slice is incomplete.
+    /// True if the local replica of the slice is incomplete.
     #[must_use]
     pub fn lacks(&self, slice: Slice) -> bool {
         self.lacks.as_ref().is_some_and(|of| of.contains(slice))
     }
 
-    /// All slices in which it is incomplete; `None`: there are none.
+    /// Returns the incomplete slices, or `None` if there are none.
     #[must_use]
     pub fn lacking(&self) -> Option<&Slices> {
         self.lacks.as_deref()
@@ -166,13 +176,13 @@ mod tests {
         assert!(!copy.on(A, true), "nothing new");
         assert!(copy.on(A, false) && copy.lacks(slice(7)), "C may have more");
         assert!(copy.on(C, true) && copy.lacks(slice(7)));
-        // What A owes from now on are hints it has lost, and C alone is waited for.
+        // Rows that A has pending from now on are lost hints, so only C is waited for.
         assert!(!copy.on(A, true));
         assert!(copy.on(C, false) && copy.lacking().is_none());
         assert!(!copy.on(C, true) && !copy.lacks(slice(7)));
     }
 
-    /// A has accepted B's new disk and sent all it has before B heard it; what A missed is with C.
+    /// A has accepted B's new disk and sent all its rows before its first report. The rows that A has missed are on C.
     #[test]
     fn who_replaces_a_disk_waits_for_everybody() {
         let mut copy = CatchUp::new(3, B);
@@ -180,13 +190,13 @@ mod tests {
         assert!(copy.on(A, false) && copy.lacks(slice(7)), "C may have more");
         assert!(copy.on(C, false) && copy.lacking().is_none());
         assert!(!copy.on_replaced() && copy.lacking().is_none());
-        // Its next process says so again to whoever has it settled.
+        // After a restart, A repeats the report. A directory that has been a member's ignores it.
         let mut copy = CatchUp::new(3, B);
         copy.settle();
         assert!(!copy.on_replaced() && copy.lacking().is_none());
     }
 
-    /// C joins two members that are whole, and has rows of its own.
+    /// C joins two complete members, and brings rows with it.
     #[test]
     fn who_brings_rows_makes_nobody_else_incomplete() {
         let mut copy = CatchUp::new(3, B);

@@ -1,8 +1,11 @@
-//! Pure. From an operator's order to the epoch that carries it out, or to the reason why it cannot begin.
+//! Pure. Plans a membership change: turns an operator's request into a joint epoch, or into the reason why the change
+//! cannot begin.
 //!
-//! ```text
-//!  order ─▶ the new list ─▶ who sends what (`layout`) ─▶ what the nodes report: are they there, whole, empty, roomy?
-//! ```
+//! The steps are:
+//! 1. Compute the new configuration.
+//! 2. Compute which member streams which slices ([`super::layout`]).
+//! 3. Check the nodes' reports: the nodes involved must be reachable, members must be complete, joining nodes must be
+//!    empty, and receivers must have enough disk space.
 
 use std::collections::BTreeMap;
 
@@ -19,23 +22,25 @@ use crate::base::planted::{self, Bug};
 use crate::base::slices::{SLICES, Slice, Slices};
 use crate::base::units::show_bytes;
 
-/// The body of `POST /cluster`.
+/// An operator's request for a membership change: the body of `POST /cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Order {
     pub add: Vec<String>,
     pub remove: Vec<String>,
-    /// Old and new name; the same for a member with a new disk.
+    /// Maps the name of each replaced member to the name of its replacement. The names are equal for a member with a
+    /// new disk.
     pub replace: BTreeMap<String, String>,
-    /// `n`, `virtual_nodes`, or `zone:` and a name.
+    /// The settings to change. A key is `n`, `virtual_nodes`, or `zone:` followed by a member's name.
     pub set: BTreeMap<String, Setting>,
-    /// Those of `remove` and `replace` whose disks are gone.
+    /// The members in `remove` and `replace` whose disks are lost.
     pub lost: Vec<String>,
     pub dry_run: bool,
-    /// Go on although room is short, keys are lost, or a member that takes its own place has rows.
+    /// Proceed even if disk space is short, keys would be lost, or a member that replaces itself already has rows.
     pub force: bool,
 }
 
+/// A value in [`Order::set`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "a setting is a whole number or a text")]
 pub enum Setting {
@@ -43,61 +48,67 @@ pub enum Setting {
     Text(String),
 }
 
-/// The [`Silence::why`] of a node that has answered, but does not know epochs.
+/// The [`Silence::why`] of a node that has replied, but runs a release without epochs.
 pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
 
-/// Why a node has not reported.
+/// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Silence {
     pub why: String,
-    /// It is not known to run a program that knows epochs.
+    /// True unless the node is known to run a release that supports epochs.
     pub may_be_old: bool,
 }
 
-/// By name: all members, and those that the order brings.
+/// The reports of all members and of the nodes that the request adds, by name.
 pub type Reports = BTreeMap<String, Result<Report, Silence>>;
 
-/// Why nothing was changed, or may not have been.
+/// The reason why a membership change was not made, or may not have been made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Declined {
-    /// The order makes no sense.
+    /// The request is invalid.
     Bad(String),
+    /// The request cannot be carried out in the cluster's current state.
     Refused(String),
-    /// The same order will do in a while.
+    /// The same request can succeed later.
     NotYet(String),
-    /// Too few members answer.
+    /// Too few members replied, and nothing was changed.
     NotApplied(String),
-    /// Votes were on their way.
+    /// Paxos requests had already been sent, so the change may still be decided.
     Unknown,
 }
 
-/// What an order comes to.
+/// The plan for a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
+    /// The joint epoch to propose.
     pub epoch: Epoch,
     pub transfers: Vec<Transfer>,
-    /// A calm epoch with the same list, which must come first. Lists in the flags leave rows with members that have
-    /// given them up, and those would come back with their slices, although they were deleted since. Any epoch has them
-    /// removed.
+    /// A stable epoch with the unchanged configuration, which must be decided first in order to trigger cleanup.
+    ///
+    /// In epoch 0, a change of the member list in the settings leaves rows on their former replicas. If such a member
+    /// regained those slices, keys that were deleted in the meantime would come back. Any later epoch removes those
+    /// rows.
     pub prelude: Option<Epoch>,
 }
 
+/// The data that one member streams to another during a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     pub from: String,
     pub to: String,
     pub slices: usize,
-    /// An estimate.
+    /// The estimated number of bytes.
     pub bytes: u64,
 }
 
 impl Order {
-    /// Whether this member is removed or replaced.
+    /// True if the request removes or replaces the named member.
     fn drops(&self, name: &String) -> bool {
         self.remove.contains(name) || self.replace.contains_key(name)
     }
 
-    /// Spells all names as members do.
+    /// Validates the request and converts all names to their canonical form. A member that replaces itself is added to
+    /// `lost`.
     pub fn spelt(mut self) -> Result<Order, Declined> {
         let spelt = |name: &String| {
             let (host, port) = name.rsplit_once(':').unwrap_or_default();
@@ -145,7 +156,7 @@ impl Order {
         }
         if let Some(name) = self.lost.iter().find(|name| !self.drops(name)) {
             return Err(Declined::Bad(format!(
-                "{name} is called lost, but neither removed nor replaced"
+                "{name} is marked as lost, but is neither removed nor replaced"
             )));
         }
         let heirs = self.replace.iter().filter(|(old, new)| old == new);
@@ -155,12 +166,12 @@ impl Order {
         Ok(self)
     }
 
-    /// The nodes that it takes in.
+    /// Returns the names of the joining nodes: those that are added, and the replacements.
     pub fn newcomers(&self) -> impl Iterator<Item = &String> {
         self.add.iter().chain(self.replace.values())
     }
 
-    /// In the words of the command.
+    /// Describes the request in the syntax of the command line.
     #[must_use]
     pub fn what(&self) -> String {
         let all = |verb: &str, names: &[String]| {
@@ -194,7 +205,8 @@ impl Setting {
     }
 }
 
-/// `order`: as [`Order::spelt`] returns it.
+/// Plans the change from the epoch `now`, or says why it cannot begin. `order` must have been normalized by
+/// [`Order::spelt`].
 pub fn plan(now: &Epoch, order: &Order, reports: &Reports) -> Result<Plan, Declined> {
     if now.next.is_some() {
         return refused(format!(
@@ -241,6 +253,7 @@ fn refused<T>(why: String) -> Result<T, Declined> {
     Err(Declined::Refused(why))
 }
 
+/// The inputs for planning one change.
 struct Case<'a> {
     now: &'a Epoch,
     order: &'a Order,
@@ -252,13 +265,13 @@ impl Case<'_> {
         self.reports.get(name)?.as_ref().ok()
     }
 
-    /// The report of a member, if it comes from the data directory that is one.
+    /// Returns the report of a member, if it comes from that member's own data directory and from the current epoch.
     fn member(&self, name: &str) -> Option<&Report> {
         self.report(name)
             .filter(|report| report.is_of(self.now, name))
     }
 
-    /// Who goes must be a member, and who comes must be none.
+    /// Checks that the nodes that leave are members, and that the nodes that join are not.
     fn check_names(&self) -> Result<(), Declined> {
         let (now, order) = (self.now, self.order);
         if let Some(name) = order
@@ -280,7 +293,7 @@ impl Case<'_> {
         Ok(())
     }
 
-    /// The moving epoch.
+    /// Builds the joint epoch for the request.
     fn draft(&self) -> Result<Epoch, Declined> {
         self.check_names()?;
         let (now, order) = (self.now, self.order);
@@ -340,6 +353,9 @@ impl Case<'_> {
         })
     }
 
+    /// Checks the members' reports: no lost member answers, all voters support epochs, a quorum is reachable, no member
+    /// is bootstrapping (unless the request names lost members), and a smaller N still satisfies the W and R of every
+    /// member that stays.
     fn check_members(&self, epoch: &Epoch) -> Result<(), Declined> {
         if let Some(name) = self
             .order
@@ -384,7 +400,8 @@ impl Case<'_> {
             };
             if report.is_partial && self.order.lost.is_empty() && seat.since < epoch.number {
                 return Err(Declined::NotYet(format!(
-                    "{name} still sends or is sent missing rows; if it waits for a member that is gone, remove that with -lost"
+                    "{name} is still sending or receiving missing rows; if it is waiting for a member that is gone, \
+                     remove that member with -lost"
                 )));
             }
             let stays = epoch
@@ -404,6 +421,7 @@ impl Case<'_> {
         Ok(())
     }
 
+    /// Checks that each joining node is reachable, belongs to no working cluster and has no data.
     fn check_newcomers(&self) -> Result<(), Declined> {
         for name in self.order.newcomers() {
             let report = match self.reports.get(name) {
@@ -432,6 +450,8 @@ impl Case<'_> {
         Ok(())
     }
 
+    /// Lists the transfers with their estimated sizes. Fails if a sender is down or, without `force`, if a slice has
+    /// lost all its replicas.
     fn transfers(&self, layout: &Layout, names: &[&str]) -> Result<Vec<Transfer>, Declined> {
         let is_gone = |slice: &Slice| {
             layout
@@ -443,7 +463,7 @@ impl Case<'_> {
         let gone = Slice::all().filter(is_gone).count();
         if gone > 0 && !self.order.force {
             return refused(format!(
-                "the keys of {gone} of {SLICES} slices have no other copy; -force gives them up"
+                "the keys of {gone} of {SLICES} slices have no other copy; use -force to accept their loss"
             ));
         }
         let kept = layout.ring.load().slices;
@@ -462,6 +482,8 @@ impl Case<'_> {
         transfers.collect()
     }
 
+    /// Checks that each receiver is reachable, has finished the cleanup of the slices that it gains, and has enough
+    /// disk space.
     fn check_receivers(
         &self,
         layout: &Layout,
@@ -487,10 +509,11 @@ impl Case<'_> {
             };
             if report.unclean.meets(&gained) && !is_new {
                 return Err(Declined::NotYet(format!(
-                    "{name} still removes rows that it would get again"
+                    "{name} is still cleaning up rows that it would receive again"
                 )));
             }
-            // What several send for one slice is kept once.
+            // A slice that several members send is stored only once, so the estimate is the average size of a slice
+            // times the number of slices gained.
             let (slices, bytes) = gets.fold((0, 0), |sum, it| {
                 (sum.0 + it.slices as u64, sum.1 + it.bytes)
             });
@@ -501,7 +524,7 @@ impl Case<'_> {
             {
                 let (free, bytes) = (show_bytes(free), show_bytes(bytes));
                 return refused(format!(
-                    "{name} has {free} free and would get {bytes}; -force goes on"
+                    "{name} has {free} free and would get {bytes}; use -force to proceed anyway"
                 ));
             }
         }
@@ -510,7 +533,7 @@ impl Case<'_> {
 }
 
 impl Report {
-    /// Whether it comes from the member of this name, and in this epoch.
+    /// True if this report comes from the data directory of the named member, and that member is in `epoch`.
     #[must_use]
     pub fn is_of(&self, epoch: &Epoch, name: &str) -> bool {
         let is_seated = epoch.seat(name).is_some_and(|seat| seat.is_of(&self.node));
@@ -518,6 +541,7 @@ impl Report {
     }
 }
 
+/// Returns the error for a change that has reached too few members for a quorum.
 #[must_use]
 pub fn no_majority(answers: usize, all: usize, needed: usize) -> Declined {
     let verb = if answers == 1 { "answers" } else { "answer" };
@@ -527,6 +551,7 @@ pub fn no_majority(answers: usize, all: usize, needed: usize) -> Declined {
     ))
 }
 
+/// Applies one entry of [`Order::set`] to a configuration.
 fn set(list: &mut List, name: &str, value: &str) -> Result<(), Declined> {
     let number = |most: u32| {
         let number = value

@@ -1,28 +1,34 @@
-//! Pure. How far this node's clock is from those of the other members, judged by their pongs.
+//! Pure. Clock skew detection: estimates the offsets between this node's wall clock and those of the other members,
+//! from the times in their pongs.
+//!
+//! A peer is assumed to have read its clock halfway through the round trip of the ping. That is wrong by at most half
+//! the round trip, so each offset is reduced by this uncertainty.
 //!
 //! ```text
-//!  ping leaves ────────── their wall clock is read ────────── pong is here
-//!  sent        ◀───────────── trip ──────────────────────▶   now
-//!                     taken as the middle, wrong by half the trip at most: that much is taken off the offset
+//!  ping is sent ────────── peer reads its wall clock ────────── pong arrives
+//!  sent         ◀──────────────── round trip ────────────────▶  now
 //! ```
 //!
-//! Of two writes the one with the higher version wins, and a version begins with the wall clock of the node that took
-//! the write. A node whose clock is far from the others takes writes that lose to older ones, or beat newer ones for as
-//! long as it is ahead. So it takes none from clients ([`Clocks::fenced`]); it still reads, and stores what others
-//! coordinate.
+//! Of two writes, the one with the higher version wins, and a version begins with the coordinator's wall clock. The
+//! writes of a node whose clock is behind would lose to older writes, and those of a node whose clock is ahead would
+//! win over newer ones. A node with a skewed clock therefore refuses client writes ([`Clocks::fenced`]). It still
+//! serves reads, and stores the writes that other nodes coordinate.
 //!
-//! A clock is far from the others if it differs by more than `CLOCK_SKEW_MAX` from the median of all known clocks,
-//! itself included, and if the clocks of more than half of the members are known. With an even number of clocks the
-//! median is the middle one nearer to ours: of two members nobody can tell whose clock is wrong.
+//! The local clock is skewed if the clocks of more than half of the members are known, and it differs from their median
+//! by more than `CLOCK_SKEW_MAX`. The local clock counts as one of the known clocks. With an even number of clocks, the
+//! median is the middle clock that is nearer to the local one, because two members that disagree cannot tell which of
+//! them is wrong.
 //!
-//! Once fenced, a node is not freed for want of evidence. Of two middle clocks the one farther from ours counts, and
-//! while too few clocks are known, the time that most of them had is carried on by our monotonic clock.
+//! A node that refuses writes does not resume them for lack of evidence. In that state, the median is the middle clock
+//! that is farther from the local one. While too few clocks are known, the majority's last known time is extrapolated
+//! with the local monotonic clock.
 //!
-//! What is kept of a peer is the difference between its wall clock and our monotonic clock, which no operator sets. So
-//! a leap of our own wall clock shows at the next check, without a new pong. The difference is forgotten after `KEPT`,
-//! before drift could make it wrong.
+//! A sample is stored as the difference between the peer's wall clock and the local monotonic clock, which no operator
+//! can set. A step of the local wall clock is therefore detected at the next check, without a new pong. A sample is
+//! discarded after `KEPT`, before drift can make it wrong.
 //!
-//! What it does not do: set a clock, or question the versions of others; `base::version` limits which are followed.
+//! This module neither sets a clock nor checks the versions of other nodes. `base::version` limits which versions the
+//! hybrid logical clock follows.
 
 use std::time::Duration;
 
@@ -30,50 +36,60 @@ use crate::base::limits::{CLOCK_SKEW_MAX, CLOCK_SKEW_TOLD};
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 
-/// How long a sample of a peer's clock is believed. A drift of 500 ppm makes it wrong by 30 ms in that time.
+/// How long a sample of a peer's clock stays valid. A drift of 500 ppm causes an error of 30 ms in that time.
 const KEPT: Duration = Duration::from_secs(60);
-/// How long a sample is preferred to a later one whose trip took longer.
+/// How long a sample is preferred to a later one with a longer round trip.
 const SHARP: Duration = Duration::from_secs(5);
-/// Below this a reported offset counts as mended. The distance to `CLOCK_SKEW_TOLD` keeps one near the limit from being
-/// reported again and again.
+/// The offset in milliseconds below which a logged skew counts as resolved. It is lower than `CLOCK_SKEW_TOLD`, so that
+/// an offset near that threshold is not logged repeatedly.
 const MENDED_BELOW: u64 = CLOCK_SKEW_TOLD.as_millis() as u64 / 2;
-/// The same for an offset that has stopped clients' writes.
+/// The offset in milliseconds below which client writes are accepted again. It is lower than `CLOCK_SKEW_MAX`, so that
+/// an offset near that limit does not switch writes on and off.
 const FREED_BELOW: u64 = CLOCK_SKEW_MAX.as_millis() as u64 - 100;
 
-/// One line for the log. The milliseconds say how far the others are ahead of us; negative: behind.
+/// A change in clock skew that should be logged. An offset is the number of milliseconds by which the other clock is
+/// ahead of the local one, and is negative if it is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
+    /// The offset of this member's clock has exceeded the warning threshold.
     Apart(NodeId, i64),
+    /// This member's clock agrees with the local one again.
     Together(NodeId),
-    /// Clients' writes are refused from now on.
+    /// Client writes are refused from now on, because the majority's time has this offset.
     Fenced(i64),
+    /// Client writes are accepted again.
     Freed,
 }
 
-/// The clocks of all members as one core sees them. One per core, owned by it.
+/// One core's estimates of the clocks of all members. Each core owns one instance.
 #[derive(Debug)]
 pub struct Clocks {
-    /// By [`NodeId`]; our own entry stays empty.
+    /// The sample of each peer's clock, indexed by [`NodeId`]. The entry of this node stays empty.
     seen: Vec<Option<Seen>>,
-    /// How many of those are members, this node included.
+    /// The number of members, including this node.
     members: usize,
-    /// Members whose offset has been reported.
+    /// For each member, whether its skew has been logged and is not yet resolved.
     apart: Vec<bool>,
-    /// Our wall clock minus our monotonic clock, as last judged.
+    /// The local wall clock minus the local monotonic clock, at the last check.
     ours_ms: i64,
+    /// How far the majority's time was ahead of the local wall clock at the last check.
     offset_ms: i64,
-    /// The wall clock of most members minus our monotonic clock, as last judged.
+    /// The majority's wall clock minus the local monotonic clock, at the last check.
     most_ms: i64,
+    /// True while client writes are refused because of clock skew.
     fenced: bool,
-    /// Most members' clocks show what ours shows.
+    /// True if the clocks of a majority, including this node, are within `CLOCK_SKEW_MAX` of the local clock.
     confirmed: bool,
+    /// The changes that the last check found.
     news: Vec<News>,
 }
 
+/// One measurement of a peer's clock.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
-    /// Its wall clock minus our monotonic clock.
+    /// The peer's wall clock minus the local monotonic clock.
     lead_ms: i64,
+    /// The maximum error of the measurement: half of the round trip.
     doubt: Duration,
     at: Instant,
 }
@@ -95,7 +111,8 @@ impl Clocks {
         }
     }
 
-    /// From now on these are the other members; none has an id as high as `ids`.
+    /// Sets the other members after a membership change, and drops the samples of all other nodes. All ids are below
+    /// `ids`.
     pub fn regroup(&mut self, others: &[NodeId], ids: usize) {
         self.seen.resize(ids, None);
         self.apart.resize(ids, false);
@@ -105,7 +122,8 @@ impl Clocks {
         }
     }
 
-    /// Takes in the pong to a ping that left at `sent`: the peer's wall clock showed `wall_ms` some time in between.
+    /// Records the pong to a ping that was sent at `sent`. The peer's wall clock showed `wall_ms` at some time between
+    /// `sent` and `now`.
     pub fn heard(&mut self, node: NodeId, sent: Instant, now: Instant, wall_ms: u64) {
         let doubt = now.since(sent) / 2;
         let place = &mut self.seen[node.index()];
@@ -120,19 +138,20 @@ impl Clocks {
         });
     }
 
-    /// Whether this member has told its time lately.
+    /// True if there is a recent sample of this member's clock.
     #[must_use]
     pub fn knows(&self, node: NodeId) -> bool {
         self.seen[node.index()].is_some()
     }
 
-    /// Whether our wall clock has been set since it was last judged. Cheap enough to ask before every stamp.
+    /// True if the local wall clock has been stepped since the last check. This is cheap enough to call before every
+    /// version is assigned.
     #[must_use]
     pub fn was_set(&self, now: Instant, wall_ms: u64) -> bool {
         lead_ms(now, wall_ms).abs_diff(self.ours_ms) >= MENDED_BELOW
     }
 
-    /// Compares all clocks with ours, and returns what changed.
+    /// Compares all known clocks with the local one, discards expired samples, and returns the changes to log.
     pub fn judge(&mut self, now: Instant, wall_ms: u64) -> &[News] {
         self.news.clear();
         let ours = lead_ms(now, wall_ms);
@@ -177,32 +196,35 @@ impl Clocks {
         &self.news
     }
 
-    /// How far most clocks are ahead of ours, if that is far enough for clients' writes to be refused.
+    /// Returns how many milliseconds the majority's time is ahead of the local clock, if client writes are refused
+    /// because of that skew.
     #[must_use]
     pub fn fenced(&self) -> Option<i64> {
         self.fenced.then_some(self.offset_ms)
     }
 
-    /// Whether the clocks of most members are known and agree with ours. Of two clocks that differ none is confirmed.
+    /// True if the clocks of a majority are known and agree with the local clock. If the clocks of a two-member cluster
+    /// differ, neither is confirmed.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.confirmed
     }
 
-    /// How far most clocks are ahead of ours; 0 if that cannot be told.
+    /// Returns how many milliseconds the majority's time is ahead of the local clock, or 0 if that is unknown.
     #[must_use]
     pub fn offset_ms(&self) -> i64 {
         self.offset_ms
     }
 }
 
-/// A wall clock minus our monotonic clock. Saturates, because a peer may send anything as its time.
+/// Returns a wall clock reading minus the local monotonic clock. The result saturates, because a peer may send any
+/// number as its time.
 fn lead_ms(at: Instant, wall_ms: u64) -> i64 {
     let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
     wall_ms.saturating_sub((at.0 / 1_000_000) as i64)
 }
 
-/// The part of an offset that is certain.
+/// Returns the part of an offset that is certain: the offset moved towards zero by the uncertainty.
 fn shrunk(offset_ms: i64, doubt: Duration) -> i64 {
     let certain = offset_ms
         .unsigned_abs()
@@ -210,7 +232,8 @@ fn shrunk(offset_ms: i64, doubt: Duration) -> i64 {
     offset_ms.signum() * certain as i64
 }
 
-/// The middle offset, or of two middle ones the one nearer to 0; `farther`: the other one.
+/// Returns the median offset. Of two middle offsets it returns the one nearer to 0 or, if `farther` is set, the other
+/// one.
 fn median(offsets: &mut [i64], farther: bool) -> i64 {
     offsets.sort_unstable();
     let mut middle = [offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2]];
@@ -222,21 +245,21 @@ fn median(offsets: &mut [i64], farther: bool) -> i64 {
 mod tests {
     use super::*;
 
-    /// Where the wall clock stands when the run begins.
+    /// The wall clock at the start of a test.
     const EPOCH_MS: u64 = 1_764_000_000_000;
 
     fn at(ms: u64) -> Instant {
         Instant(ms * 1_000_000)
     }
 
-    /// A pong from a clock that is `ahead_ms` ahead of the right time, after a trip of `trip_ms`.
+    /// Records a pong from a clock that is `ahead_ms` ahead of the true time, after a round trip of `trip_ms`.
     fn pong(clocks: &mut Clocks, node: u16, now_ms: u64, ahead_ms: i64, trip_ms: u64) {
         let read = EPOCH_MS + now_ms - trip_ms / 2;
         let wall_ms = read.saturating_add_signed(ahead_ms);
         clocks.heard(NodeId(node), at(now_ms - trip_ms), at(now_ms), wall_ms);
     }
 
-    /// Judges with our own clock `ours_ms` ahead of the right time.
+    /// Runs a check while the local clock is `ours_ms` ahead of the true time.
     fn judge(clocks: &mut Clocks, now_ms: u64, ours_ms: i64) -> Vec<News> {
         let wall_ms = (EPOCH_MS + now_ms).saturating_add_signed(ours_ms);
         clocks.judge(at(now_ms), wall_ms).to_vec()
@@ -244,22 +267,23 @@ mod tests {
 
     #[test]
     fn the_majority_tells_whose_clock_is_wrong() {
-        // Members, our own clock, the others that were heard; then the offset, and whether writes are refused.
+        // Each case gives the number of members, the error of the local clock and the errors of the known peers,
+        // followed by the expected offset and whether writes are refused.
         for (members, ours, others, offset, fenced) in [
             (3, 0, &[0, 0][..], 0, false),
             (3, 3_600_000, &[0, 0], -3_600_000, true),
             (3, -3_600_000, &[0, 20], 3_600_000, true),
             // One of the others is wrong.
             (3, 0, &[0, 3_600_000], 0, false),
-            // They disagree with us and with each other: we are in the middle.
+            // The peers disagree with this node and with each other, and the local clock is the median.
             (3, 0, &[-900, 900], 0, false),
-            // Exactly the limit is within it.
+            // An offset equal to the limit is allowed.
             (3, -500, &[0, 0], 500, false),
             (3, -501, &[0, 0], 501, true),
-            // Of two clocks nobody knows which is wrong.
+            // With two clocks, it is impossible to tell which one is wrong.
             (2, 3_600_000, &[0], 0, false),
             (3, 3_600_000, &[0], 0, false),
-            // Two of five clocks are no majority.
+            // Two of five clocks are not a majority.
             (5, 3_600_000, &[0], 0, false),
             (5, 3_600_000, &[0, 0], -3_600_000, true),
             (4, 3_600_000, &[0, 0, 0], -3_600_000, true),
@@ -288,7 +312,7 @@ mod tests {
         let apart = [1, 2].map(|node| News::Apart(NodeId(node), -200));
         assert_eq!(judge(&mut clocks, 1500, 201), apart);
         assert_eq!(judge(&mut clocks, 2000, 201), []);
-        // No pong has come since, but the leap of our own clock shows.
+        // No new pong has arrived, but the step of the local clock is detected.
         assert_eq!(judge(&mut clocks, 2500, 1001), [News::Fenced(-1000)]);
         assert_eq!(
             judge(&mut clocks, 3000, 450),
@@ -322,7 +346,7 @@ mod tests {
         assert_eq!(judge(&mut clocks, 5_000, 0), []);
         for node in [1, 2] {
             pong(&mut clocks, node, 6_000, 2_000, 0);
-            // Later and less sharp: it changes nothing.
+            // A later but less precise sample changes nothing.
             pong(&mut clocks, node, 8_000, 2_000, 4_000);
         }
 
@@ -334,7 +358,7 @@ mod tests {
         assert_eq!(clocks.fenced(), None);
     }
 
-    /// Our clock is ten minutes ahead. One of the others falls silent, then both.
+    /// The local clock is ten minutes ahead. First one peer falls silent, and then both.
     #[test]
     fn who_is_fenced_stays_so_until_the_clock_is_right() {
         const AHEAD: i64 = 600_000;
@@ -348,7 +372,7 @@ mod tests {
         assert_eq!(judge(&mut clocks, 62_000, AHEAD), [], "one against one");
         assert_eq!(judge(&mut clocks, 200_000, AHEAD), [], "nobody is heard");
         assert_eq!(clocks.fenced(), Some(-AHEAD));
-        // The operator sets the clock right; this shows without the others.
+        // The operator corrects the clock, which is detected without any peer.
         assert_eq!(judge(&mut clocks, 200_500, 0), [News::Freed]);
         assert_eq!(clocks.offset_ms(), 0);
     }

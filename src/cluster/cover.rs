@@ -1,28 +1,31 @@
-//! Pure. Which node reads which slices for one scan.
+//! Pure. Scan planning: chooses which node reads which slices for one scan.
 //!
 //! ```text
-//!  slice          0        1        2        3           five members, three copies, asked at a
+//!  slice          0        1        2        3           five members, N = 3, coordinator a
 //!  replicas     a b c    b c d    c d e    e a b
-//!  needed 1     a          c      c          a           a reads what it holds, c alone the rest
-//!  needed 2     a b      b c      c   e      a b         d is Suspect: e reads in its place
+//!  R = 1        a          c      c          a           a reads its own slices, and c all others
+//!  R = 2        a b      b c      c   e      a b         d is Suspect, so e reads instead
 //! ```
 //!
-//! Invariants: every slice is read by exactly `needed` distinct replicas of it, none of them Down for it. A replica
-//! whose copy of a slice is incomplete counts as Down for that slice. A Suspect reads a slice only where there are too
-//! few others. A slice with too few replicas fails the whole cover: a scan never leaves a part out silently.
+//! Invariants:
+//! - Every slice is read by exactly R distinct replicas, none of which is Down. A replica that is incomplete for a
+//!   slice counts as Down for that slice.
+//! - A Suspect replica reads a slice only if there are too few others.
+//! - If any slice has too few replicas, there is no plan, so a scan never silently omits keys.
 //!
-//! Few nodes matter: each of them costs a stream per shard of it, and a scan is as slow as its slowest stream. Finding
-//! the fewest is set cover, so this is the greedy answer (at worst a logarithm above the best). How many slices each of
-//! them reads does not matter much, because it walks its whole shards anyway. Rejected: giving each slice to the least
-//! loaded replica, which makes every scan wait for every node.
+//! A plan should use few nodes, because each shard of each node is one stream, and a scan is as slow as its slowest
+//! stream. Finding the fewest nodes is the set cover problem, so the planner uses the greedy algorithm, which is at
+//! worst a logarithmic factor above the optimum. How many slices a node reads matters little, because it scans its
+//! entire shards anyway. Giving each slice to the least loaded replica instead would make every scan wait for every
+//! node.
 //!
-//! A cover takes thousands of steps, many times the rest of a short scan. So [`Covers`] keeps the last ones, together
-//! with everything they depend on: each request is compared with that, and no cover outlives what it was made from.
+//! Planning takes thousands of steps, many times more than the rest of a short scan. [`Covers`] therefore caches the
+//! plans together with their inputs. Each request compares those inputs, so a stale plan is never used.
 //!
-//! When a reader is lost, [`Covers::instead`] finds others for its slices alone, in the same way: replicas that do not
-//! read them yet.
+//! When a reader fails, [`Covers::instead`] plans its slices again in the same way, among the replicas that do not read
+//! them yet.
 //!
-//! What it does not do: split a node by shards.
+//! A plan names nodes only. The caller splits each node's part by shard.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,14 +36,14 @@ use super::ring::Ring;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 
-/// What one node reads.
+/// The slices that one node reads for a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stream {
     pub node: NodeId,
     pub slices: Slices,
 }
 
-/// A slice has too few replicas that are not Down for it.
+/// The error that a slice has too few available replicas for a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoCover {
     pub slice: Slice,
@@ -48,14 +51,14 @@ pub struct NoCover {
     pub needed: usize,
 }
 
-/// The covers of one core. They depend on nothing but its fields and `needed`.
+/// One core's scan planner and its cache of plans. A plan depends only on these fields and on R.
 #[derive(Debug)]
 pub struct Covers {
     ring: Rc<Ring>,
     me: NodeId,
-    /// By [`NodeId`], the state of each member and the slices that its copy lacks.
+    /// The state and the incomplete slices of each member, indexed by [`NodeId`].
     members: Vec<(PeerState, Option<Box<Slices>>)>,
-    /// By the number of replicas that read each slice.
+    /// The cached plans, by R.
     kept: BTreeMap<usize, Result<Vec<Stream>, NoCover>>,
 }
 
@@ -70,7 +73,8 @@ impl Covers {
         }
     }
 
-    /// Returns the streams in order of their nodes. `members` are all members as they stand now, in order.
+    /// Returns the plan in which `needed` replicas read each slice, ordered by node. `members` gives the current state
+    /// and the incomplete slices of every member, in order of [`NodeId`].
     pub fn of<'a>(
         &mut self,
         needed: usize,
@@ -100,8 +104,8 @@ impl Covers {
         }
     }
 
-    /// One more reader for each of these slices. `members`: by [`NodeId`], the state of each member and the slices that it
-    /// cannot read or reads already.
+    /// Returns a plan with one additional reader for each of `slices`. `members` is indexed by [`NodeId`], and gives
+    /// the state of each member and the slices that it cannot read or already reads.
     pub fn instead(
         &self,
         slices: &Slices,
@@ -117,8 +121,10 @@ impl Covers {
     }
 }
 
-/// Returns the streams in order of their nodes. `replicas` lists distinct members; `state` is that of a member as a
-/// reader of the slice, and is asked about `me` too; `needed` is the number of readers of a slice.
+/// Computes a plan by greedy set cover, ordered by node.
+///
+/// `replicas` returns the distinct replicas of a slice. `state` returns the state of a member as a reader of a slice,
+/// and is also called for `me`. `needed` returns the number of readers that a slice requires.
 fn cover<'a>(
     replicas: impl Fn(Slice) -> &'a [NodeId],
     state: impl Fn(Slice, NodeId) -> PeerState,
@@ -143,11 +149,11 @@ fn cover<'a>(
             });
         }
     }
-    // By slice, how many readers are still to be found.
+    // For each slice, the number of readers that are still to be found.
     let mut missing: Vec<usize> = Slice::all().map(needed).collect();
     let mut readers = BTreeMap::new();
     for wanted in [Rank::Here, Rank::Up, Rank::Suspect] {
-        // The node that helps the most slices reads them all, the smaller on a tie, and so on.
+        // Repeatedly choose the node that can read the most remaining slices. On a tie, the smaller id wins.
         loop {
             let mut gains = vec![0; members];
             for slice in Slice::all().filter(|slice| missing[slice.index()] > 0) {
@@ -179,7 +185,7 @@ fn cover<'a>(
         .collect())
 }
 
-/// The order in which candidates are used for each slice.
+/// The order in which the replicas of a slice are preferred as readers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rank {
     Here,
@@ -195,7 +201,7 @@ mod tests {
 
     const ME: NodeId = NodeId(0);
 
-    /// The cover of a ring that repeats the given replica lists.
+    /// Returns the plan for a ring that repeats the given replica lists.
     fn cover_of(
         ring: &[&[u16]],
         state: impl Fn(NodeId) -> PeerState,
@@ -236,7 +242,7 @@ mod tests {
         assert_eq!(streams, [Stream { node: ME, slices }]);
     }
 
-    /// The picture at the top of this file, in which d is Suspect for the second row.
+    /// Tests the example in the module documentation, in which d is Suspect for R = 2.
     #[test]
     fn few_nodes_read_and_suspects_only_where_they_must() {
         let ring: [&[u16]; 4] = [&[0, 1, 2], &[1, 2, 3], &[2, 3, 4], &[4, 0, 1]];
@@ -268,7 +274,7 @@ mod tests {
         );
     }
 
-    /// Whatever changes between two scans, the second gets the cover of what is true then; without a change, the same.
+    /// After any change between two scans, the second scan gets the same plan as a planner without a cache would give.
     #[test]
     fn a_kept_cover_is_that_of_the_present() {
         let ring = ring_of_five();
@@ -310,7 +316,7 @@ mod tests {
         );
     }
 
-    /// Each slice of a lost reader gets one other, which did not read it: `needed` distinct replicas stay.
+    /// Each slice of a failed reader gets one new reader that did not read it before, so R distinct replicas remain.
     #[test]
     fn a_lost_reader_is_replaced_slice_by_slice() {
         let ring = ring_of_five();
@@ -350,7 +356,7 @@ mod tests {
         }
     }
 
-    /// The replicas of each slice.
+    /// Returns random replicas for each slice.
     fn random_ring(rng: &mut fastrand::Rng, members: u16, copies: usize) -> Vec<Vec<NodeId>> {
         let mut nodes: Vec<NodeId> = (0..members).map(NodeId).collect();
         let draw = |_| {
@@ -360,8 +366,9 @@ mod tests {
         (0..SLICES).map(draw).collect()
     }
 
-    /// Random rings and states: every slice is read exactly `needed` times, by its replicas, never by one that is Down,
-    /// here first, by Suspects last; and there is no cover only where some slice has too few replicas.
+    /// With random rings and states, every slice is read by exactly R of its replicas, and never by one that is Down.
+    /// The local replica is preferred, and Suspect ones come last. Planning fails only if some slice has too few
+    /// replicas.
     #[test]
     fn every_slice_is_read_exactly_as_often_as_needed() {
         let (mut covers, mut failures) = (0, 0);
@@ -378,7 +385,7 @@ mod tests {
                     _ => PeerState::Up,
                 })
                 .collect();
-            // In a third of the worlds copies are incomplete.
+            // In a third of the runs, some replicas are incomplete.
             let gaps: Vec<Vec<NodeId>> = (0..SLICES)
                 .map(|_| match seed % 3 == 0 && rng.u8(0..40) == 0 {
                     true => vec![NodeId(rng.u16(..members))],
@@ -421,7 +428,7 @@ mod tests {
                 assert_eq!(readers.len(), needed, "seed {seed} {slice:?}");
                 assert!(readers.iter().all(|node| replicas.contains(node)));
                 assert!(readers.iter().all(|n| state(slice, *n) != PeerState::Down));
-                // Among Suspects that are needed, any may be chosen.
+                // If Suspect replicas are needed, any of them may be chosen.
                 if state(slice, ME) != PeerState::Suspect || up_in(replicas) >= needed {
                     assert_eq!(readers.contains(&ME), here == 1);
                 }

@@ -1,21 +1,28 @@
-//! Pure. The conditional writes that wait for one key, and what becomes of each.
+//! Pure. Compare-and-set for one key: the proposer's queue of conditional writes, and the rules that give each its
+//! result.
+//!
+//! The proposer takes up to three steps:
 //!
 //! ```text
-//!  look       a read of a majority. Whose condition is false is told so, and nothing is written
-//!  promise g  a majority has promised ballot g and shown its rows: the newest one is the state of the key
-//!  put g      one new row, or the state once more, as version g. A majority has it and has promised no more: chosen
+//!  read       Read from a majority. Requests whose condition is false are answered, and nothing is written.
+//!  prepare g  A majority promises ballot g and returns its rows. The newest row is the current state of the key.
+//!  accept g   Write one new row, or the current state again, with version g. The row is chosen once a majority
+//!             has stored it without having promised a higher ballot.
 //! ```
 //!
-//! This is Paxos for one key, with versions as ballots (docs/internals/cas.md). Any node may run it at any time; that one node
-//! does so for all, with a queue, only spares them from outbidding each other.
+//! This is Paxos on a single key, with versions as ballots (docs/internals/cas.md). Any node may propose at any time.
+//! Queueing all requests of a key on one node only keeps proposers from preempting each other.
 //!
-//! Invariants
-//! - A request is answered only by a row that was chosen, and that was read or written after the request came.
-//! - Among the rows that ever take effect, `first` and `base` ([`Lineage`]) never fall. So a chosen row tells what has
-//!   become of an earlier one.
-//! - Once a row has been sent for a request, it is neither refused nor called false until a higher one is chosen.
+//! Invariants:
+//! - A request is answered only from a chosen row that was read or written after the request arrived.
+//! - Among the rows that ever take effect, `first` and `base` ([`Lineage`]) never decrease. A chosen row therefore
+//!   reveals what happened to an earlier proposal.
+//! - Once a row has been proposed for a request, the request is reported neither as failed nor as having a false
+//!   condition until a row with a higher ballot is chosen. The only exception is a sole proposal that no replica
+//!   stored.
 //!
-//! What it does not do: count replicas (`tally`, `read`, `write`), or keep promises (`store::promises`).
+//! Replies are counted in [`super::tally`], [`super::read`] and [`super::write`]. The acceptor's promises are in
+//! `store::promises`.
 
 use std::collections::VecDeque;
 
@@ -27,60 +34,71 @@ use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
-/// The requests of one key. `A`: who asks; `F`: why replicas fail.
+/// The compare-and-set requests that wait for one key. `A` identifies the waiter that gets a request's result, and `F`
+/// describes a failure of the replicas.
 #[derive(Debug)]
 pub struct Queue<A, F> {
-    /// Those that were there when the step under way began, in the order they came; and those that came since.
+    /// The requests that were queued when the current step began, in order of arrival. Only these may be answered from
+    /// the result of that step.
     served: Vec<Request<A>>,
+    /// The requests that have arrived since the current step began.
     later: Vec<Request<A>>,
+    /// The results that the caller has not yet collected.
     verdicts: VecDeque<(A, Verdict<F>)>,
 }
 
+/// One queued compare-and-set request.
 #[derive(Debug)]
 struct Request<A> {
     asker: A,
     proposal: Proposal,
     deadline: Instant,
-    /// Ballots under which its row was sent and may still take effect, the lowest first.
+    /// The ballots under which this request's row was proposed and may still take effect, in ascending order.
     sent: Vec<Version>,
 }
 
-/// What an asker is told.
+/// The result of a compare-and-set request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict<F> {
-    /// It is in effect under this version.
+    /// The write took effect with this version.
     Done(Version),
-    /// The condition is false of this version; zero: the key was never written.
+    /// The condition is false for the key's current version, which is given. Zero means that the key was never written.
     Unmet(Version),
-    /// The answer to [`Condition::Never`].
+    /// The key's current row, if any. This answers a read, which is queued with [`Condition::Never`].
     Holds(Option<OwnedEntry>),
-    /// Nothing was done: too many wait, or others were faster until time was over.
+    /// Nothing was written: either the queue was full, or other proposers kept preempting this one until the deadline.
     Contended,
-    /// Nothing was done.
+    /// Nothing was written, because of this failure of the replicas.
     Failed(F),
-    /// It has taken effect, or will, or never.
+    /// The write may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
-/// What stands for a key that was never written.
+/// The row that stands in for a key that was never written: a tombstone with version zero.
 const NOTHING: Entry<'static> = Entry {
     version: Version::ZERO,
     state: State::Deleted,
 };
 
-/// A row, as conditions see it.
+/// The parts of a key's current row that conditions are evaluated against.
 struct Held {
     lineage: Lineage,
+    /// The hash of the idempotency key of the request that wrote the row.
     mark: Option<u64>,
+    /// True if the row is a value that has not expired.
     is_present: bool,
 }
 
+/// The result of evaluating one request against a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Judgement {
+    /// The condition holds, so the request's row should be proposed.
     Write,
+    /// The request has already taken effect, with this version.
     Done(Version),
+    /// The condition is false.
     False,
-    /// Later writes hide whether its own has taken effect.
+    /// The request's row was proposed, but later writes hide whether it took effect.
     Overtaken,
 }
 
@@ -98,10 +116,12 @@ impl Held {
 }
 
 impl<A> Request<A> {
+    /// Evaluates this request against the key's current row.
     fn judge(&self, held: &Held) -> Judgement {
         let Lineage { first, base } = held.lineage;
         let mark = self.proposal.change.as_entry().unwrapped().0.mark;
-        // Who repeats a request for a lock that has ended meanwhile does not hold it.
+        // A retry is recognised by its idempotency key, but only while the effect lasts: a client that repeats its
+        // request for a lock that has since expired does not hold the lock.
         let is_repeated =
             mark.is_some() && mark == held.mark && held.is_present == self.adds_data();
         if self.sent.contains(&first) || is_repeated {
@@ -112,7 +132,7 @@ impl<A> Request<A> {
             return Judgement::Overtaken;
         }
         let holds = match self.proposal.condition {
-            // It was built on, or a plain write that came meanwhile has replaced it.
+            // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
             Condition::Missed(version) if base >= version && !planted::is(Bug::BaseIgnored) => {
                 return Judgement::Done(version);
             }
@@ -129,10 +149,12 @@ impl<A> Request<A> {
         }
     }
 
+    /// True if a row was proposed for this request and its outcome is still unknown.
     fn is_sent(&self) -> bool {
         !self.sent.is_empty()
     }
 
+    /// True if the request writes a value rather than a tombstone.
     fn adds_data(&self) -> bool {
         !self.proposal.change.as_entry().is_deletion()
     }
@@ -149,13 +171,15 @@ impl<A, F> Default for Queue<A, F> {
 }
 
 impl<A: Copy, F: Clone> Queue<A, F> {
-    /// Whether it would take this. Reads and plain writes that have met a promise have limits of their own.
+    /// True if the queue can take a request with this condition. Reads and plain writes that have met a promise are
+    /// always taken, because they are limited elsewhere.
     #[must_use]
     pub fn has_room_for(&self, condition: Condition) -> bool {
         let is_plain = matches!(condition, Condition::Never | Condition::Missed(_));
         is_plain || self.served.len() + self.later.len() < WAITING_PER_KEY_MAX
     }
 
+    /// Queues a request. It takes part from the next call of [`Queue::begin`].
     pub fn push(&mut self, asker: A, proposal: Proposal, deadline: Instant) {
         self.later.push(Request {
             asker,
@@ -165,30 +189,33 @@ impl<A: Copy, F: Clone> Queue<A, F> {
         });
     }
 
+    /// Removes and returns the next result, together with its waiter.
     pub fn next_verdict(&mut self) -> Option<(A, Verdict<F>)> {
         self.verdicts.pop_front()
     }
 
-    /// Begins a look or a round for all that wait and still have time. False: there are none.
+    /// Begins a step (a read or a Paxos round) for all queued requests, after ending those whose deadline has passed.
+    /// Returns false if no request is left.
     pub fn begin(&mut self, now: Instant) -> bool {
         self.served.append(&mut self.later);
         self.give_up(|request| request.deadline <= now, &Verdict::Contended);
         !self.served.is_empty()
     }
 
-    /// Whether any is left that the last step could not answer.
+    /// True if the last step has left any of its requests unanswered.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         !self.served.is_empty()
     }
 
-    /// Whether a row of its own is about, of which a look tells nothing.
+    /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
+    /// needed.
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
         self.served.iter().any(Request::is_sent)
     }
 
-    /// Whose row that is.
+    /// Returns the waiter of the request whose proposal is in doubt, if there is one.
     #[must_use]
     pub fn writer(&self) -> Option<A> {
         self.served
@@ -197,7 +224,8 @@ impl<A: Copy, F: Clone> Queue<A, F> {
             .map(|it| it.asker)
     }
 
-    /// Whether a round is of use only where the disks have room.
+    /// True if every request of this step writes a value and none has a proposal in doubt. A round is then useful only
+    /// if the replicas have free disk space.
     #[must_use]
     pub fn only_adds_data(&self) -> bool {
         self.served
@@ -205,7 +233,8 @@ impl<A: Copy, F: Clone> Queue<A, F> {
             .all(|request| request.adds_data() && !request.is_sent())
     }
 
-    /// Answers whom a chosen row can answer: one that a look has found, or that has been put.
+    /// Answers every request that the chosen row `state` decides. The row comes from a majority read or from a
+    /// successful accept phase. Requests whose condition holds stay queued for the next round.
     pub fn chosen(&mut self, state: Option<&OwnedEntry>, now_ms: u64) {
         let held = Held::of(state, now_ms);
         self.served.retain_mut(|request| {
@@ -223,8 +252,11 @@ impl<A: Copy, F: Clone> Queue<A, F> {
         });
     }
 
-    /// The row to put as `ballot`, for which `state` was shown, and how many replicas its writer wants; 0: it has no
-    /// writer. `is_voted`: false on a node that is alone, where no row is ever in doubt and none needs its lineage.
+    /// Builds the row to propose under `ballot`, given the newest row `state` from the prepare phase. The row is the
+    /// change of one request or, if no request may write now, `state` again.
+    ///
+    /// Also returns the number of acknowledgements that the writing request needs, or 0 if there is no such request.
+    /// `is_voted` is false on a node without a cluster, where no row is ever in doubt and rows need no lineage.
     pub fn row(
         &mut self,
         state: Option<&OwnedEntry>,
@@ -237,7 +269,8 @@ impl<A: Copy, F: Clone> Queue<A, F> {
         }
         let held = Held::of(state, now_ms);
         let Lineage { first, base } = held.lineage;
-        // Another's new row would hide what these must still be told.
+        // If a request has already taken effect, `state` must be chosen first: a new row of another request would hide
+        // that outcome.
         let is_done = |request: &Request<A>| matches!(request.judge(&held), Judgement::Done(_));
         let (any_done, any_sent) = (self.served.iter().any(is_done), self.is_in_doubt());
         let writer = self.served.iter_mut().find(|request| {
@@ -273,7 +306,9 @@ impl<A: Copy, F: Clone> Queue<A, F> {
         )
     }
 
-    /// No replica has taken the row of this ballot. Its writer is told why or, if it has none, all are.
+    /// Handles an accept phase in which no replica stored the row of `ballot`. The writing request fails with `why`, or
+    /// ends as unknown if an earlier proposal of it is in doubt. If no request was writing, all requests of the step
+    /// fail.
     pub fn refused(&mut self, ballot: Version, why: F) {
         let Some(at) = self.served.iter().position(Request::is_sent) else {
             return self.failed(why);
@@ -286,11 +321,14 @@ impl<A: Copy, F: Clone> Queue<A, F> {
         self.verdicts.push_back((writer.asker, verdict));
     }
 
-    /// The step under way cannot be done.
+    /// Ends all requests of the current step, because the step cannot be completed. Requests with a proposal in doubt
+    /// end as unknown.
     pub fn failed(&mut self, why: F) {
         self.give_up(|_| true, &Verdict::Failed(why));
     }
 
+    /// Ends the matching requests of the current step with the given result, or as unknown if they have a proposal in
+    /// doubt.
     fn give_up(&mut self, on: impl Fn(&Request<A>) -> bool, verdict: &Verdict<F>) {
         for request in self.served.extract_if(.., |request| on(request)) {
             let verdict = match request.is_sent() {

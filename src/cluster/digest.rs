@@ -1,25 +1,26 @@
-//! Pure. What a replica holds for a key, told in a few bytes.
+//! Pure. The digest of a row, which a replica returns instead of the value.
 
 use crate::base::record::Entry;
 use crate::base::version::Version;
 use crate::wire::message;
 
-/// What a replica holds for a key, without the value. Two replicas agree if their digests are equal.
+/// The version and checksum of a replica's row. Two replicas agree on a key if their digests are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     pub version: Version,
-    /// crc32 of the kind and the value: tells apart entries of one version, which honest clocks never make.
+    /// The CRC-32 of the row's kind and value. It distinguishes rows with the same version, which correct clocks never
+    /// produce.
     pub sum: u32,
 }
 
 impl Digest {
-    /// The digest of a key that a replica has never heard of.
+    /// The digest of a key for which a replica has no row.
     pub const ABSENT: Digest = Digest {
         version: Version::ZERO,
         sum: 0,
     };
 
-    /// The digest that a peer would answer with.
+    /// Returns the digest that a replica with this row would reply with.
     #[must_use]
     pub fn of(entry: Option<&Entry<'_>>) -> Digest {
         let Some(entry) = entry else {
@@ -37,7 +38,8 @@ mod tests {
     use super::super::read::tests::{digest, held};
     use super::*;
 
-    /// Nodes of different builds compare these sums. They were made with zlib, not with this code.
+    /// Nodes of different releases compare these checksums. The expected values were computed with zlib, not with this
+    /// code.
     #[test]
     fn digests_are_fixed() {
         let sums = ["-", "7!", "7:", "7:a"].map(|text| digest(held(text).as_ref()).sum);

@@ -1,67 +1,80 @@
-//! Pure. What a cluster has decided about its members, under a number: one list, or an old and a new one.
+//! Pure. Epochs: the numbered states of the cluster's membership.
+//!
+//! A stable epoch has one configuration. A joint epoch has an old and a new one, and lasts while rows are streamed to
+//! their new replicas.
 //!
 //! ```text
-//!  epoch 4  calm  a b c   ─▶   epoch 5  moving  a b c ─▶ a b c d   ─▶   epoch 6  calm  a b c d    or, cancelled, a b c
+//!  epoch 4, stable   ─▶   epoch 5, joint      ─▶   epoch 6, stable
+//!  a b c                  a b c and a b c d        a b c d, or a b c if the change is cancelled
 //! ```
 //!
-//! Epoch 0 is the list in the flags. Each later one is voted on by the members of the one before (`vote`). The chain
-//! has a name, its era, which members compare in the handshake: the digest of the first list.
+//! Epoch 0 is the member list in the settings. Each later epoch is decided by the members of the previous one, with
+//! Paxos ([`super::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the first
+//! configuration. Members compare it in the handshake.
 //!
-//! These types are written as JSON, to other members and into the file `EPOCH`.
+//! These types are serialized as JSON, both between members and in the file `EPOCH`.
 
 use serde::{Deserialize, Serialize};
 
 use super::ring::{Member, Topology};
 
-/// One member in one list.
+/// One member of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seat {
     pub name: String,
     pub zone: String,
-    /// The name whose tokens it has: its own, or that of the member whose place it took.
+    /// The name from which the member's tokens are computed: its own, or the one inherited from the member that it
+    /// replaced.
     pub place: String,
-    /// What the versions that it stamps carry. Numbers are given out in turn.
+    /// The member number contained in the versions that this member assigns. Numbers are allocated round-robin.
     pub number: u8,
-    /// The identity of its data directory, in hex; empty: whoever proposed this epoch had never met it.
+    /// The identity of the member's data directory, in hex. Empty if the proposer of the epoch had never met the
+    /// member.
     pub node: String,
-    /// The epoch in which it came.
+    /// The epoch in which the member joined.
     pub since: u64,
-    /// An epoch that it is known to have had on its disk. If it shows an earlier one, it runs on an old copy.
+    /// An epoch that the member is known to have stored on disk. If the member reports an earlier epoch, its data
+    /// directory has been rolled back.
     pub had: u64,
 }
 
+/// A configuration: the members, the replication factor and the number of virtual nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List {
-    /// Sorted by name.
+    /// The members, sorted by name.
     pub seats: Vec<Seat>,
-    /// The N that is wanted: a key has fewer copies while there are fewer members.
+    /// The configured replication factor. The effective one is lower while there are fewer than N members.
     pub n: u16,
     pub virtual_nodes: u32,
 }
 
+/// One numbered state of the membership. It is joint if `next` is set, and stable otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
+    /// The cluster id, which is derived from the first configuration.
     pub era: u64,
     pub number: u64,
-    /// The old one while rows move.
+    /// The configuration. In a joint epoch, this is the old one.
     pub list: List,
+    /// The new configuration of a joint epoch.
     pub next: Option<List>,
-    /// Members of `list` whose disks are gone: they are asked nothing, but count in the size of a majority.
+    /// The members of `list` whose disks are lost. They are sent no requests, but still count when the size of a
+    /// majority is computed.
     pub lost: Vec<String>,
-    /// What was decided, for people: `add d:8081`.
+    /// A description of the change for operators, such as `add d:8081`.
     pub what: String,
-    /// The [`Seat::number`] that was given out last.
+    /// The [`Seat::number`] that was allocated last.
     pub last_number: u8,
 }
 
-/// The identity of a data directory, as seats have it.
+/// Formats the identity of a data directory as it is stored in [`Seat::node`].
 #[must_use]
 pub fn spelt(node: u128) -> String {
     format!("{node:032x}")
 }
 
 impl Seat {
-    /// Whether the member may have this data directory.
+    /// True if `node` is this member's data directory, or if the member's directory is not known.
     #[must_use]
     pub fn is_of(&self, node: &str) -> bool {
         self.node.is_empty() || self.node == node
@@ -69,7 +82,7 @@ impl Seat {
 }
 
 impl List {
-    /// Refuses what no ring can be made of.
+    /// Returns the topology of this configuration, or an error if no ring can be built from it.
     pub fn topology(&self) -> Result<Topology, String> {
         let member = |seat: &Seat| {
             (
@@ -87,12 +100,13 @@ impl List {
         )
     }
 
+    /// Returns the member with this name.
     #[must_use]
     pub fn seat(&self, name: &str) -> Option<&Seat> {
         self.seats.iter().find(|seat| seat.name == name)
     }
 
-    /// Of each key.
+    /// Returns the effective replication factor: N, or the number of members if that is smaller.
     #[must_use]
     pub fn copies(&self) -> u16 {
         self.n.min(self.seats.len() as u16)
@@ -100,7 +114,8 @@ impl List {
 }
 
 impl Epoch {
-    /// Epoch 0. `n`: as it was set; `node`: the identity of a member, if it was met.
+    /// Builds epoch 0. `n` is the configured replication factor. `node` returns the identity of a member's data
+    /// directory, if this node has met the member.
     #[must_use]
     pub fn first(
         era: u64,
@@ -143,7 +158,7 @@ impl Epoch {
         }
     }
 
-    /// The members that decide on the next epoch.
+    /// Returns the acceptors that decide the next epoch: the members of `list` that are not lost.
     pub fn voters(&self) -> impl Iterator<Item = &Seat> {
         self.list
             .seats
@@ -151,7 +166,7 @@ impl Epoch {
             .filter(|seat| !self.lost.contains(&seat.name))
     }
 
-    /// The members that are in the new list alone, perhaps under the name of a lost one.
+    /// Returns the members that join in this joint epoch. A joining member may have the name of a lost one.
     pub fn comers(&self) -> impl Iterator<Item = &Seat> {
         self.next
             .iter()
@@ -159,23 +174,26 @@ impl Epoch {
             .filter(|seat| seat.since == self.number)
     }
 
-    /// All members, each once.
+    /// Returns the voters and the joining members, each once. Lost members are not included.
     pub fn members(&self) -> impl Iterator<Item = &Seat> {
         self.voters().chain(self.comers())
     }
 
+    /// Returns the voter or joining member with this name.
     #[must_use]
     pub fn seat(&self, name: &str) -> Option<&Seat> {
         self.members().find(|seat| seat.name == name)
     }
 
-    /// Whether a new disk answers under the name of a lost member, which is therefore certainly gone.
+    /// True if a node with a new disk joins under the name of a lost member. The lost member's data directory is then
+    /// certainly gone, and can never vote again.
     #[must_use]
     pub fn has_heir(&self) -> bool {
         self.comers().any(|seat| self.lost.contains(&seat.name))
     }
 
-    /// The calm epoch that ends this move: with the new list if all is handed over, else with the old one.
+    /// Returns the stable epoch that ends this joint epoch. It has the new configuration if streaming is complete
+    /// (`is_done`), and the old one if the change is cancelled.
     #[must_use]
     pub fn ended(&self, is_done: bool) -> Epoch {
         let (list, what) = match self.next.as_ref().filter(|_| is_done) {
@@ -192,7 +210,8 @@ impl Epoch {
         }
     }
 
-    /// Notes that this member has had the epoch before this one.
+    /// Records that the named member has stored the previous epoch, so that a later rollback of its data directory can
+    /// be detected.
     pub fn note_present(&mut self, name: &str) {
         let lists = [Some(&mut self.list), self.next.as_mut()]
             .into_iter()
@@ -206,5 +225,5 @@ impl Epoch {
     }
 }
 
-/// Stands before [`Epoch::what`] of a change that was cancelled.
+/// The prefix of [`Epoch::what`] for a change that was cancelled.
 pub const CANCEL: &str = "cancel ";

@@ -1,32 +1,38 @@
-//! Pure. Which peers answer: Up, Suspect or Down for each, from what was heard from it and when.
+//! Pure. The failure detector: classifies each peer as Up, Suspect or Down, from the messages received and the
+//! connection attempts that failed.
 //!
 //! ```text
-//! Up           silent 1.5 s                                                        -> Suspect
-//! Suspect      anything heard                                                      -> Up
-//! Up, Suspect  silent 3 s, or refused twice in a row, or lost and then refused     -> Down
-//! Down         2 pongs in a row; 4 if this is the third time down within 30 s      -> Up
+//! Up           silent for 1.5 s                                                    -> Suspect
+//! Suspect      any message received                                                -> Up
+//! Up, Suspect  silent for 3 s, two failed connects in a row, or one after a loss   -> Down
+//! Down         2 pongs in a row; 4 if this is the third outage within 30 s         -> Up
 //! ```
 //!
-//! Up and Suspect peers are both sent requests, but nobody waits for a Suspect when another replica can answer. A Down
-//! peer gets hints instead of writes, while the driver goes on dialling and pinging it: that is how it returns.
+//! Requests go to both Up and Suspect peers, but do not wait for a Suspect peer if another replica can answer. A Down
+//! peer gets hints instead of writes. The driver keeps connecting to it and pinging it, which is how it becomes Up
+//! again.
 //!
-//! At the start every peer is Up without proof for 3 s, in which only refusals count: members start one after another,
-//! and a node that began with everybody Down could serve nothing. A peer that has not been heard from by then is Down.
+//! At startup, every peer is assumed to be Up for 3 s, during which only failed connection attempts count against it.
+//! Members start one after another, and a node that began with all peers Down could serve nothing. A peer that has sent
+//! nothing by then is Down.
 //!
-//! Rejected: an accrual detector (phi) instead of fixed thresholds. Pings leave every 500 ms by our own timer, on
-//! loopback or a LAN, so the intervals that phi would learn are one narrow spike. That makes it nervous, a stall makes
-//! it blind for as long as it remembers the stall, and neither can be explained to an operator. Two numbers can.
+//! The thresholds are fixed, rather than computed by a phi accrual detector. Pings are sent every 500 ms by a local
+//! timer, over loopback or a LAN, so the intervals that phi would learn have almost no variance. That would make it
+//! oversensitive, and one stall would make it insensitive for as long as the stall is remembered. Two fixed numbers are
+//! also easier to explain to an operator.
 //!
-//! A paused process must not blame others: when `tick` comes more than 500 ms late, the silence of all peers is
-//! forgiven and counts from now. A refusal reported before that tick does not count either: the dial may have timed out
-//! only because this process was not there to see the answer. Refusals after it count as usual. The price: a core whose
-//! ticks are always that late notices a dead peer by refusals alone.
+//! A pause of the local process must not count against its peers. When `tick` comes more than 500 ms late, the silence
+//! of all peers is counted from zero again. A connection failure that is reported before that tick is ignored too,
+//! because the attempt may have timed out only because this process was paused. Later failures count as usual. The
+//! drawback is that a core whose ticks are always that late detects a dead peer only by failed connection attempts.
 //!
-//! Invariants: a node is always Up to itself; silence is judged in `tick` alone, so the driver hands over what lies in
-//! its sockets before it ticks; only pongs bring a peer back from Down.
+//! Invariants:
+//! - A node is always Up to itself.
+//! - Only `tick` evaluates silence, so the driver must deliver the messages that wait in its sockets before it ticks.
+//! - Only pongs bring a peer back from Down.
 //!
-//! What it does not do: send pings, own connections, or move ownership. A state is the opinion of one core; two cores
-//! of a node may differ for a moment.
+//! The detector does not send pings, own connections or change which nodes are replicas. Each core has its own
+//! detector, so two cores of a node may briefly disagree.
 
 use std::time::Duration;
 
@@ -35,78 +41,82 @@ use crate::base::limits::MEMBERS_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 
-/// Pause between two pings of a peer, and the longest pause between two ticks.
+/// The interval between two pings to a peer, and the longest interval between two ticks.
 pub const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// Silence after which a peer is Suspect: two pings went unanswered and the third is due.
+/// The silence after which a peer is Suspect: two pings have gone unanswered, and the third is due.
 pub const SUSPECT_AFTER: Duration = Duration::from_millis(1500);
-/// Silence after which a peer is Down; also how long a peer may stay unproven after the start.
+/// The silence after which a peer is Down. This is also how long a peer is assumed to be Up after startup.
 pub const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// A tick that comes more than `PING_INTERVAL` plus this after the one before it means that this process stood still.
+/// If two ticks are more than `PING_INTERVAL` plus this apart, the local process was paused.
 pub const TICK_LATE_MAX: Duration = Duration::from_millis(500);
-/// Dials refused in a row that make a peer Down without waiting for silence. A single one may be due to a restart.
+/// The number of consecutive failed connection attempts that makes a peer Down at once. A single failure may be due to
+/// a restart.
 const REFUSED_MAX: u8 = 2;
-/// Pongs in a row that bring a Down peer back. A single one may be the last sign of a dying connection.
+/// The number of consecutive pongs that makes a Down peer Up. A single pong may be the last sign of a dying connection.
 pub const PONGS_TO_RETURN: u8 = 2;
-/// The same for a flapping peer: each return costs a replay of hints, and each fall costs clients timeouts.
+/// The number of consecutive pongs that makes a flapping peer Up. It is higher because each return costs a replay of
+/// hints, and each outage costs clients timeouts.
 pub(crate) const PONGS_TO_RETURN_FLAPPING: u8 = 2 * PONGS_TO_RETURN;
 /// A peer that goes Down this many times within `FLAP_WINDOW` is flapping.
 const FLAP_DOWNS: usize = 3;
 const FLAP_WINDOW: Duration = Duration::from_secs(30);
 
-// A stall just too short to be forgiven, added to the wait for a pong that was about due, never makes a peer Down.
+// A local stall that is just too short to count as a pause, added to the wait for a pong that was almost due, must
+// never make a peer Down.
 const _: () = assert!(
     2 * PING_INTERVAL.as_millis() + TICK_LATE_MAX.as_millis() < DOWN_AFTER.as_millis()
         && SUSPECT_AFTER.as_millis() < DOWN_AFTER.as_millis()
 );
 
-/// What happened between this core and a peer.
+/// An observation about a peer, made by this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A good handshake, or a whole good frame other than a pong. It ends silence, but does not bring a peer back from
-    /// Down: the frame may have lain in a buffer for a long time.
+    /// A successful handshake, or a complete valid frame other than a pong. It ends the silence, but does not make a
+    /// Down peer Up, because the frame may have been buffered for a long time.
     Heard,
-    /// A pong to one of our pings.
+    /// A pong to one of this core's pings.
     Pong,
-    /// A dial or its handshake failed while no connection to the peer was open.
+    /// A connection attempt or its handshake failed while no connection to the peer was open.
     Refused,
     /// The last open connection to the peer ended.
     Lost,
 }
 
-/// Why a state changed.
+/// The reason why a peer's state changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Nothing was heard for `SUSPECT_AFTER` or `DOWN_AFTER`.
+    /// Nothing was received for `SUSPECT_AFTER` or `DOWN_AFTER`.
     Silent,
-    /// Nothing was heard since the start.
+    /// Nothing has been received since startup.
     NeverHeard,
-    /// Dials were refused in a row.
+    /// Consecutive connection attempts failed.
     Refused,
-    /// The connection was lost and the next dial refused.
+    /// The connection was lost, and the next connection attempt failed.
     Lost,
-    /// A Suspect was heard.
+    /// A Suspect peer sent a message.
     Heard,
-    /// A Down peer answered pings in a row.
+    /// A Down peer answered enough consecutive pings.
     Pongs,
 }
 
-/// One line for the log.
+/// A change of a peer's state, to be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
     pub node: NodeId,
     pub from: PeerState,
     pub to: PeerState,
     pub cause: Cause,
-    /// For a return from Down, how long the peer was Down; otherwise how long nothing has been heard.
+    /// If the peer was Down, the duration of the outage. Otherwise the time since its last message.
     pub lasted: Duration,
 }
 
-/// All peers as one core sees them. One per core, owned by it; calls do not overlap.
+/// One core's failure detector for all peers. Only that core calls it.
 #[derive(Debug)]
 pub struct Detector {
     me: NodeId,
-    /// One per member; our own is unused.
+    /// The state of each member, indexed by [`NodeId`]. The entry of this node is unused.
     peers: Vec<Peer>,
+    /// The time of the last tick.
     ticked: Instant,
     changes: Vec<Change>,
 }
@@ -117,27 +127,28 @@ struct Peer {
     cause: Cause,
     /// The state that the last tick reported.
     told: PeerState,
-    /// Silence counts from here: when the peer was last heard or forgiven, or the start.
+    /// The start of the current silence: the peer's last message, the end of a local pause, or startup.
     heard: Instant,
-    /// Whether it was ever heard.
+    /// True once anything has been received from the peer.
     proven: bool,
-    /// Whether a connection was lost, and how many dials were refused, since the peer was last heard.
+    /// True if a connection was lost since the peer's last message.
     lost: bool,
+    /// The number of failed connection attempts since the peer's last message.
     refused: u8,
-    /// Pongs in a row while Down.
+    /// The number of consecutive pongs while the peer is Down.
     pongs: u8,
     pongs_to_return: u8,
-    /// The latest times it went Down, newest first.
+    /// The times at which the peer last went Down, newest first.
     downs: [Option<Instant>; FLAP_DOWNS],
 }
 
 impl Detector {
-    /// `members` includes this node.
+    /// Returns a detector in which all peers are Up. `members` includes this node.
     #[must_use]
     pub fn new(members: usize, me: NodeId, now: Instant) -> Detector {
         assert!(
             me.index() < members && members <= MEMBERS_MAX,
-            "I am a member"
+            "this node is a member"
         );
         Detector {
             me,
@@ -147,7 +158,7 @@ impl Detector {
         }
     }
 
-    /// Begins with a member that comes now, as with all at the start.
+    /// Starts tracking a member that joins now. It is treated like every peer at startup.
     pub fn welcome(&mut self, node: NodeId, now: Instant) {
         self.peers
             .resize(self.peers.len().max(node.index() + 1), Peer::new(now));
@@ -159,7 +170,8 @@ impl Detector {
         self.peers[node.index()].state
     }
 
-    /// Takes in an event, effective at once and reported by the next tick. Events about this node itself are ignored.
+    /// Handles an event. A resulting change takes effect at once, and is reported by the next tick. Events about this
+    /// node are ignored.
     pub fn on(&mut self, now: Instant, node: NodeId, event: Event) {
         if node == self.me {
             return;
@@ -178,8 +190,8 @@ impl Detector {
         }
     }
 
-    /// Judges silence, and returns what changed since the last tick, at most one change per peer. To be called at
-    /// [`Detector::wake_at`] or earlier.
+    /// Evaluates silence, and returns the changes since the last tick, at most one for each peer. Must be called no
+    /// later than [`Detector::wake_at`].
     pub fn tick(&mut self, now: Instant) -> &[Change] {
         let stood_still = self.stood_still(now);
         self.ticked = self.ticked.max(now);
@@ -189,7 +201,7 @@ impl Detector {
                 continue;
             }
             if stood_still {
-                // A Suspect stays Suspect until it is heard; only its silence starts anew.
+                // A Suspect peer stays Suspect until it sends something. Only its silence is reset.
                 peer.heard = peer.heard.max(now);
             }
             peer.judge_silence(now);
@@ -210,7 +222,8 @@ impl Detector {
         &self.changes
     }
 
-    /// When `tick` is due: when silence could next change a state, or after the longest pause allowed.
+    /// Returns when `tick` is due: when silence could next change a state, but at most `PING_INTERVAL` after the last
+    /// tick.
     #[must_use]
     pub fn wake_at(&self) -> Instant {
         let peers = self.peers.iter().enumerate();
@@ -220,6 +233,7 @@ impl Detector {
             .fold(self.ticked + PING_INTERVAL, Instant::min)
     }
 
+    /// True if the last tick is so long ago that the local process must have been paused.
     fn stood_still(&self, now: Instant) -> bool {
         now.since(self.ticked) > PING_INTERVAL + TICK_LATE_MAX
     }
@@ -283,7 +297,7 @@ impl Peer {
         }
     }
 
-    /// When silence makes the state worse, if it can.
+    /// Returns the time at which continued silence makes the peer Suspect or Down, or `None` if it is Down already.
     fn falls_at(&self) -> Option<Instant> {
         match self.state {
             PeerState::Up if self.proven => Some(self.heard + SUSPECT_AFTER),

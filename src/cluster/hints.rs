@@ -1,31 +1,35 @@
-//! Pure. Pace and bounds of hinted handoff to one target: when to replay, how much, and what no longer fits.
+//! Pure. The pacing and the limits of hinted handoff to one target: when to replay hints, how many at a time, and what
+//! happens to hints that do not fit.
 //!
 //! ```text
 //!  a write missed the target ─ offer ─┬─ Keep ────▶ log ──── Replay, window bytes ─▶ Acked | Failed | Empty
 //!                                     └─ Overflow ▶ dirty ── Page, window bytes ───▶ PageDone | Failed
 //! ```
 //!
-//! A hint that is kept stays pending until the target has acknowledged it; nothing else removes it. A hint that does
-//! not fit leaves its slice dirty, and a slice stays dirty until a pass that began after its last mark has ended. So a
-//! target that never comes back costs `bytes_max` and 512 bytes.
+//! A stored hint stays pending until the target has acknowledged it, and nothing else removes it. A hint that does not
+//! fit marks its slice as dirty instead. A slice stays dirty until a pass that began after it was last marked has
+//! ended. A target that never returns therefore costs at most `bytes_max`, plus 512 bytes for the dirty flags.
 //!
-//! A pass sends the rows of all slices that were dirty when it began. Rows are stored in the order of keys, not of
-//! slices, so walking the shard for one slice takes as long as for all of them. A slice that is marked during a pass
-//! waits for the next one. A pass survives failures and the target's absence: it resumes after the last row that was
-//! acknowledged. That is safe because acknowledged rows are on the target's disk, and later writes to keys that the
-//! pass has left behind were sent, hinted or marked. If it began anew each time, a long pass to a target that comes and
-//! goes would never end. It does not survive this process: only whole slices are noted on disk.
+//! A pass sends the rows of all slices that were dirty when it began. Rows are stored in key order, not by slice, so
+//! scanning the shard for one slice takes as long as for all. A slice that is marked during a pass waits for the next
+//! pass.
 //!
-//! Rows that cannot be read are passed over, and the slices of that pass stay dirty. They are tried again after
-//! [`DAMAGE_RETRY_MIN`] or more; slices that are marked meanwhile do not wait for them.
+//! A pass survives failures and outages of the target, and resumes after the last acknowledged row. That is safe
+//! because acknowledged rows are on the target's disk, and later writes to keys that the pass has already covered were
+//! sent, stored as hints or marked as dirty. If a pass began again each time, a long pass to a flapping target would
+//! never end. A pass does not survive a restart of this process, because only the dirty flags are persisted.
 //!
-//! Pace: at most one batch or page is in flight. Its size grows by a tenth with each acknowledgement and halves with
-//! each failure, and a failure is followed by a pause: a fixed rate either takes hours or keeps a weak target down.
-//! Hints made while the target is Up are a sign of overload. Replaying them at once would add to the overload and make
-//! more of them, so they wait for a quiet second, but not for ever.
+//! Unreadable rows are skipped, and the slices of that pass stay dirty. They are retried after at least
+//! [`DAMAGE_RETRY_MIN`]. Slices that are marked in the meantime do not wait for that retry.
 //!
-//! What it does not do: hold or order hints (the log does), or decide what becomes of a hint whose target is no longer
-//! a replica.
+//! At most one batch or page is in flight. Its size grows by a tenth with each acknowledgement and halves with each
+//! failure, and a failure is followed by a backoff. A fixed rate would either take hours or keep a weak target down.
+//!
+//! Hints that are created while the target is Up indicate overload. Replaying them at once would add to the overload
+//! and create more hints, so they wait until no hint has been added for a second, or at most for [`REPLAY_DELAY_MAX`].
+//!
+//! The hints themselves are stored and ordered by the hint log. This module also does not decide what happens to a hint
+//! whose target is no longer a replica.
 
 use std::time::Duration;
 
@@ -33,110 +37,115 @@ use crate::base::planted::{self, Bug};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 
-/// Size of the first batch or page after the target's return: a fraction of a millisecond of its disk, so that a cold
-/// node is not flooded.
+/// The size of the first batch or page after the target returns. It takes the target's disk a fraction of a
+/// millisecond, so that a cold node is not flooded.
 pub const WINDOW_BYTES_START: u32 = 64 << 10;
-/// Largest batch or page: a sixteenth of the longest frame, so that no other traffic waits long behind one.
+/// The maximum size of a batch or page: a sixteenth of the longest frame, so that other traffic does not wait long
+/// behind it.
 pub const WINDOW_BYTES_MAX: u32 = 1 << 20;
-/// Smallest batch or page: one page of the disk. Still smaller ones would cost more in round trips than they save.
+/// The minimum size of a batch or page: one disk page. Smaller ones would cost more in round trips than they save.
 pub const WINDOW_BYTES_MIN: u32 = 4 << 10;
-/// Pause after a failure. It doubles with each further failure in a row up to `PAUSE_MAX`, which stays below
-/// [`REPLAY_DELAY_MAX`].
+/// The backoff after a first failure. It doubles with each consecutive failure, up to `PAUSE_MAX`.
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest backoff after a failure. It is shorter than [`REPLAY_DELAY_MAX`].
 pub const PAUSE_MAX: Duration = Duration::from_secs(8);
-/// An overload counts as over after this long without a new hint.
+/// An overload is considered over after this long without a new hint.
 pub const QUIET: Duration = Duration::from_secs(1);
-/// Replay to a target that is Up is put off no longer than this, so no `Tick` is due later either.
+/// The longest delay of a replay to a target that is Up, however many hints keep being added.
 pub const REPLAY_DELAY_MAX: Duration = Duration::from_secs(10);
-/// A target that is away longer than this gets no more hints for slices that this node holds too: sending those whole
-/// is then cheaper than replaying a history in which hot keys occur again and again.
+/// After an outage of this length, no more hints are stored for slices that this node replicates too. Sending those
+/// slices in full is then cheaper than replaying a history in which hot keys occur repeatedly.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(3 * 3600);
-/// Pause between a pass that met unreadable rows and the next one for the same slices, which sends everything again. It
-/// begins short, because a read may fail once, and doubles each time, because damage stays.
+/// The initial delay before the slices of a pass that met unreadable rows are sent again in full. It starts short,
+/// because a read error may be transient, and doubles each time, because corruption is permanent.
 const DAMAGE_RETRY_MIN: Duration = Duration::from_secs(10);
-/// The longest such pause.
+/// The longest delay before the slices of a pass that met unreadable rows are sent again.
 pub const DAMAGE_RETRY_MAX: Duration = Duration::from_secs(3600);
 
 const _: () = assert!(PAUSE_MAX.as_secs() < REPLAY_DELAY_MAX.as_secs());
 
-/// Handoff of one shard to one target. Only the core that owns it calls it, and answers each [`Step::Replay`] and
-/// [`Step::Page`] with exactly one event.
+/// The state of hinted handoff from one shard to one target. Only the core that owns the shard calls it, and must
+/// answer each [`Step::Replay`] and [`Step::Page`] with exactly one event.
 #[derive(Debug)]
 pub struct Handoff {
     bytes_max: u64,
-    /// Bytes in the log that the target has not acknowledged.
+    /// The bytes in the hint log that the target has not acknowledged.
     pending: u64,
-    /// Whether the log has said that it holds nothing more. Not the same as `pending == 0`: the log's own word is
-    /// trusted over our sum of what it was given.
+    /// True if the hint log has reported that it holds no more hints. This is not the same as `pending == 0`: the log
+    /// is trusted over the byte count kept here.
     drained: bool,
     dirty: Slices,
-    /// The dirty slices that will be clean once the pass under way has ended; `None`: no pass is under way.
+    /// The dirty slices that become clean when the current pass ends, or `None` if no pass is running.
     pass: Option<Box<Slices>>,
-    /// Whether the pass under way has left out rows that cannot be read.
+    /// True if the current pass has skipped unreadable rows.
     incomplete: bool,
-    /// The slices of passes that ended so, and when they are tried again.
+    /// The slices of the passes that skipped unreadable rows, and the time at which they are retried.
     unread: Option<(Box<Slices>, Instant)>,
-    /// The pause after the next pass that ends so.
+    /// The retry delay for the next pass that skips unreadable rows.
     retry: Duration,
     up: bool,
-    /// Since when the target has been Down.
+    /// The time since which the target has been Down.
     gone_since: Option<Instant>,
     flight: Option<Flight>,
+    /// The size of the next batch or page, in bytes.
     window: u32,
-    /// Length of the next pause.
+    /// The backoff after the next failure.
     pause: Duration,
     paused_until: Instant,
-    /// When hints were added since the target came up, while any of them is in the log.
+    /// When hints were first and last added since the target became Up, as long as any of them is in the log.
     fresh: Option<Fresh>,
 }
 
-/// What is on its way to the target.
+/// The request that is in flight to the target.
 #[derive(Debug)]
 enum Flight {
-    /// The hints added while the batch was in flight: an `Empty` in answer to it says nothing about them.
+    /// A batch of hints. The fields describe the hints added since it was started, which an `Empty` reply does not
+    /// cover.
     Batch {
         added: Option<Fresh>,
         added_bytes: u64,
     },
-    /// Rows of the pass.
+    /// A page of rows of the current pass.
     Page,
 }
 
+/// The times at which the first and the last of a series of hints were added.
 #[derive(Clone, Copy, Debug)]
 struct Fresh {
     first: Instant,
     last: Instant,
 }
 
-/// What becomes of a hint.
+/// The decision on whether a hint is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Append it to the log.
+    /// Append the hint to the log.
     Keep,
-    /// Do not append it: its slice is marked dirty instead, and the marks must reach the disk.
+    /// Do not append the hint. Its slice has been marked as dirty instead, and the caller must persist the dirty flags.
     Overflow,
 }
 
+/// An input of the handoff state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The target takes requests (again).
+    /// The target accepts requests.
     Up,
     Down,
-    /// The target has acknowledged the batch, or it was too old to be sent. It took this many bytes of log.
+    /// The target has acknowledged the batch, or the batch was too old to be sent. It occupied `bytes` in the log.
     Acked {
         bytes: u64,
     },
     /// The batch or page was not acknowledged; part of it may have been applied.
     Failed,
-    /// The log had nothing for the batch.
+    /// The log had no hints for the batch.
     Empty,
-    /// The target has acknowledged the page, or the page was `empty`. `last`: the pass has ended, and the target has
-    /// everything that this shard held in the slices of the pass when it began.
+    /// The target has acknowledged the page, or the page was `empty`. If `last` is set, the pass has ended, and the
+    /// target has every row that this shard held in the slices of the pass when the pass began.
     PageDone {
         empty: bool,
         last: bool,
     },
-    /// The rows of the page cannot be read, and the pass goes on after them. `last`: it has ended.
+    /// The rows of the page are unreadable, and the pass continues after them. If `last` is set, the pass has ended.
     Unreadable {
         last: bool,
     },
@@ -144,19 +153,21 @@ pub enum Event {
     Tick,
 }
 
+/// What the driver must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing to do before the next event; `until`: when to send a `Tick`.
+    /// Do nothing until the next event. `until` says when to send a `Tick`.
     Idle { until: Option<Instant> },
     /// Send hints from the front of the log: as many as fit, but at least one.
     Replay { bytes_max: u32 },
-    /// Send the next rows of the slices in [`Handoff::pass`], after the last ones that were acknowledged in this pass:
-    /// as many as fit, but at least one.
+    /// Send the next rows of the slices in [`Handoff::pass`], following the last rows acknowledged in this pass: as
+    /// many as fit, but at least one.
     Page { bytes_max: u32 },
 }
 
 impl Handoff {
-    /// Nothing pending, target not Up. `bytes_max`: this shard's share of the space for this target.
+    /// Returns the initial state, in which nothing is pending and the target is not Up. `bytes_max` is this shard's
+    /// share of the hint space for the target.
     #[must_use]
     pub fn new(bytes_max: u64) -> Handoff {
         Handoff {
@@ -178,16 +189,18 @@ impl Handoff {
         }
     }
 
-    /// Takes over what an earlier process left on disk.
+    /// Restores the state that an earlier process has persisted.
     pub fn restore(&mut self, bytes_pending: u64, dirty: &Slices) {
         self.pending = bytes_pending;
         self.drained = bytes_pending == 0;
         self.dirty.union(dirty);
     }
 
-    /// Decides about a write that the target has missed and that takes `bytes` in the log. `held`: this node is a
-    /// replica of the slice too. If it is not, a pass would find nothing to send, so the hint is kept as long as there
-    /// is room. After `Keep` for a target that is Up, send `Tick` to learn when it will be replayed.
+    /// Decides whether to store a hint that takes `bytes` in the log.
+    ///
+    /// `held` says that this node replicates the slice too. If it does not, a pass would find nothing to send, so the
+    /// hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to learn when
+    /// the hint will be replayed.
     pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, held: bool) -> Verdict {
         let gone = !self.up && now - *self.gone_since.get_or_insert(now) > OUTAGE_MAX;
         if (gone && held) || self.pending.saturating_add(bytes) > self.bytes_max {
@@ -206,13 +219,14 @@ impl Handoff {
         Verdict::Keep
     }
 
-    /// Marks a slice as dirty: the log lacks a hint of it, which did not fit, was torn, or was refused by the disk.
+    /// Marks a slice as dirty, because the log lacks one of its hints: the hint did not fit, was torn, or could not be
+    /// written.
     pub fn mark(&mut self, slice: Slice) {
         self.dirty.insert(slice);
         if let Some(pass) = &mut self.pass
             && !planted::is(Bug::MarkOverlooked)
         {
-            // The pass may have left its key behind already.
+            // The pass may already have gone past the key of the missing hint.
             pass.remove(slice);
         }
         if let Some((unread, _)) = &mut self.unread {
@@ -220,12 +234,14 @@ impl Handoff {
         }
     }
 
-    /// Forgets the marks of all slices but these, which alone the target and this node still share.
+    /// Clears the dirty flags of all slices except `shared`, the slices that this node and the target both still
+    /// replicate.
     pub fn confine(&mut self, shared: &Slices) {
         self.dirty.intersect(shared);
     }
 
-    /// Notes that the log is lost. If it held any hints, the target may lack something in all of these slices.
+    /// Records that the hint log is lost. If it held any hints, the target may lack rows in any of `slices`, so all of
+    /// them become dirty.
     pub fn lose_log(&mut self, slices: &Slices) {
         if !self.drained {
             self.pending = 0;
@@ -233,25 +249,25 @@ impl Handoff {
         }
     }
 
-    /// The slices of the pass under way, without those that were marked again since it began.
+    /// Returns the slices of the current pass, except those that were marked as dirty again since it began.
     #[must_use]
     pub fn pass(&self) -> Option<&Slices> {
         self.pass.as_deref()
     }
 
-    /// Slices in which the target lacks something that the log does not hold.
+    /// Returns the dirty slices: those in which the target may lack rows that the hint log does not hold.
     #[must_use]
     pub fn marked(&self) -> &Slices {
         &self.dirty
     }
 
-    /// Bytes in the log that the target has not acknowledged.
+    /// Returns the bytes in the hint log that the target has not acknowledged.
     #[must_use]
     pub fn pending(&self) -> u64 {
         self.pending
     }
 
-    /// Takes in an event and returns what to do next. An answer is ignored if nothing is in flight.
+    /// Handles an event, and returns what to do next. A reply is ignored if nothing is in flight.
     pub fn on(&mut self, now: Instant, event: Event) -> Step {
         match (event, &self.flight) {
             (Event::Up, _) if !self.up => self.returned(now),
@@ -267,7 +283,8 @@ impl Handoff {
             (Event::Empty, Some(Flight::Batch { added, added_bytes })) => {
                 self.drained = added.is_none();
                 self.pending = *added_bytes;
-                // If the target was Down when they were added, they wait a second for nothing; not worth a flag.
+                // Hints that were added while the target was Down wait a second needlessly. That is not worth an extra
+                // flag.
                 self.fresh = *added;
                 self.flight = None;
             }
@@ -298,13 +315,13 @@ impl Handoff {
         self.step(now)
     }
 
-    /// The target keeps up, so it is sent more at a time.
+    /// Increases the batch size and resets the backoff, because the target keeps up.
     fn grow(&mut self) {
         self.window = (self.window + self.window / 10).min(WINDOW_BYTES_MAX);
         self.pause = PAUSE_MIN;
     }
 
-    /// Forgets the failures and the overload from before the target was away.
+    /// Handles the target's return, and forgets the failures and the overload from before the outage.
     fn returned(&mut self, now: Instant) {
         self.up = true;
         self.gone_since = None;
@@ -314,7 +331,7 @@ impl Handoff {
         self.fresh = None;
     }
 
-    /// Begins a pass unless one is under way. False: all dirty slices wait for another try.
+    /// Begins a pass unless one is running. Returns false if all dirty slices are waiting for a retry.
     fn begin_pass(&mut self, now: Instant) -> bool {
         if self.pass.is_none() {
             let mut slices = Box::new(self.dirty.clone());
@@ -343,7 +360,8 @@ impl Handoff {
         }
     }
 
-    /// Replays the log first, even between two pages: it holds the newest writes, and a pass may take hours.
+    /// Chooses the next step. Hints go first, even between two pages, because they are the newest writes and a pass may
+    /// take hours.
     fn step(&mut self, now: Instant) -> Step {
         let nothing = self.drained && self.dirty.is_empty();
         if !self.up || self.flight.is_some() || nothing {
@@ -373,7 +391,7 @@ impl Handoff {
         }
     }
 
-    /// When hints made in an overload may be replayed.
+    /// Returns the time from which hints that were created during an overload may be replayed.
     fn quiet_from(&self) -> Instant {
         self.fresh.map_or(Instant(0), |fresh| {
             (fresh.last + QUIET).min(fresh.first + REPLAY_DELAY_MAX)
@@ -381,6 +399,7 @@ impl Handoff {
     }
 }
 
+/// Records that a hint was added at `now`.
 fn touch(fresh: &mut Option<Fresh>, now: Instant) {
     fresh
         .get_or_insert(Fresh {

@@ -1,16 +1,20 @@
-//! Pure. Who keeps each slice in one epoch, and who hands it over to whom.
+//! Pure. Replica placement in one epoch: which members replicate each slice and, in a joint epoch, which member streams
+//! it to which.
+//!
+//! In this table, † is a replica whose disk is lost:
 //!
 //! ```text
-//!  old      new         hands over
-//!  a b c    a b d       c to d           one for one: d gets all that c ever answered for
-//!  a b c    a b c d     a, b, c to d     nobody leaves, so no single copy has everything
-//!  a b †    a b d       a, b to d        the same if the leaver is lost
-//!  a b c    a b         c to a, b        nobody comes
+//!  old      new         streams
+//!  a b c    a b d       c to d                d succeeds c, and gets every write that c acknowledged
+//!  a b c    a b c d     a, b, c to d          no replica leaves, and no single replica has every write
+//!  a b †    a b d       a, b to d             likewise if the leaving replica is lost
+//!  a b c    a b         c to a, b             no replica joins
 //!  a b †    a b         a, b to each other
 //! ```
 //!
-//! So whatever a quorum of the old list holds, as many replicas of the new one do. To fill a comer from *some* replica
-//! would not do: a write on `a` and `c` would be left on `a` alone.
+//! A row that k old replicas hold thus ends up on at least k new replicas, or on all of them. Filling a joining replica
+//! from an arbitrary old one would not be enough: in the first case, if `d` were filled from `b`, a write stored on `a`
+//! and `c` would be left on `a` alone.
 
 use std::rc::Rc;
 
@@ -22,21 +26,26 @@ use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 use crate::base::slices::{Slice, Slices};
 
-/// One per core and epoch. A request holds the one that it was planned by.
+/// The replicas of every slice in one epoch. Each core has one for each epoch, and a request keeps the one by which it
+/// was planned.
 #[derive(Debug)]
 pub struct Layout {
+    /// The number of the epoch.
     pub number: u64,
-    /// By the old list while rows move: these copies are whole.
+    /// The ring of the configuration. In a joint epoch this is the old one, whose replicas are complete.
     pub ring: Rc<Ring>,
+    /// The ring of the new configuration of a joint epoch.
     pub next: Option<Rc<Ring>>,
-    /// Those of `ring` whose disks are gone.
+    /// The members of `ring` whose disks are lost.
     pub lost: Vec<NodeId>,
-    /// While rows move, by slice: stayers, leavers, comers.
+    /// For each slice of a joint epoch, the staying, leaving and joining replicas, in that order. Empty in a stable
+    /// epoch.
     joint: Vec<Rc<[NodeId]>>,
 }
 
 impl Layout {
-    /// `id`: what a member is called in this process; none is as high as `ids`. Refuses what cannot be served.
+    /// Computes the placement of `epoch`. `id` maps a member's name to its id in this process, and all ids are below
+    /// `ids`. Fails if a configuration is invalid, or if a slice would have more than [`REPLICAS_MAX`] replicas.
     pub fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, ids: usize) -> Result<Layout, String> {
         let ring = |list: &List| {
             let topology = list.topology()?;
@@ -63,13 +72,15 @@ impl Layout {
         }
         match Slice::all().map(|slice| layout.replicas(slice).len()).max() {
             Some(most) if most > REPLICAS_MAX => Err(format!(
-                "some keys would have {most} copies meanwhile, and {REPLICAS_MAX} is the limit: do it in two steps"
+                "some keys would have {most} replicas during the change, and the limit is {REPLICAS_MAX}: \
+                 make the change in two steps"
             )),
             _ => Ok(layout),
         }
     }
 
-    /// With the names of its members, by [`NodeId`].
+    /// Computes the placement of `epoch` with ids of its own, and also returns the members' names, indexed by
+    /// [`NodeId`].
     pub fn of(epoch: &Epoch) -> Result<(Layout, Vec<&str>), String> {
         let seats = epoch
             .list
@@ -87,7 +98,8 @@ impl Layout {
         Ok((Layout::new(epoch, id, names.len())?, names))
     }
 
-    /// All slices in their order, in runs of neighbours that have the same replicas in both lists.
+    /// Returns all slices in order, grouped into runs of adjacent slices that have the same replicas in both
+    /// configurations.
     fn runs(&self) -> Vec<Vec<Slice>> {
         let rings = [&self.ring, self.next.as_ref().unwrap_or(&self.ring)];
         let are_alike = |a: &Slice, b: &Slice| {
@@ -99,7 +111,8 @@ impl Layout {
         all.chunk_by(are_alike).map(<[Slice]>::to_vec).collect()
     }
 
-    /// The stayers, leavers and comers of a slice, without those that are lost.
+    /// Returns the staying, leaving and joining replicas of a slice. Lost members are left out of the old
+    /// configuration.
     fn parts(&self, slice: Slice) -> [Vec<NodeId>; 3] {
         let new = self.next.as_ref().unwrap_or(&self.ring).replicas(slice);
         let old = self
@@ -117,7 +130,7 @@ impl Layout {
         [stayers, leavers, comers]
     }
 
-    /// All that get the writes of a slice, stayers first.
+    /// Returns all replicas that receive the writes of a slice. In a joint epoch, the staying replicas come first.
     #[must_use]
     #[inline]
     pub fn replicas(&self, slice: Slice) -> &[NodeId] {
@@ -127,12 +140,13 @@ impl Layout {
         }
     }
 
+    /// True if `node` replicates the slice in either configuration.
     #[must_use]
     pub fn keeps(&self, slice: Slice, node: NodeId) -> bool {
         self.replicas(slice).contains(&node)
     }
 
-    /// All slices that a member keeps by either list.
+    /// Returns the slices that a member replicates in either configuration.
     #[must_use]
     pub fn kept(&self, node: NodeId) -> Slices {
         Slice::all()
@@ -140,7 +154,8 @@ impl Layout {
             .collect()
     }
 
-    /// Whether a member keeps the slice by the old list, and by the new one.
+    /// Returns whether `node` replicates the slice in the old configuration, and whether it does in the new one. In a
+    /// stable epoch both answers are the same.
     #[must_use]
     #[inline]
     pub fn lists_of(&self, slice: Slice, node: NodeId) -> [bool; 2] {
@@ -154,7 +169,7 @@ impl Layout {
         }
     }
 
-    /// N; the larger one while it changes.
+    /// Returns the replication factor N or, in a joint epoch, the larger of the old and the new one.
     #[must_use]
     pub fn copies(&self) -> u16 {
         self.next
@@ -163,7 +178,7 @@ impl Layout {
             .max(self.ring.copies())
     }
 
-    /// Which of `targets`, the replicas of the slice in any order, are enough.
+    /// Returns the quorum that `need` requires among `targets`, which are the replicas of the slice in any order.
     #[must_use]
     #[inline]
     pub fn quorum(&self, slice: Slice, targets: &[Target], need: Need) -> Quorum {
@@ -178,7 +193,8 @@ impl Layout {
         Quorum::new([list(0, old.copies), list(1, next.copies())], need)
     }
 
-    /// Equal for two slices if their keys can be written together.
+    /// Returns a value that is equal for two slices if they have the same replicas in each configuration, so that their
+    /// keys can be written in one request.
     #[must_use]
     pub fn placement(&self, slice: Slice) -> [u32; REPLICAS_MAX] {
         let mut all = [u32::MAX; REPLICAS_MAX];
@@ -190,7 +206,7 @@ impl Layout {
         all
     }
 
-    /// Whether a majority of the old list has its disk.
+    /// True if a majority of the slice's old replicas is not lost.
     #[must_use]
     pub fn has_old_majority(&self, slice: Slice) -> bool {
         let left = self
@@ -201,7 +217,7 @@ impl Layout {
         2 * left.count() > usize::from(self.ring.copies())
     }
 
-    /// Who sends the rows of a slice to whom.
+    /// Returns the (sender, receiver) pairs that stream the rows of a slice.
     #[must_use]
     pub fn hand_overs(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
         let [stayers, leavers, comers] = self.parts(slice);
@@ -244,7 +260,7 @@ impl Layout {
         all
     }
 
-    /// What each member sends to each other one, in the order of senders.
+    /// Returns the slices that each member streams to each other member, ordered by sender.
     #[must_use]
     pub fn moves(&self) -> Vec<Move> {
         let mut all = std::collections::BTreeMap::new();
@@ -260,7 +276,7 @@ impl Layout {
     }
 }
 
-/// Rows that one member has to hand over to another.
+/// The slices that one member must stream to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     pub from: NodeId,

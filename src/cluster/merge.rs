@@ -1,119 +1,124 @@
-//! Pure. Merges the pages of all streams of one scan: smallest key first, per key the greatest version.
+//! Pure. The k-way merge of a scan: combines the pages of all streams in key order, and keeps the newest version of
+//! each key.
 //!
 //! ```text
-//!  stream 0 (node a, shard 0): a3 c1 | upto c   ─┐     a: 3 wins over 2
-//!  stream 1 (node b, shard 0): a2 b4 | upto k   ─┼─▶   b: waits for nobody: 0 and 2 have examined past it
-//!  stream 2 (node a, shard 1):       | upto h   ─┘     c: leaves next; then stream 0 must say what follows c
+//!  stream 0 (node a, shard 0): a3 c1 | upto c   ─┐     a: version 3 wins over version 2
+//!  stream 1 (node b, shard 0): a2 b4 | upto k   ─┼─▶   b: is emitted at once, as streams 0 and 2 are past it
+//!  stream 2 (node a, shard 1):       | upto h   ─┘     c: is emitted next; then the merge waits for stream 0
 //! ```
 //!
-//! A key may lie in any number of streams. A row leaves only when every stream that has not ended has examined its key,
-//! whether or not it showed a row there: only then is it known that no other stream holds a newer version, perhaps a
-//! tombstone, and that no smaller key comes. A tombstone that wins hides its key and is dropped here.
+//! A key may occur in any number of streams. A row is emitted only when every stream that has not ended has examined
+//! its key, whether or not it returned a row for it. Only then is it certain that no stream has a newer version, such
+//! as a tombstone, and that no smaller key follows. A tombstone that wins hides its key, and is not emitted.
 //!
-//! Each stream has one place in the order: its first row or, if it has none, the key it has examined up to, just behind
-//! the rows of that key. A tournament keeps the smallest place on top: if it is a row, that may leave; if not, the
-//! merge waits. Rejected: `BinaryHeap`, which cannot move the place of a waiting stream when its page comes. One step
-//! costs log2(streams) comparisons of keys and copies no row: the one that leaves is borrowed from its page, which
-//! stays until the next step.
+//! Each stream has a position in the merge order: its first row or, if it has none, the last key that it has examined,
+//! which sorts just after all rows of that key. A tournament tree keeps the smallest position on top. If that is a row,
+//! it can be emitted, and otherwise the merge waits. A `BinaryHeap` would not do, because it cannot update the position
+//! of a waiting stream when its page arrives. One step costs log2(streams) key comparisons and copies no row: the
+//! emitted row is borrowed from its page, which is kept until the next step.
 //!
-//! The next page of a stream is wanted when the last row of the one before enters the tournament, so that the wait
-//! overlaps with the rows of other streams. Memory: two pages per stream, but the second only once the first is down to
-//! its last row.
+//! The next page of a stream is requested when the last row of its current page enters the tournament, so that the wait
+//! overlaps with the rows of other streams. A stream thus holds at most two pages, and the second only once the first
+//! is down to its last row.
 //!
-//! A stream whose source is lost is given up: what it has shown still counts, and others that read on after that key
-//! are added in its place.
+//! A stream whose source has failed is abandoned. The rows that it has returned still count, and new streams that
+//! continue after its last key replace it.
 //!
-//! What it does not do: know the ends of the range or limits, or tell which replicas were behind.
+//! The merge does not know the bounds or the limit of the scan, and does not report which replicas were stale.
 
 use std::cmp::Ordering;
 
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 
-/// What comes next.
+/// The result of one step of the merge.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next<'a> {
-    /// The live row of the smallest key left.
+    /// The live row with the smallest remaining key.
     Row(Row<'a>),
-    /// A page must arrive first.
+    /// The merge cannot continue until a page arrives.
     Blocked,
-    /// No row is left anywhere.
+    /// No stream has any rows left.
     Done,
 }
 
-/// A page that cannot be the answer to what was asked: not asked for, not in key order, not after the page before, or
-/// examined less far than its own rows. Its stream must be given up.
+/// The error for an invalid page: it was not requested, is not in key order, does not follow the previous page, or has
+/// a resume key before its own last row. The caller must abandon the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Disorder;
 
-/// The merge of one scan; owned by the core that answers it.
+/// The merge of one scan, owned by the core that answers the scan.
 pub struct Merge {
     streams: Vec<Stream>,
-    /// A complete binary tree: `tree[1]` is the stream on top, children of n are 2n and 2n + 1, and the last
-    /// `width` nodes, one per stream, are not stored.
+    /// The tournament, as a complete binary tree of stream indices. `tree[1]` is the stream on top, and the children of
+    /// node n are 2n and 2n + 1. The `width` leaves, one for each stream, are not stored.
     tree: Vec<usize>,
-    /// `streams` rounded up to a power of two.
+    /// The number of streams, rounded up to a power of two.
     width: usize,
-    /// Streams to ask for a page; the driver takes them.
+    /// The streams that need a page, until the driver takes them.
     wanted: Vec<usize>,
-    /// Streams whose page is used up. The row returned last may lie in that page, so it is dropped at the next step.
+    /// The streams whose current page is used up. The page is dropped only at the next step, because the last emitted
+    /// row may borrow from it.
     spent: Vec<usize>,
-    /// Memory of all pages held.
+    /// The memory of all buffered pages.
     held_bytes: usize,
 }
 
+/// The buffered rows of one source.
 #[derive(Default)]
 struct Stream {
     page: Rows,
-    /// Index of the current row in `page`.
+    /// The index of the current row in `page`.
     at: usize,
-    /// The page after `page`; empty until it has come.
+    /// The page after `page`, or empty if it has not arrived.
     following: Rows,
-    /// Last key examined, and where the next page starts (exclusive). `None` before the first page.
+    /// The last key examined, after which the next page starts. `None` before the first page.
     upto: Option<Box<[u8]>>,
     phase: Phase,
 }
 
+/// The state of a stream's next page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Rows are left and no page is on its way.
+    /// Rows are buffered, and no page is needed yet.
     #[default]
     Fed,
-    /// In the list of wanted streams.
+    /// The stream needs a page, which the driver has not requested yet.
     Wanted,
-    /// A page is on its way.
+    /// A page has been requested.
     Asked,
     /// No page follows.
     Ended,
 }
 
-/// Where a stream stands. The order of the variants and fields is the order of the merge.
+/// The position of a stream in the merge. The order of the variants and fields is the order of the merge.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place<'a> {
-    /// Has not shown anything: everything waits for it.
+    /// The stream has returned no page yet, so the merge waits for it.
     Unheard,
-    /// At a key: with a row, or having examined up to it, which comes after all rows of that key.
+    /// The stream is at a key: it has a row for it, or has only examined it, which sorts after all rows of that key.
     At(&'a [u8], What),
-    /// Nothing follows.
+    /// The stream has no more rows.
     Ended,
 }
 
+/// Whether a stream has a row at its position, or has only examined the key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum What {
     Row,
     Examined,
 }
 
-/// Where a row that is leaving lies until the next step.
+/// The location of a row that has been taken from its stream. It is valid until the next step.
 #[derive(Clone, Copy)]
 struct Taken {
     stream: usize,
-    /// Index in the current page.
+    /// The index of the row in the stream's current page.
     row: usize,
 }
 
 impl Merge {
-    /// Merges streams 0 to `streams` - 1, and wants a page of each.
+    /// Returns a merge of the streams 0 to `streams` - 1, each of which needs its first page.
     #[must_use]
     pub fn new(streams: usize) -> Merge {
         let mut merge = Merge {
@@ -128,7 +133,7 @@ impl Merge {
         merge
     }
 
-    /// Adds streams that go on after this key, and wants a page of each.
+    /// Adds streams that start after the key `after`, each of which needs its first page.
     pub fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
         let first = self.streams.len();
         let fresh = || Stream {
@@ -146,26 +151,26 @@ impl Merge {
         }
     }
 
-    /// Ends a stream with what it has shown; a page that is on its way must not be added any more.
+    /// Ends a stream after the rows that it has already returned. A page that is still in flight must not be added.
     pub fn give_up(&mut self, at: usize) {
         self.wanted.retain(|wanted| *wanted != at);
         self.streams[at].phase = Phase::Ended;
         self.replay(at);
     }
 
-    /// Whether no page of this stream follows.
+    /// True if no further page of this stream follows.
     #[must_use]
     pub fn has_ended(&self, at: usize) -> bool {
         self.streams[at].phase == Phase::Ended
     }
 
-    /// The last key that this stream has examined; `None` before its first page.
+    /// Returns the last key that this stream has examined, or `None` before its first page.
     #[must_use]
     pub fn examined(&self, at: usize) -> Option<&[u8]> {
         self.streams[at].upto.as_deref()
     }
 
-    /// Takes one page request: which stream, and after which key it is to go on.
+    /// Takes the next page request: the index of the stream, and the key after which the page starts.
     pub fn wanted(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
         let at = self.wanted.pop()?;
         let stream = &mut self.streams[at];
@@ -173,7 +178,7 @@ impl Merge {
         Some((at, stream.upto.clone()))
     }
 
-    /// Adds a page that was wanted. `resume`: the last key examined, `None` if the stream ends here.
+    /// Adds a requested page. `resume` is the last key examined, or `None` if the stream ends with this page.
     pub fn add(
         &mut self,
         at: usize,
@@ -202,7 +207,7 @@ impl Merge {
         Ok(())
     }
 
-    /// The next live row, if it is known.
+    /// Returns the next live row, or says that the merge is blocked or done.
     #[expect(
         clippy::should_implement_trait,
         reason = "an iterator that ends may not go on, and this one waits for pages"
@@ -225,23 +230,23 @@ impl Merge {
         }
     }
 
-    /// Memory of all pages held.
+    /// Returns the memory of all buffered pages.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Whether no row is left in any stream and no page follows. Rows that are left may all be tombstones.
+    /// True if no stream has a row or a page left. If it is false, the remaining rows may still all be tombstones.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.streams.iter().all(|s| s.place() == Place::Ended)
     }
 
-    /// Takes the rows of the smallest key out of all streams and returns the winner; `first` is the stream on top. By
-    /// then all rows of the key are known: a stream without one has its place behind it.
+    /// Takes the rows of the smallest key from all streams, and returns the newest. `first` is the stream on top. All
+    /// rows of the key are known at this point, because a stream without one is positioned after the key.
     fn take_key(&mut self, first: usize) -> Taken {
         let mut winner = self.take_row(first);
-        // The keys of one stream ascend: once `first` is on top again, the key is done.
+        // The keys of a stream ascend, so the key is finished once `first` is on top again.
         while let Some(at) = self.top().filter(|at| *at != first)
             && let Some(row) = self.streams[at].front()
             && let held = self.row(winner)
@@ -286,7 +291,7 @@ impl Merge {
         }
     }
 
-    /// Wants a page if the stream's row in the tournament is its last.
+    /// Queues a page request if the stream has at most one row left.
     #[inline]
     fn want(&mut self, at: usize) {
         let stream = &mut self.streams[at];
@@ -296,13 +301,13 @@ impl Merge {
         }
     }
 
-    /// The stream with the smallest place.
+    /// Returns the stream with the smallest position.
     fn top(&self) -> Option<usize> {
         let at = self.winner(1);
         (at < self.streams.len()).then_some(at)
     }
 
-    /// Plays the games of a stream again, after its place has changed.
+    /// Updates the tournament on the path from a stream to the root, after the stream's position has changed.
     fn replay(&mut self, at: usize) {
         let mut node = (self.width + at) / 2;
         while node > 0 {
@@ -311,7 +316,7 @@ impl Merge {
         }
     }
 
-    /// The stream that won at this node; a number past the last stream where the tree is wider than the streams.
+    /// Returns the stream that has won at this tree node. An index past the last stream stands for an unused leaf.
     fn winner(&self, node: usize) -> usize {
         if node < self.width {
             self.tree[node]
@@ -320,7 +325,8 @@ impl Merge {
         }
     }
 
-    /// Plays the game of a node. On a tie the left one wins, which is the stream with the smaller number.
+    /// Returns the winner among the two children of a tree node. On a tie the left one wins, which has the smaller
+    /// stream index.
     fn smaller(&self, node: usize) -> usize {
         let (left, right) = (self.winner(2 * node), self.winner(2 * node + 1));
         match (self.streams.get(left), self.streams.get(right)) {
@@ -331,19 +337,19 @@ impl Merge {
 }
 
 impl Stream {
-    /// The current row.
+    /// Returns the current row.
     #[inline]
     fn front(&self) -> Option<Row<'_>> {
         self.page.get(self.at).or_else(|| self.following.get(0))
     }
 
-    /// The number of rows that have not left.
+    /// Returns the number of buffered rows that have not been taken.
     #[inline]
     fn left(&self) -> usize {
         self.page.len() - self.at + self.following.len()
     }
 
-    /// Takes a page that was wanted, so that at most one row of the page before is left.
+    /// Stores a requested page. At most one row of the previous page is left at this point.
     fn take_page(&mut self, rows: Rows) {
         if self.left() == 0 {
             (self.page, self.at) = (rows, 0);
@@ -362,8 +368,9 @@ impl Stream {
         }
     }
 
-    /// Whether a page can follow what is here. It comes from another node: rows out of order would leave out of order,
-    /// and a `resume` that does not move on would be asked for without end.
+    /// True if the page is a valid continuation of this stream. The page comes from another node, so it must be
+    /// checked: unordered rows would be emitted out of order, and a `resume` that does not advance would be requested
+    /// forever.
     fn fits(&self, rows: &Rows, resume: Option<&[u8]>) -> bool {
         let mut last = self.upto.as_deref();
         for row in rows.iter() {

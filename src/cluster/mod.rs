@@ -1,41 +1,42 @@
-//! Pure. The decisions of replication: which nodes hold a key, when a write counts as stored, and what a read answers.
+//! Pure. The replication logic, without I/O: replica placement, quorum reads and writes, repair, failure detection,
+//! compare-and-set and membership changes.
 //!
-//! Every machine here is synchronous: it takes events and returns actions. A driver outside carries the bytes, keeps
-//! the timers and frees the request at the end. Each read or write has its own machine, on the core that coordinates
-//! it:
-//!
-//! ```text
-//!            start(plan)                                            on(event), on(event), ..
-//!  driver ────────────────▶ machine ─▶ actions ─▶ driver ─▶ replicas ───────────────▶ machine ─▶ actions ..
-//!
-//!  actions:   Send, Full, Digest, Repair    to one replica; each is followed by one event about that replica
-//!             Hint                          to the hint log of this core; nothing follows
-//!             Answer                        once: the client hears now, whatever is still on its way
-//!             Finished                      once and last: no event matters any more
-//! ```
-//!
-//! Events may come late, twice, or from nodes that were never asked; those are ignored. Actions are carried out in
-//! order, and before the next event is handed in.
-//!
-//! Words:
+//! Each state machine is synchronous: it takes events and returns actions. A driver in `node` sends the messages, runs
+//! the timers and frees the request at the end. Each read or write has its own state machine, on the core that
+//! coordinates the request:
 //!
 //! ```text
-//! ring             the members' tokens in order round the circle of 64-bit hashes
-//! slice            one of 4096 equal arcs of the ring: the unit of ownership, movement and repair
-//! replica          a member that is to hold the keys of a slice; also its copy of one key
-//! preference list  the replicas of a slice, in the order the ring names them (there is no primary)
-//! coordinator      the core that plans a client's request, stamps its version and speaks to the replicas
-//! hint             a write that a replica has missed, kept by the coordinator to be replayed; never counts as a copy
-//! tombstone        a deletion as a version of its own: it wins and is repaired like any value
-//! ballot           the version under which a conditional write is tried; replicas promise it first
-//! digest           version and checksum of what a replica holds for a key, instead of the value
-//! epoch            a number, and the list of members that was decided under it; two lists while rows move
-//! stayer           a replica of a slice by both lists; a leaver is one by the old list alone, a comer by the new one
-//! door             the oldest epoch whose requests a member still serves
+//!            start(plan)                                                  on(event), on(event), ..
+//!  driver ─────────────▶ state machine ─▶ actions ─▶ driver ─▶ replicas ───────────▶ state machine ─▶ actions ..
+//!
+//!  actions:   Send, Full, Digest, Repair    a request to one replica, followed by one event about that replica
+//!             Hint                          store a hint in this core's hint log; no event follows
+//!             Answer                        emitted once: answer the client now, even if requests are in flight
+//!             Finished                      emitted once and last: no further event matters
 //! ```
 //!
-//! What it does not do: touch sockets, frames or clocks. Liveness ([`PeerState`]) never changes ownership, it only
-//! decides which replicas are asked.
+//! Events that are late, duplicated, or from a node that was never sent a request are ignored. The driver must carry
+//! out the actions in order, and before it delivers the next event.
+//!
+//! Terms (docs/glossary.md has the full list):
+//!
+//! ```text
+//! ring             the consistent-hash ring: the members' tokens, sorted on the circle of 64-bit hashes
+//! slice            one of 4096 equal token ranges; the unit of ownership, streaming and repair
+//! replica          a member that stores the keys of a slice, or that member's copy of one key
+//! preference list  the replicas of a slice in order of their ring positions (there is no primary)
+//! coordinator      the core that plans a client's request, assigns its version and sends it to the replicas
+//! hint             a write that a replica missed, kept by the coordinator for replay; never counts towards a quorum
+//! tombstone        a row that records a deletion, with a version of its own; compared and repaired like a value
+//! ballot           the version under which a conditional write is attempted; replicas promise it first
+//! digest           the version and checksum of a replica's row, returned instead of the value
+//! epoch            a numbered state of the membership, with one configuration (stable) or two (joint)
+//! staying replica  a replica in both configurations; a leaving one is only in the old, a joining one only in the new
+//! epoch fence      the oldest epoch whose requests a member still serves
+//! ```
+//!
+//! This module does not use sockets, frames or clocks. Liveness ([`PeerState`]) never changes which nodes are replicas;
+//! it only decides which replicas are sent requests.
 
 pub mod catchup;
 pub mod change;
@@ -61,30 +62,30 @@ pub mod write;
 
 use crate::base::member::NodeId;
 
-/// The most replicas one key can have. A larger `CLUSTER_REPLICATION_FACTOR` is refused at start-up, so that a request
-/// can keep its replicas inline, without an allocation.
+/// The maximum number of replicas of one key. A larger `CLUSTER_REPLICATION_FACTOR` is rejected at startup, so that a
+/// request can store its replicas inline, without an allocation.
 pub const REPLICAS_MAX: usize = 8;
 
-/// More than half of so many replicas.
+/// Returns the smallest number of replicas that is more than half of the given number.
 #[must_use]
 pub fn majority(copies: u16) -> u16 {
     copies / 2 + 1
 }
 
-/// Whether a member answers, as this core sees it.
+/// The liveness of a member, according to this core's failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum PeerState {
-    /// It answers.
+    /// The member is responding.
     #[default]
     Up,
-    /// Silent for a while: still asked, but others are asked first.
+    /// The member has been silent for a while. It is still sent requests, but other replicas are preferred.
     Suspect,
-    /// Not asked at all; what it misses becomes a hint.
+    /// The member is sent no requests. The writes that it misses are stored as hints.
     Down,
 }
 
-/// One replica of a key, with its state when the request was planned. Later changes of that state reach the request
-/// only as failures.
+/// One replica of a key, with its state at the time the request was planned. The request learns of later state changes
+/// only through failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub node: NodeId,
@@ -119,14 +120,14 @@ pub(crate) mod tests {
             .collect()
     }
 
-    /// The value of `name=value` among the words.
+    /// Returns the value of the word `name=value`, if there is one.
     pub(crate) fn field<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
         words
             .iter()
             .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// One line of an answer: what was handed in, and the actions it led to.
+    /// Formats one line of a test transcript: an input event, and the actions that it caused.
     pub(crate) fn line(cause: &str, actions: impl Iterator<Item = impl Display>) -> String {
         let actions: Vec<String> = actions.map(|action| action.to_string()).collect();
         match actions.is_empty() {

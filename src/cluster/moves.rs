@@ -1,23 +1,24 @@
-//! Pure. What moves when the cluster is started with another member list: who sends what, and who lacks it until then.
+//! Pure. Rebalancing after the cluster is restarted with another member list in its settings: which slices each member
+//! must send, and which slices are incomplete until then.
 //!
 //! ```text
-//!  slice   kept by      now by         a sends to   lacked by
-//!    0     a b c        a b d          d            d
-//!    1     a b c        d e f          d e f        d e f      a leaves: what it alone has must not stay behind
+//!  slice   old replicas   new replicas   a sends to   incomplete on
+//!    0     a b c          a b d          d            d
+//!    1     a b c          d e f          d e f        d e f        a leaves, and may have rows that no other has
 //! ```
 //!
-//! Each member compares the list it was last started with to the new one, and all come to the same result, because a
-//! ring follows from its list (`ring`). Members are matched by name: one that was renamed counts as a new owner for the
-//! others. Only that member itself knows what it kept under its old name, and it sends that.
+//! Each member compares the list of its last start with the new one. All members get the same result, because the list
+//! determines the ring ([`super::ring`]). Members are matched by name, so the others treat a renamed member as a new
+//! replica. Only the renamed member knows which slices it replicated under its old name, and it sends those.
 //!
-//! A member that kept a slice sends all it has of it, even if others that kept it do the same: each may hold rows that
-//! no other has. Nothing moves between members that kept a slice and still keep it.
+//! Every former replica of a slice sends all its rows of that slice, even if other former replicas do the same, because
+//! each may hold rows that no other has. Nothing is sent between members that replicate a slice both before and after.
 
 use super::ring::{Ring, Topology};
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 
-/// The change from one topology to another, as one member sees it.
+/// The change from one topology to another, from the point of view of one member.
 pub struct Moves<'a> {
     before: Ring,
     now: &'a Ring,
@@ -29,7 +30,8 @@ pub struct Moves<'a> {
 }
 
 impl<'a> Moves<'a> {
-    /// `was_me`: the name this node had then.
+    /// Compares the topology `before` with `now`, whose ring is `ring`. `was_me` is this node's name in the old
+    /// topology.
     #[must_use]
     pub fn new(
         before: &Topology,
@@ -48,11 +50,12 @@ impl<'a> Moves<'a> {
         }
     }
 
+    /// True if the member with the given id in the old topology was a replica of the slice.
     fn kept(&self, slice: Slice, was: Option<NodeId>) -> bool {
         was.is_some_and(|was| self.before.is_replica(slice, was))
     }
 
-    /// The slices that this node keeps now and did not keep before.
+    /// Returns the slices that this node replicates now, but did not before.
     #[must_use]
     pub fn gained(&self) -> Slices {
         let gained =
@@ -60,7 +63,7 @@ impl<'a> Moves<'a> {
         Slice::all().filter(gained).collect()
     }
 
-    /// The slices that this node has to send to another member.
+    /// Returns the slices that this node must send to the member `to`.
     #[must_use]
     pub fn owed(&self, to: NodeId) -> Slices {
         let owed = |slice: &Slice| {
@@ -87,8 +90,8 @@ mod tests {
         Topology::new(names.iter().map(member).collect(), copies, 10).expect("a cluster")
     }
 
-    /// Every new owner lacks what it gained, and is owed all of it by every member that had it. A member that already
-    /// had a slice is owed it only by members that no longer keep it.
+    /// A new replica lacks exactly the slices that it has gained, and every former replica must send them. A member
+    /// that already had a slice is sent it only by members that no longer replicate it.
     #[test]
     fn all_who_kept_a_slice_send_it_to_all_who_come() {
         let lists: [(&[&str], usize); 6] = [

@@ -13,8 +13,8 @@
 //!
 //! One node's pass is not enough: a tombstone may reach that node after its pass, while a third replica still lacks it.
 //!
-//! No member purges beyond what this directory has recorded in step 2. So a directory that has recorded less than a peer
-//! has purged is an old copy or a backup, and may hold values whose tombstones are gone.
+//! No member purges beyond what this directory has recorded in step 2. A directory that has recorded less than a peer
+//! has purged has therefore been rolled back or restored from a backup, and may hold values whose tombstones are gone.
 //!
 //! All timestamps are milliseconds since 1970, and are compared with the wall clock part of versions.
 
@@ -29,7 +29,9 @@ use crate::base::time::{Instant, millis};
 /// What a data directory knows about tombstones. It is stored in the file `PURGE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
-    /// The age of the directory when this record began. It stands in for `received_ms` while that is smaller.
+    /// The time up to which the directory was assumed to be current when it began to keep these watermarks. That is the
+    /// time of its newest row or of its backup if it had rows, and otherwise the first confirmed wall clock time. It
+    /// stands in for `received_ms` while that is smaller.
     pub baseline_ms: u64,
     /// This directory has received every tombstone that is older than this.
     pub received_ms: u64,
@@ -37,33 +39,33 @@ pub(crate) struct Watermarks {
     pub purgeable_ms: u64,
     /// This node or another member may have purged tombstones that are older than this. It never decreases.
     pub purged_ms: u64,
-    /// A peer has purged tombstones that this directory may lack.
+    /// True if a peer has purged tombstones that this directory may lack.
     pub outdated: bool,
 }
 
 /// An anti-entropy pass that has compared all rows of a node, or of one core, with all other replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pass {
-    /// The epoch, which was stable from the start of the pass to its end.
+    /// The number of the epoch, which was stable from the start of the pass to its end.
     pub epoch: u64,
     pub began: Instant,
     /// The pass has compared every tombstone that is older than this.
     pub sent_ms: u64,
 }
 
-/// What another member has last reported.
+/// The latest pass and the watermarks that another member has reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub pass: Option<Pass>,
     pub watermarks: Watermarks,
 }
 
-/// Another member, as the tracker needs to know it.
+/// The tracker's view of another member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
     pub node: NodeId,
     pub is_down: bool,
-    /// `None`: the member has not reported since this process or the epoch began.
+    /// The member's latest report, or `None` if it has not reported since this process or the epoch began.
     pub report: Option<Report>,
 }
 
@@ -72,23 +74,23 @@ pub(crate) struct Peer {
 pub(crate) struct Observation<'a> {
     pub now: Instant,
     pub wall_ms: u64,
-    /// Whether most members have been heard and agree with the wall clock.
+    /// True if the clocks of a majority are known and agree with the local wall clock.
     pub is_clock_confirmed: bool,
-    /// The number of the epoch; `None` while members change.
+    /// The number of the current epoch, or `None` during a membership change.
     pub stable_epoch: Option<u64>,
     pub me: NodeId,
     /// The oldest of the latest passes of this node's cores.
     pub own_pass: Option<Pass>,
-    /// All other members, of both lists while members change.
+    /// All other members. During a membership change, these are the members of both configurations.
     pub peers: &'a [Peer],
 }
 
 /// The durations that the tracker works with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
-    /// GC_GRACE.
+    /// The setting `GC_GRACE`: the minimum age of a purged tombstone.
     pub grace: Duration,
-    /// REPAIR_INTERVAL.
+    /// The setting `REPAIR_INTERVAL`: the time between two anti-entropy passes.
     pub interval: Duration,
     /// The longest time for which a write or a repair is in flight.
     pub settle: Duration,
@@ -109,7 +111,7 @@ pub(crate) struct Blockage {
 pub(crate) struct Tracker {
     timing: Timing,
     started: Instant,
-    /// The directory held no rows when this process started.
+    /// True if the directory held no rows when this process started.
     started_empty: bool,
     watermarks: Watermarks,
     /// The next value of `received_ms`, and when all passes up to it were known to be complete.
@@ -122,19 +124,21 @@ pub(crate) struct Tracker {
 
 /// The three steps take up to this many repair intervals in a healthy cluster.
 const INTERVALS_PER_ROUND: u32 = 4;
-/// A backup understates `purged_ms` by this much. The backups of all members are not made at one moment, and must not
-/// refuse each other when they are restored together.
+/// A backup understates `purged_ms` by this much. The members' backups are not made at the same moment, and must not
+/// reject each other when they are restored together.
 const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
-/// `purged_ms` follows the clock in steps of this part of `GC_GRACE`, or of one repair interval if that is less.
+/// `purged_ms` follows the clock in steps of `GC_GRACE` divided by this number, or of one repair interval if that is
+/// less.
 const STEPS_PER_GRACE: u32 = 10;
 
 impl Watermarks {
-    /// The time up to which this directory is taken to have all tombstones.
+    /// Returns the time up to which this directory is assumed to have all tombstones.
     pub(crate) fn age_ms(&self) -> u64 {
         self.received_ms.max(self.baseline_ms)
     }
 
-    /// The watermarks of a backup; `None` if nothing has been received yet, so that the backup is judged by its age.
+    /// Returns the watermarks to store in a backup. Returns `None` if nothing has been received yet, in which case the
+    /// backup is checked by its age.
     pub(crate) fn for_backup(&self) -> Option<Watermarks> {
         (self.received_ms > 0).then(|| Watermarks {
             baseline_ms: self.baseline_ms,
@@ -146,7 +150,8 @@ impl Watermarks {
 }
 
 impl Pass {
-    /// The pass of a node, given the latest pass of each of its cores. `None` unless all are of one epoch.
+    /// Combines the latest pass of each core into the pass of the node. Returns `None` unless every core has a pass,
+    /// and all are of the same epoch.
     pub(crate) fn of_all(cores: &[Option<Pass>]) -> Option<Pass> {
         let (first, others) = cores.split_first()?;
         others.iter().try_fold((*first)?, |all, pass| {
@@ -195,7 +200,7 @@ impl Tracker {
         self.watermarks.outdated = true;
     }
 
-    /// Takes in the state of the cluster. `stored`: the watermarks that are on the disk.
+    /// Advances the watermarks from the current state of the cluster. `stored` holds the watermarks that are on disk.
     pub(crate) fn advance(&mut self, seen: &Observation<'_>, stored: &Watermarks) {
         if self.watermarks.baseline_ms == 0 && seen.is_clock_confirmed {
             self.watermarks.baseline_ms = seen.wall_ms;
@@ -209,8 +214,9 @@ impl Tracker {
         }
     }
 
-    /// The limit falls when a member reports less than before, as one that was restored from a backup does. For a
-    /// member that has not reported, the lowest limit that any member knows stands in.
+    /// Sets `purgeable_ms` to the smallest `received_ms` of all members. It decreases if a member reports less than
+    /// before, as one that was restored from a backup does. For a member that has not reported, the lowest limit that
+    /// any member knows is used.
     fn advance_purgeable(&mut self, seen: &Observation<'_>, stored: &Watermarks) {
         let known = seen.reported().map(|theirs| theirs.purgeable_ms);
         let known = known.fold(self.watermarks.purgeable_ms, u64::min);
@@ -271,13 +277,13 @@ impl Tracker {
         })
     }
 
-    /// A pass of another epoch has compared other replicas. One that began before this process may have compared
-    /// another data directory than the present one.
+    /// Returns the pass if it counts. A pass of another epoch has compared other replicas, and a pass that began before
+    /// this process started may have compared a different data directory.
     fn usable(&self, seen: &Observation<'_>, pass: Option<Pass>) -> Option<Pass> {
         pass.filter(|pass| Some(pass.epoch) == seen.stable_epoch && pass.began > self.started)
     }
 
-    /// Tombstones older than the result may be purged.
+    /// Returns the purge limit: tombstones that are older may be purged.
     pub(crate) fn limit_ms(&self, stored: &Watermarks) -> u64 {
         match planted::is_purge_bug(PurgeBug::ByAgeAlone) {
             true => u64::MAX,
@@ -305,7 +311,8 @@ impl Tracker {
         })
     }
 
-    /// The members that are the cause if tombstones are overdue, although all members have had the time for a round.
+    /// Returns the members that make tombstones overdue for purging, although all members have been up long enough to
+    /// complete the three steps.
     fn late_members(&self, seen: &Observation<'_>, since_ms: u64) -> Vec<NodeId> {
         let round = self.timing.interval.saturating_add(self.timing.settle);
         let round = round.saturating_mul(INTERVALS_PER_ROUND);
@@ -319,7 +326,7 @@ impl Tracker {
         if !without_pass.is_empty() {
             return without_pass;
         }
-        // All passes complete, so some member cannot write its file.
+        // All members complete their passes, so some member must be unable to write its `PURGE` file.
         let peers = seen.peers.iter();
         let without_record = peers.filter(|peer| {
             let report = peer.report.unwrap_or_default();

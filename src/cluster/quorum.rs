@@ -1,23 +1,27 @@
-//! Pure. Which replicas are enough for a request: so many of one list or, while members change, of each of two.
+//! Pure. Quorums: which sets of replicas are enough for a request.
+//!
+//! A request needs a number of replicas from the configuration or, in a joint epoch, from each of the two
+//! configurations. In this example, d replaces c:
 //!
 //! ```text
-//!  place      0 1 2 3
-//!  replica    a b c d       c hands over to d
-//!  old list   x x x         two of these,
-//!  new list   x x   x       and two of these: a and b are enough, and so are a, c and d
+//!  index      0 1 2 3
+//!  replica    a b c d
+//!  old        x x x         two of these are needed,
+//!  new        x x   x       and two of these: a and b are enough, and so are a, c and d
 //! ```
 //!
-//! In a calm cluster both lists are the same, so there is one way of counting.
+//! A stable epoch is represented by two equal configurations, so the same code counts in both cases.
 
 use super::{REPLICAS_MAX, majority};
 use crate::base::planted::{self, Bug};
 
-/// Some replicas of a request, a bit for each by its place among the targets.
+/// A set of a request's replicas, as a bit mask. Bit i stands for the target at index i.
 pub type Places = u8;
 
 const _: () = assert!(REPLICAS_MAX <= Places::BITS as usize);
 
-/// What a request asks for: `count` out of `of` copies. It keeps its meaning if it meets another N on its way.
+/// The acknowledgements that a request requires: `count` out of `of` replicas. Recording N lets the requirement keep
+/// its meaning if the request meets a different replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need {
     pub count: u16,
@@ -38,8 +42,8 @@ impl Need {
         2 * self.count > self.of
     }
 
-    /// The same out of another number of copies: a majority stays one, half stays half, and who could spare so many
-    /// replicas spares no more.
+    /// Scales the requirement to another replication factor. A majority stays a majority, and half stays half. A
+    /// requirement above a bare majority tolerates no more failed replicas than before.
     #[must_use]
     pub fn among(self, copies: u16) -> u16 {
         let Need { count, of } = self;
@@ -53,8 +57,8 @@ impl Need {
     }
 }
 
-/// W and R for keys with `copies` copies, from those that were set for `set_for` copies. What they promise stays: a
-/// majority is still one, and if reads met writes, they still do.
+/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor `set_for`.
+/// Their guarantees are preserved: a majority stays a majority, and if W + R > N held before, it still holds.
 #[must_use]
 pub fn quorums((write, read): (u16, u16), set_for: u16, copies: u16) -> (u16, u16) {
     let kept = |count: u16| match 2 * count > set_for {
@@ -69,28 +73,30 @@ pub fn quorums((write, read): (u16, u16), set_for: u16, copies: u16) -> (u16, u1
     }
 }
 
-/// The replicas of a slice by one list.
+/// The replicas of a slice in one configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counted {
+    /// The targets that belong to this configuration.
     pub places: Places,
-    /// More than there are places if a replica is lost.
+    /// The configuration's replication factor. It exceeds the number of bits in the mask if a replica is lost.
     pub copies: u16,
 }
 
 impl Counted {
-    /// The first so many places.
+    /// Returns the group that consists of the first `places` targets.
     #[must_use]
     pub fn first(places: usize, copies: u16) -> Counted {
         let places = ((1u16 << places) - 1) as Places;
         Counted { places, copies }
     }
 
+    /// Returns how many of the given replicas belong to this group.
     fn of(self, places: Places) -> u16 {
         (self.places & places).count_ones() as u16
     }
 }
 
-/// How many of the old list and of the new one are enough.
+/// A quorum rule: the replicas of the old and of the new configuration, each with the number of them that is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorum([(Counted, u16); 2]);
 
@@ -104,19 +110,20 @@ impl Quorum {
         Quorum(lists.map(|list| (list, need.among(list.copies))))
     }
 
-    /// Of the first so many places, which are all of one list.
+    /// Returns the quorum of a stable epoch, whose replicas are the first `places` targets.
     #[must_use]
     pub fn calm(places: usize, need: Need) -> Quorum {
         Quorum([(Counted::first(places, need.of), need.count); 2])
     }
 
-    /// The same replicas, of which `needed` of their number are enough.
+    /// Returns a quorum over the same replicas, in which `needed` maps each configuration's replication factor to the
+    /// number required.
     #[must_use]
     pub fn with(self, needed: impl Fn(u16) -> u16) -> Quorum {
         Quorum(self.0.map(|(list, _)| (list, needed(list.copies))))
     }
 
-    /// Counts in the old list alone if a test has planted this bug.
+    /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
     pub(super) fn unless(self, bug: Bug) -> Quorum {
         if planted::is(bug) {
@@ -126,13 +133,14 @@ impl Quorum {
         }
     }
 
+    /// True if the given replicas are enough in both configurations.
     #[must_use]
     #[inline]
     pub fn is_met(self, by: Places) -> bool {
         self.0.iter().all(|(list, needed)| list.of(by) >= *needed)
     }
 
-    /// The places that bring these nearer to being enough.
+    /// Returns the other replicas that would bring the given set closer to a quorum.
     #[must_use]
     pub fn helping(self, those: Places) -> Places {
         let short = self
@@ -142,7 +150,8 @@ impl Quorum {
         short.fold(0, |places, (list, _)| places | list.places) & !those
     }
 
-    /// How many of these count, and how many are needed, in the list that lacks most.
+    /// Returns how many of the given replicas count and how many are required, for the configuration with the larger
+    /// shortfall.
     #[must_use]
     pub fn worst(self, of: Places) -> (u16, u16) {
         let [old, new] = self.0.map(|(list, needed)| (list.of(of), needed));
@@ -153,25 +162,26 @@ impl Quorum {
         }
     }
 
+    /// True if the quorum is a majority in both configurations.
     #[must_use]
     pub fn is_majority(self) -> bool {
         self.0.iter().all(|(list, needed)| 2 * needed > list.copies)
     }
 
-    /// Whether one replica of each list is enough.
+    /// True if one replica of each configuration is enough.
     #[must_use]
     pub fn is_one(self) -> bool {
         self.0.iter().all(|(_, needed)| *needed == 1)
     }
 
-    /// Whether the lists differ.
+    /// True if the two configurations differ for these replicas.
     #[must_use]
     pub fn is_joint(self) -> bool {
         self.0[0] != self.0[1]
     }
 }
 
-/// The places of those for which `which` holds.
+/// Returns the mask of the items for which the predicate holds.
 pub fn places<T>(all: impl IntoIterator<Item = T>, which: impl Fn(T) -> bool) -> Places {
     let all = all.into_iter().enumerate();
     all.fold(0, |places, (at, one)| {
@@ -193,7 +203,7 @@ mod tests {
         assert_eq!(quorum.worst(0b0101), (1, 2));
     }
 
-    /// Requests of the calm epochs on either side, and of the move between them, meet in each list.
+    /// The quorums of a joint epoch and of the stable epochs before and after it intersect in each configuration.
     #[test]
     fn reads_meet_writes_whatever_becomes_of_n() {
         let all = || 1..=REPLICAS_MAX as u16;

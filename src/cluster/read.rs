@@ -1,40 +1,42 @@
-//! Pure. One read of one key: from the replicas that answer first to the newest version among them.
+//! Pure. The coordinator's state machine for a quorum read of one key, including read repair. It returns the newest
+//! version among the replicas that reply first.
 //!
-//! ```text
-//!  gather    needed replicas answer: one with the entry, the others with a digest; one that fails is replaced
-//!    │
-//!  fetch     a digest names a newer version than the entry in hand: that entry is asked for
-//!    │
-//!  after     the client has seen a newer version elsewhere: all others that are alive are asked too
-//!    │
-//!  hold      needed is a majority: enough replicas must hold the newest version before the client hears of it
-//!    │
-//!  Answer ─▶ heal: every other replica that answered with less is sent the newest version
-//! ```
+//! A read goes through these steps:
 //!
-//! Each event runs through these steps from the top. A step that waits ends the run; one whose condition no longer
-//! holds (a holder failed, a newer version turned up) asks for what is missing now.
+//! 1. **Gather.** R replicas are asked, one for the row and the others for a digest. A replica that fails is replaced.
+//! 2. **Fetch.** If a digest shows a newer version than the row received, that row is requested.
+//! 3. **Check `after`.** If the client has already seen a newer version, all other live replicas are asked too.
+//! 4. **Write back.** If R is a majority, the answer waits until enough replicas hold the newest version.
+//! 5. **Answer and repair.** The client is answered, and every replica that replied with an older version is sent the
+//!    newest one.
+//!
+//! Each event runs through the steps from the first. A step that has to wait ends the run. A step whose condition no
+//! longer holds, because a replica has failed or a newer version has appeared, requests what is now missing.
 //!
 //! Invariants:
-//! - The answer is the newest version among all replicas that answered, and at least `needed` did. It does not matter
-//!   which: those that answer first are as good as those asked first.
-//! - With `needed` above half of N, at least half of the replicas hold the answer, so that every later read of a
-//!   majority meets it: no read shows less than an earlier one, even if the write that one saw had failed.
-//! - Deletion and absence are versions like any other. A tombstone is brought to enough replicas before the client
-//!   hears "not found": otherwise it might stay on one of them, and the deleted value would come back.
-//! - What could not be read is a failure, never an absence.
-//! - With R = 1, this node's own copy is always waited for: it has what was written through this node. Where there is
-//!   none, or it failed, one replica's absence is no answer while another may still show the entry.
-//! - A partial copy, one that is still being sent its rows (`catchup`), does not count towards `needed`. The local one
-//!   is still asked, and first, because what was just written through this node may be nowhere else. What it shows is
-//!   compared with the rest; what it lacks proves nothing. With R = 1 and no other replica to ask, what it shows is the
-//!   answer; absence is not.
+//! - The answer is the newest version among all replicas that replied, and at least R replicas did. Any R replicas
+//!   count, not only those that were asked first.
+//! - If R is a majority, at least half of the replicas hold the answer, so every later majority read includes one of
+//!   them. No read then returns an older version than an earlier read did, even if the write that the earlier read saw
+//!   has failed.
+//! - Tombstones and absence are treated like any other version. A tombstone is written to enough replicas before the
+//!   client gets "not found". Otherwise it might remain on one replica only, and the deleted value would reappear.
+//! - A row that could not be read counts as a failure, never as an absence.
+//! - With R = 1, the read always waits for the local replica, which has the writes that were made through this node. If
+//!   there is no local replica, or it has failed, an absence on one replica is not the answer while another replica may
+//!   still return the row.
+//! - A bootstrapping replica ([`super::catchup`]) does not count towards R. A bootstrapping local replica is still
+//!   asked, and asked first, because a recent write through this node may not be anywhere else. Its row is compared
+//!   with the others, but an absence there proves nothing. With R = 1 and no other replica to ask, its row is the
+//!   answer, but its absence is not.
 //!
-//! What it does not do: keep a timer (the driver says when to hedge and when time is over), or repair a replica that
-//! has not answered, except to make up for one whose repair failed. So one that cannot read the key is sent nothing:
-//! what it cannot read may be newer than all the others have, and an older entry on top would turn an error into a
-//! stale answer. Nor would it help: an entry no newer than what a store has met does not end a search
-//! (`store::lookup`), so the next read would reach the damaged block again, fail, and send the entry again.
+//! The state machine has no timer: the driver reports when to hedge and when the deadline has passed.
+//!
+//! A replica that has not replied is repaired only as a substitute for one whose repair failed. A replica that cannot
+//! read the key is therefore sent nothing. Its unreadable row may be newer than all others, and writing an older row on
+//! top would turn an error into a stale answer. The repair would not help either: a row that is no newer than what the
+//! store has already seen does not end a lookup (`store::lookup`), so the next read would reach the corrupt block
+//! again, fail, and repeat the repair.
 
 pub use super::digest::Digest;
 use super::quorum::{Need, Places, Quorum, places};
@@ -44,17 +46,18 @@ use crate::base::planted::{self, Bug};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 
-/// One read in progress. One per request, owned by the core that coordinates it.
+/// The state of one read. Each request has one, owned by the core that coordinates it.
 #[derive(Debug)]
 pub struct Read {
     replicas: [Option<Replica>; REPLICAS_MAX],
     quorum: Quorum,
+    /// The oldest version that the client accepts.
     after: Version,
-    /// This node, if it is a replica.
+    /// This node, if it is a replica of the key.
     own: Option<NodeId>,
-    /// The own copy is partial; the others are whole, or Down.
+    /// True if the local replica is bootstrapping. All other targets are complete or marked as down.
     partial: bool,
-    /// The greatest entry received in full.
+    /// The newest row that has been received in full.
     newest: Option<OwnedEntry>,
     /// The digest of `newest`.
     digest: Digest,
@@ -63,115 +66,119 @@ pub struct Read {
     finished: bool,
 }
 
+/// The state of the read at one replica.
 #[derive(Clone, Copy, Debug)]
 struct Replica {
     node: NodeId,
     state: PeerState,
     reply: Reply,
-    /// The least it is known to hold: by its own answer, or by a repair it has confirmed.
+    /// The digest of the newest row that the replica is known to hold, from its reply or from a repair that it has
+    /// acknowledged.
     holds: Option<Digest>,
     repair: Repair,
 }
 
-/// How far reading one replica has come.
+/// The progress of the read request to one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reply {
     Unasked,
     Asked(Form),
-    /// It has answered with a digest.
+    /// The replica has replied with a digest.
     Told,
-    /// It has answered with a digest, and its entry is on its way.
+    /// The replica has replied with a digest, and its row has been requested.
     Fetching,
-    /// It has answered with the entry.
+    /// The replica has replied with its row.
     Shown,
     Failed,
 }
 
-/// What is asked for.
+/// Whether a replica is asked for its row or only for a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     Full,
     Digest,
 }
 
+/// The progress of read repair at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Repair {
     Idle,
-    /// An entry with this digest is on its way.
+    /// A row with this digest has been sent, and is not yet acknowledged.
     Sent(Digest),
     Failed,
 }
 
-/// What a replica, or the clock, reports.
+/// An input of a read: the reply of a replica, or a timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// All it holds; `None`: it has never heard of the key.
+    /// The replica's row, or `None` if the replica has no row for the key.
     Full(NodeId, Option<OwnedEntry>),
     Digest(NodeId, Digest),
-    /// It could not be read (refused, broken off, unreadable block, an answer that makes no sense).
+    /// The replica could not be read: it refused, the link broke, a block was unreadable, or the reply was malformed.
     Failed(NodeId),
-    /// It holds what was sent, or something newer.
+    /// The replica now holds the row that was sent to it, or a newer one.
     Repaired(NodeId),
     RepairFailed(NodeId),
-    /// The answer is late enough to ask one more replica. Counts once per read.
+    /// The replies are slow enough to send a hedged request to one more replica. Only the first such event counts.
     Hedge,
-    /// The time of the request is over.
+    /// The request's deadline has passed.
     Deadline,
 }
 
-/// What the driver is to do.
+/// An action that the driver must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask for the entry.
+    /// Request the replica's row.
     Full(NodeId),
-    /// Ask for its digest.
+    /// Request the replica's digest.
     Digest(NodeId),
-    /// Send [`Read::newest`] as a healing write, as it is now: a later event may replace it.
+    /// Send the current value of [`Read::newest`] as a repair write. A later event may replace that value.
     Repair(NodeId),
-    /// Tell the client.
+    /// Answer the client.
     Answer(Outcome),
     /// Free the read.
     Finished,
 }
 
-/// What the client is told.
+/// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// [`Read::newest`] as it is now; it may be a tombstone, or nothing.
+    /// The answer is the current value of [`Read::newest`], which may be a tombstone or `None`.
     Found,
-    /// Certain before time ran out: only `alive` replicas have answered or still may. If `alive` is not below `needed`,
-    /// the newest version could not be put on enough replicas.
+    /// The read failed before its deadline, because only `alive` replicas have replied or still may. If `alive` is at
+    /// least `needed`, the newest version could not be written back to enough replicas.
     Unavailable { alive: u16, needed: u16 },
-    /// Time ran out first.
+    /// The deadline passed first.
     TimedOut { answered: u16, needed: u16 },
-    /// All replicas alive have answered, and none has a version as new as the client has seen.
+    /// All live replicas have replied, and none has a version as new as the one that the client has seen.
     Stale,
 }
 
-/// How to read a key.
+/// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
-    /// All replicas in order of preference; the local one, if any, first.
+    /// All replicas in order of preference. The local replica, if there is one, comes first.
     pub targets: &'a [Target],
-    /// R.
+    /// R, the number of replicas that must reply.
     pub needed: u16,
-    /// N.
+    /// N, the replication factor.
     pub copies: u16,
-    /// Answer only with this version or a newer one; [`Version::ZERO`]: whatever there is.
+    /// The oldest version that is acceptable as an answer. [`Version::ZERO`] accepts any.
     pub after: Version,
-    /// This node, if it is a replica: the first of the targets.
+    /// This node, if it is a replica. It is then the first target.
     pub own: Option<NodeId>,
-    /// Its copy is partial.
+    /// True if the local replica is bootstrapping.
     pub partial: bool,
-    /// Ask all replicas alive for a digest, to repair those that are behind; the answer does not wait for it.
+    /// Request a digest from all live replicas, in order to repair stale ones. The answer does not wait for these
+    /// digests.
     pub check_all: bool,
 }
 
 impl Read {
-    /// Asks the first replicas, or answers at once that too few are alive.
+    /// Starts a read: sends the first requests, or answers at once if too few replicas are alive.
     ///
     /// # Panics
-    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0: both are refused at the door.
+    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
     pub fn start(plan: &Plan<'_>, out: &mut Vec<Action>) -> Read {
         assert!(
             plan.targets.len() <= REPLICAS_MAX,
@@ -185,7 +192,7 @@ impl Read {
         Read::of(plan, Quorum::calm(plan.targets.len(), need), out)
     }
 
-    /// The same for any quorum of the targets, in place of the plan's R and N.
+    /// Starts a read with an arbitrary quorum of the targets, instead of the plan's R and N.
     pub fn of(plan: &Plan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
         let mut read = Read {
             replicas: [None; REPLICAS_MAX],
@@ -216,13 +223,14 @@ impl Read {
         read
     }
 
-    /// The greatest entry received in full: the answer, once that is [`Outcome::Found`], and what a repair carries.
+    /// Returns the newest row received in full. It is the row that repairs carry and, after [`Outcome::Found`], the
+    /// answer.
     #[must_use]
     pub fn newest(&self) -> Option<&OwnedEntry> {
         self.newest.as_ref()
     }
 
-    /// Takes in one event. Events that are late, repeated or from strangers change nothing.
+    /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
     pub fn on(&mut self, event: Event, out: &mut Vec<Action>) {
         if self.finished {
             return;
@@ -277,7 +285,7 @@ impl Read {
             return;
         };
         if replica.reply == Reply::Fetching {
-            // It named a version that it cannot show, so it no longer counts as a holder.
+            // The replica reported a version that it cannot return, so it no longer counts as holding that version.
             replica.holds = None;
         }
         replica.reply = Reply::Failed;
@@ -308,13 +316,13 @@ impl Read {
             return;
         }
         self.hedged = true;
-        // The entry may be what is slow, so one that was only asked for does not count as a copy in hand.
+        // The request for the row may be the slow one, so a row counts only once it has been received.
         let missing = !self.any(|replica| replica.reply == Reply::Shown) || self.rival().is_some();
         self.ask(if missing { Form::Full } else { Form::Digest }, out);
     }
 
-    /// The outcome when time is over. If only a silent peer was waited for, in case it has what another one lacks, the
-    /// absence that the other one told is the answer.
+    /// Returns the outcome at the deadline. If R = 1, one replica has reported an absence, and the read was only
+    /// waiting in case a silent peer has the row, that absence is the answer.
     fn overdue(&self) -> Outcome {
         let (answered, needed) = self.quorum.worst(self.answers());
         let absent = self.newest.is_none() && self.rival().is_none() && self.after == Version::ZERO;
@@ -324,7 +332,7 @@ impl Read {
         }
     }
 
-    /// Answers as soon as it can, then repairs, and ends when nothing is on its way.
+    /// Answers as soon as possible, then repairs stale replicas, and finishes when no request is in flight.
     fn proceed(&mut self, out: &mut Vec<Action>) {
         if !self.answered
             && let Some(outcome) = self.outcome(out)
@@ -343,7 +351,7 @@ impl Read {
         }
     }
 
-    /// Returns the outcome as soon as it is certain; until then asks for what is missing.
+    /// Returns the outcome as soon as it is certain. Until then, requests what is still missing.
     fn outcome(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let gathered = self.gather(out);
         if self.any(|replica| self.is_partial(replica) && replica.is_reading()) {
@@ -361,7 +369,8 @@ impl Read {
         }
         if self.digest.version < self.after {
             while self.ask(Form::Full, out) {}
-            // What the client has seen was a deletion, and all replicas have forgotten it since.
+            // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
+            // purged.
             let all = self.quorum.with(|copies| copies);
             let forgotten = self.digest.version == Version::ZERO && all.is_met(self.answers());
             return match (self.any(Replica::is_reading), forgotten) {
@@ -379,14 +388,15 @@ impl Read {
         self.hold(out)
     }
 
-    /// Whether a key that some peer lacks may still be shown by another one. What a whole copy of this node lacks is
-    /// absent.
+    /// True if a key that one peer lacks may still be returned by another. An absence on a complete local replica is
+    /// final.
     fn may_be_shown(&self) -> bool {
         let own = |r: &Replica| self.own == Some(r.node) && r.has_answered();
         (self.partial || !self.any(own)) && self.any(|r| r.reply == Reply::Asked(Form::Full))
     }
 
-    /// Makes sure that `needed` replicas have answered or still may; `false`: there are too few.
+    /// Sends requests until a quorum of replicas has replied or has been asked. Returns false if too few replicas are
+    /// available.
     fn gather(&mut self, out: &mut Vec<Action>) -> bool {
         let coming = |r: &Replica| {
             !self.is_partial(r) && (r.has_answered() || matches!(r.reply, Reply::Asked(_)))
@@ -412,8 +422,8 @@ impl Read {
         true
     }
 
-    /// The version of an entry that must be seen before the newest is known: one above that of the entry in hand, or
-    /// the same with another checksum.
+    /// Returns the version of a row that must be fetched before the newest row is known: the highest version in a
+    /// digest that is newer than the row received, or that has the same version but a different checksum.
     fn rival(&self) -> Option<Version> {
         let rivals = self.replicas().filter_map(|replica| {
             let unseen = matches!(replica.reply, Reply::Told | Reply::Fetching);
@@ -425,9 +435,11 @@ impl Read {
         rivals.max()
     }
 
-    /// Whether a greater entry than the one in hand is known of; if so, a replica that holds it is asked for it. While
-    /// no entry has come, only the first one is waited for, since it is most likely the same; a hedge allows one more
-    /// in either case.
+    /// Returns true if a digest shows a row that may be newer than the one received, and requests that row from a
+    /// replica that holds it.
+    ///
+    /// Only one row is requested at a time. While no row has arrived, the initial request counts as that one, because
+    /// it will probably return the same row. A hedge allows one more request in either case.
     fn fetch(&mut self, out: &mut Vec<Action>) -> bool {
         let Some(version) = self.rival() else {
             return false;
@@ -450,7 +462,7 @@ impl Read {
         true
     }
 
-    /// Returns `Found` once enough replicas hold the newest version; until then brings it to more of them.
+    /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
     fn hold(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let half = self
             .quorum
@@ -463,12 +475,13 @@ impl Read {
         self.repair_stale(out);
         let likely = |r: &Replica| r.holds == newest || matches!(r.repair, Repair::Sent(_));
         while !half.is_met(self.those(likely)) {
-            // A replica that has not been asked yet makes up for a failed repair: one sick disk must not fail the read.
+            // A replica that has not been asked substitutes for a failed repair, so that one faulty disk does not fail
+            // the read.
             if !self.repair(|r| r.is_fresh() && r.repair == Repair::Idle, out) {
                 break;
             }
         }
-        // A replica that could not take the repair may hold the newest version anyway (a full disk can still be read).
+        // A replica that cannot store the repair may hold the newest version anyway: a full disk can still be read.
         let possible = |r: &Replica| likely(r) || r.is_reading();
         while !half.is_met(self.those(possible)) {
             if !self.ask(Form::Digest, out) {
@@ -478,7 +491,8 @@ impl Read {
         None
     }
 
-    /// Sends the newest version to all replicas that answered with less. Absence needs no repair.
+    /// Sends the newest row to all replicas that replied with an older one or with none. If no replica has a row,
+    /// nothing is sent.
     fn repair_stale(&mut self, out: &mut Vec<Action>) {
         let newest = Some(self.digest);
         let stale = |replica: &Replica| {
@@ -487,13 +501,13 @@ impl Read {
         while self.newest.is_some() && !self.forsakes() && self.repair(stale, out) {}
     }
 
-    /// Whether a tombstone is to stay where it is: never, unless a test has planted this bug.
+    /// True if a tombstone is not to be repaired, which happens only if a test has injected that bug.
     fn forsakes(&self) -> bool {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
         planted::is(Bug::GraveUnrepaired) && newest.is_some_and(|entry| entry.value().is_none())
     }
 
-    /// Repairs the best replica that `which` accepts; `false`: there is none.
+    /// Sends a repair to the most preferred replica that matches the predicate. Returns false if there is none.
     fn repair(&mut self, which: impl Fn(&Replica) -> bool, out: &mut Vec<Action>) -> bool {
         let sent = Repair::Sent(self.digest);
         let found = self.replicas.iter_mut().flatten().filter(|r| which(r));
@@ -505,16 +519,17 @@ impl Read {
         true
     }
 
-    /// Asks the best replica that has not been asked; `false`: there is none.
+    /// Sends a request to the most preferred replica that has not been asked. Returns false if there is none.
     fn ask(&mut self, form: Form, out: &mut Vec<Action>) -> bool {
         self.ask_among(Places::MAX, form, out) != 0
     }
 
-    /// The same at some places. Returns the one that is asked.
+    /// Sends a request to the most preferred replica in `among` that has not been asked. Returns the mask of that
+    /// replica, or 0 if there is none.
     fn ask_among(&mut self, among: Places, form: Form, out: &mut Vec<Action>) -> Places {
         let all = self.replicas.iter_mut().flatten().enumerate();
         let fresh = all.filter(|(at, r)| among >> at & 1 == 1 && r.is_fresh());
-        // The first of equals: `min_by_key` keeps the order of preference.
+        // `min_by_key` returns the first of equal elements, which preserves the order of preference.
         let Some((at, replica)) = fresh.min_by_key(|(_, r)| r.state == PeerState::Suspect) else {
             return 0;
         };
@@ -534,7 +549,8 @@ impl Read {
         Outcome::Unavailable { alive, needed }
     }
 
-    /// Those whose answers count towards `needed`. One is not enough while this node's own copy is being read.
+    /// Returns the replicas whose replies count towards R. With R = 1, none counts while the local replica is being
+    /// read.
     fn answers(&self) -> Places {
         let early =
             self.quorum.is_one() && self.any(|r| self.own == Some(r.node) && r.is_reading());
@@ -563,7 +579,7 @@ impl Read {
 }
 
 impl Replica {
-    /// Whether it can be asked and has not been.
+    /// True if the replica is not down and has not been asked yet.
     fn is_fresh(&self) -> bool {
         self.reply == Reply::Unasked && self.state != PeerState::Down
     }
@@ -576,7 +592,7 @@ impl Replica {
         matches!(self.reply, Reply::Told | Reply::Fetching | Reply::Shown)
     }
 
-    /// Whether an event about it is still to come.
+    /// True if a read request or a repair to this replica is in flight.
     fn is_open(&self) -> bool {
         self.is_reading() || matches!(self.repair, Repair::Sent(_))
     }

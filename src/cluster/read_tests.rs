@@ -1,8 +1,8 @@
-//! Pure. Reads of a small world of replicas under thousands of seeds: the machine of `read` with everything around it.
+//! Pure. Randomized tests of the read state machine against a model of the replicas, with thousands of seeds.
 //!
-//! The world keeps one key. Writes and deletions reach some replicas; some are down; requests arrive in any order,
-//! early or late, fail, or fail although they were carried out. Every action is judged when it is taken, against what
-//! the replicas truly hold, and after every event the test asks whether something was due and not done.
+//! The model has one key. Writes and deletions reach only some replicas, and some replicas are down. Requests are
+//! served in any order, early or late, and may fail even after they were carried out. Each action is checked against
+//! what the replicas really hold. After each event, the test also checks that no action that was due is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,16 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 
-/// Replicas that keep what they are sent and lose nothing, except the first, whose disk is now and then replaced.
+/// A model of the replicas. They keep what they are sent, except the first one, whose disk is occasionally replaced.
 struct World {
     rng: fastrand::Rng,
     held: Vec<Option<OwnedEntry>>,
-    /// The first has lost everything and has not been sent all of it yet.
+    /// True if the first replica has lost its disk and is still bootstrapping.
     partial: bool,
     clock: u64,
     needed: u16,
-    /// Reads of `needed` may not answer below this: a write that reached every quorum, or an earlier answer.
+    /// The oldest version that a majority read may return: that of a write on at least half of the replicas, or of an
+    /// earlier answer.
     floor: Version,
 }
 
@@ -53,7 +54,7 @@ impl World {
         self.held.len() as u16
     }
 
-    /// How many holders it takes for any `needed` replicas to include one.
+    /// Returns how many replicas must hold a row so that every majority includes one of them.
     fn wanted(&self) -> usize {
         usize::from(self.copies().div_ceil(2))
     }
@@ -74,8 +75,8 @@ impl World {
         }
     }
 
-    /// The first replica loses what it has, or is sent what all others have. Not with R = N: one replica may then be
-    /// the only one that has what was read, and its loss could not be made good.
+    /// Randomly wipes the first replica, or completes it with the rows of all others. This is skipped if R = N, because
+    /// one replica may then be the only one with the row that was read, and its loss could not be repaired.
     fn lose_or_refill(&mut self) {
         if self.needed == self.copies() || self.rng.u8(0..4) > 0 {
             return;
@@ -90,12 +91,12 @@ impl World {
         }
     }
 
-    /// Whether its answer counts towards `needed`.
+    /// True if this replica's reply counts towards R.
     fn counts(&self, who: NodeId) -> bool {
         !(self.partial && who == NodeId(0))
     }
 
-    /// A write, or a deletion, that reaches some of the replicas.
+    /// Applies a write or a deletion to a random subset of the replicas.
     fn write(&mut self) {
         self.clock += 1;
         let value = self.clock.to_string();
@@ -108,20 +109,20 @@ impl World {
     }
 }
 
-/// A request on its way to a replica.
+/// A request in flight to a replica.
 struct Request {
     to: NodeId,
     what: Action,
-    /// What a repair carries.
+    /// The row that a repair carries.
     entry: Option<OwnedEntry>,
-    /// What a read found that the replica carried out long before its answer arrives.
+    /// The result of a read that the replica has carried out long before its reply arrives.
     early: Option<Option<OwnedEntry>>,
 }
 
-/// One read of the world, with everything that was said so far.
+/// One read of the model, with all requests and replies so far.
 struct Session {
     read: Read,
-    /// The first replica is this node's own copy.
+    /// True if the first replica is the local one.
     own: bool,
     list: Vec<Target>,
     after: Version,
@@ -133,7 +134,7 @@ struct Session {
     repaired: BTreeMap<NodeId, Version>,
     failed: BTreeSet<NodeId>,
     unrepaired: BTreeSet<NodeId>,
-    /// The greatest entry received in full.
+    /// The newest row received in full.
     shown: Option<OwnedEntry>,
     answer: Option<Outcome>,
     timed_out: bool,
@@ -192,7 +193,7 @@ impl Session {
         }
     }
 
-    /// Carries out the actions, judging each, then checks that none that was due is missing.
+    /// Checks and carries out each action, and then checks that no action that was due is missing.
     fn carry(&mut self, world: &mut World) {
         for action in std::mem::take(&mut self.out) {
             self.story += &format!(", {action}");
@@ -255,7 +256,7 @@ impl Session {
         });
     }
 
-    /// A request is carried out, or fails, or both.
+    /// Completes a random request, which is carried out, fails, or both.
     fn deliver(&mut self, world: &mut World) -> Event {
         let at = world.rng.usize(0..self.on_their_way.len());
         let Request {
@@ -298,7 +299,7 @@ impl Session {
         versions.max().unwrap_or(Version::ZERO)
     }
 
-    /// Replicas that said, or confirmed, that they hold at least this.
+    /// Returns how many replicas have reported or acknowledged at least this version.
     fn known_holders(&self, least: Version) -> usize {
         let holds = |target: &&Target| {
             let told = self.answers.get(&target.node).map(|digest| digest.version);
@@ -308,32 +309,32 @@ impl Session {
         self.list.iter().filter(holds).count()
     }
 
-    /// Replicas that are whole and alive, and whose reads have not failed.
+    /// Returns how many replicas are complete and alive, and have not failed a read.
     fn readable(&self, world: &World) -> usize {
         let alive = |t: &&Target| t.state != PeerState::Down && world.counts(t.node);
         let alive = self.list.iter().filter(alive);
         alive.filter(|t| !self.failed.contains(&t.node)).count()
     }
 
-    /// Whether all replicas are whole and have answered that they have nothing.
+    /// True if all replicas are complete and have replied that they have no row.
     fn is_forgotten(&self, world: &World) -> bool {
         self.newest_told() == Version::ZERO && self.counted(world) == usize::from(world.copies())
     }
 
-    /// Answers of replicas that are whole.
+    /// Returns the number of replies from complete replicas.
     fn counted(&self, world: &World) -> usize {
         let counts = |who: &&NodeId| world.counts(**who);
         self.answers.keys().filter(counts).count()
     }
 
-    /// Whether this node's own copy has neither answered nor failed.
+    /// True if the local replica has neither replied nor failed.
     fn awaits_own(&self) -> bool {
         let own = NodeId(0);
         self.own && !self.answers.contains_key(&own) && !self.failed.contains(&own)
     }
 
-    /// Whether one answer is not enough, although only one is needed: this node's own copy must be heard or, where
-    /// it tells nothing, an entry that may come although another replica lacks it.
+    /// True if one reply is not enough although R = 1. The read must wait for the local replica or, if that proves
+    /// nothing, for a row that may still arrive although another replica lacks it.
     fn is_early(&self, world: &World) -> bool {
         let own = NodeId(0);
         let own_tells = self.own && world.counts(own) && self.answers.contains_key(&own);
@@ -350,7 +351,7 @@ impl Session {
                 let alone = needed == 1 && self.readable(world) == 0 && newest > Version::ZERO;
                 assert!(self.counted(world) >= needed || alone);
                 let is_last = self.timed_out && !self.awaits_own();
-                assert!(is_last || !self.is_early(world), "one replica's word");
+                assert!(is_last || !self.is_early(world), "answered from one reply too early");
                 assert!(newest >= self.newest_told());
                 assert!(newest >= self.after || self.is_forgotten(world));
                 assert_eq!(
@@ -367,7 +368,7 @@ impl Session {
             Outcome::Unavailable { alive, .. } if usize::from(alive) < needed => {
                 assert_eq!(self.readable(world), usize::from(alive), "it could be read");
                 let shown = needed == 1 && newest > Version::ZERO && newest >= self.after;
-                assert!(!shown, "the partial copy has it");
+                assert!(!shown, "the bootstrapping replica has it");
             }
             Outcome::Unavailable { .. } => {
                 let able = |t: &&Target| {
@@ -392,23 +393,23 @@ impl Session {
         }
     }
 
-    /// While there is no answer, checks that none is certain yet.
+    /// While there is no answer, checks that no outcome is certain yet.
     fn check_due(&self, world: &World) {
         let needed = usize::from(world.needed);
         if (world.partial && self.awaits_own()) || self.is_early(world) {
             return;
         }
-        assert!(self.readable(world) >= needed, "hopeless, and not said");
+        assert!(self.readable(world) >= needed, "unavailable, but not answered");
         let newest = version(self.shown.as_ref());
         let known = self.counted(world) >= needed && newest >= self.newest_told();
         if known && newest >= self.after {
             let held = self.known_holders(newest) >= world.wanted();
-            assert!(world.is_majority() && !held, "known, and not said");
+            assert!(world.is_majority() && !held, "known, but not answered");
         }
     }
 
-    /// Once nothing is on its way, checks that every replica that answered holds the newest version, unless it could
-    /// not be written to.
+    /// Once no request is in flight, checks that every replica that replied holds the newest version, unless its repair
+    /// failed.
     fn check_healed(&self, world: &World) {
         let newest = version(self.shown.as_ref()).max(self.newest_told());
         for who in self
@@ -421,7 +422,7 @@ impl Session {
         }
     }
 
-    /// Runs the read to its end, while writes go on.
+    /// Runs the read to its end, while writes continue.
     fn run(&mut self, world: &mut World) {
         self.carry(world);
         while !self.finished {
@@ -453,8 +454,8 @@ impl Session {
     }
 }
 
-/// Reads one after another, while writes and deletions reach some replicas and others are down, fail or are
-/// slow: every answer is allowed, comes as soon as it is certain, and what it found stays found.
+/// Runs consecutive reads while writes reach only some replicas, and replicas are down, fail or are slow. Every answer
+/// must be allowed and come as soon as it is certain, and majority reads must never go back.
 #[test]
 fn reads_keep_the_promises_in_every_order_of_events() {
     for seed in 0..20_000 {

@@ -1,25 +1,24 @@
-//! Pure. Anti-entropy: when a shard is compared with the other replicas, how fast, and what they are to be sent.
+//! Pure. Anti-entropy: when and how fast a core compares its shards with the other replicas, and which rows those
+//! replicas must be sent.
 //!
-//! ```text
-//!  Tick when due ─▶ Plan ─▶ jobs: (shard of ours, member, shard of theirs)*
-//!                             │
-//!        ┌────────────────────┘
-//!        ▼                                 ┌─ the same ────────────────┐
-//!  Page: rows of ours ─▶ their sum ─▶ ours ┤                           ├─▶ Done ─▶ rest ─▶ next page, next job
-//!                                          └─ heads ─▶ lacking ─▶ sent ┘                     └▶ rest until next time
-//! ```
+//! A pass has these steps:
+//! 1. When a pass is due, the driver plans its jobs. Each job pairs a local shard with one shard of another member.
+//! 2. The driver reads a page of local rows, and sends their checksum to that member.
+//! 3. If the member's checksum differs, it returns its key hashes and versions, and is sent the rows that it lacks.
+//! 4. After a pause, the next page or the next job follows. After the last job, the core waits for the next pass.
 //!
-//! This finds writes that no hint holds (its keeper died, its log was lost), even if nobody reads them. Each side only
-//! sends what the other lacks: what we lack is found when the other compares. So the other side's rows are never read
-//! here, and rows keep their versions: sent twice, or late, they change nothing.
+//! Anti-entropy finds missed writes for which there is no hint, because the coordinator died or its hint log was lost,
+//! even if no client reads them. Each side only sends the rows that the other lacks. Rows that this node lacks are
+//! found in the other member's pass, so remote rows are never fetched. Rows keep their versions, so a duplicate or late
+//! delivery changes nothing.
 //!
-//! Pace: one page at a time on a core, followed by a rest of [`REST_PER_WORK`] times as long as it took, the other
-//! side's part and the waits in both queues included: a busy cluster is compared more slowly.
+//! A core compares one page at a time, and then pauses for [`REST_PER_WORK`] times as long as the page took. That time
+//! includes the other member's work and the waits in both queues, so a busy cluster is compared more slowly.
 //!
-//! Rejected: remembering up to which version two replicas are equal, and comparing only what is newer. It would spare
-//! most of the walk, but never find what was lost below that mark.
+//! The replicas do not remember up to which version they are equal. Comparing only newer rows would avoid most of the
+//! scan, but would never find rows that were lost below that version.
 //!
-//! What it does not do: read or send anything, or keep anything over a restart; a pass begins anew.
+//! This module does no I/O and persists nothing. After a restart, a pass starts from the beginning.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,34 +28,37 @@ use crate::base::planted::{self, Bug};
 use crate::base::time::Instant;
 use crate::wire::compare::Head;
 
-/// How long after a start the first comparison begins, or earlier if `REPAIR_INTERVAL` is shorter: what a crash has
-/// lost should not wait for hours.
+/// The delay between startup and the first pass, unless `REPAIR_INTERVAL` is shorter. Writes that a crash has lost
+/// should not wait hours for repair.
 pub const FIRST_AFTER: Duration = Duration::from_secs(60);
-/// A page is followed by a rest of this many times as long as it took: about five percent of a core.
+/// The ratio of the pause after a page to the time that the page took. It limits anti-entropy to about 5 % of a core.
 pub const REST_PER_WORK: u32 = 19;
-/// The longest rest.
+/// The longest pause after a successful page.
 pub const REST_MAX: Duration = Duration::from_secs(20);
-/// A page that failed is tried again after as long as it took, but no sooner than this: some fail at once.
+/// The minimum delay before a failed page is retried. The delay is otherwise the time that the page took, but some
+/// pages fail at once.
 pub const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// After this many failures in a row a member is left out until the next pass.
+/// After this many consecutive failures, a member is skipped until the next pass.
 pub const FAILURES_MAX: u32 = 3;
 
-/// A member answers one comparison at a time on each core. A page that it was too busy for is tried again this soon.
+/// The minimum delay before a page is retried after a `Busy` reply. Each core of a member serves only one comparison at
+/// a time.
 const BUSY_RETRY_AFTER: Duration = Duration::from_millis(200);
-/// This many `Busy` answers in a row count as one failure of a page.
+/// This many consecutive `Busy` replies count as one failure of a page.
 const BUSY_PER_FAILURE: u32 = 20;
 
-/// One of our shards and one of another member's: the keys that lie in both.
+/// A pair of a local shard and a shard of another member. The keys that belong to both are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// Index among this core's shards.
+    /// The index of the local shard among this core's shards.
     pub at: usize,
     pub node: NodeId,
-    /// Shard of that member.
+    /// The shard of the member `node`.
     pub shard: u16,
 }
 
-/// The comparisons of one core. Only its core calls it, and answers each [`Step::Page`] with exactly one event.
+/// The anti-entropy schedule of one core. Only that core calls it, and must answer each [`Step::Page`] with exactly one
+/// event.
 #[derive(Debug)]
 pub struct Repair {
     every: Duration,
@@ -64,43 +66,45 @@ pub struct Repair {
     jobs: VecDeque<Job>,
     /// The key up to which the first job is done.
     after: Option<Box<[u8]>>,
-    /// Since when a page is under way.
+    /// The start of the page that is in flight, if there is one.
     began: Option<Instant>,
     failures: u32,
-    /// How often in a row the member was too busy for the present page.
+    /// The number of consecutive `Busy` replies for the current page.
     busy: u32,
-    /// Whether everything in the pass under way has been compared so far.
+    /// True if the current pass has skipped nothing so far.
     whole: bool,
 }
 
+/// An input of the anti-entropy state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// Time has passed.
     Tick,
-    /// The jobs of a pass. `whole`: no replica is left out.
+    /// The jobs of a new pass. The flag is true if no replica was left out.
     Planned { jobs: Vec<Job>, whole: bool },
-    /// The member has everything that this node has up to here; `None`: to the end of the job.
+    /// The member has all of this node's rows up to the key `upto` or, if that is `None`, up to the end of the job.
     Done { upto: Option<Box<[u8]>> },
-    /// It is not known what the member has, or whether it has got what it lacked.
+    /// The comparison failed, or the delivery of the missing rows was not confirmed.
     Failed,
-    /// One of the two cannot read its rows up to here; `None`: to the end of the job.
+    /// One of the two sides cannot read its rows up to the key `upto` or, if that is `None`, up to the end of the job.
     Unreadable { upto: Option<Box<[u8]>> },
 }
 
+/// What the driver must do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing to do before [`Repair::due`].
     Idle,
-    /// The pass is over. `whole`: something was planned, and all of it was compared.
+    /// The pass has ended. The flag is true if the pass had jobs, and left nothing out.
     Ended { whole: bool },
-    /// Answer with [`Event::Planned`].
+    /// Plan the jobs of a pass, and answer with [`Event::Planned`].
     Plan,
-    /// Compare the rows of the job after this key, as many as fit.
+    /// Compare the next page of the job: as many rows after the key `after` as fit.
     Page { job: Job, after: Option<Box<[u8]>> },
 }
 
 impl Repair {
-    /// `every`: the time from the end of a pass to the next.
+    /// Returns a schedule whose passes are `every` apart, measured from the end of one to the start of the next.
     #[must_use]
     pub fn new(now: Instant, every: Duration) -> Repair {
         Repair {
@@ -115,13 +119,14 @@ impl Repair {
         }
     }
 
-    /// When `Tick` makes a difference; `None` while a page is under way.
+    /// Returns when the next `Tick` is due, or `None` while a page is in flight.
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
         self.began.is_none().then_some(self.due)
     }
 
-    /// Takes in that the member was too busy for the page. Returns false if that is to count as [`Event::Failed`].
+    /// Handles a `Busy` reply to the current page by scheduling a retry. Returns false if the caller must report
+    /// [`Event::Failed`] instead.
     pub(crate) fn retry_when_less_busy(&mut self, now: Instant) -> bool {
         self.busy = (self.busy + 1) % BUSY_PER_FAILURE;
         if self.busy > 0 {
@@ -130,6 +135,7 @@ impl Repair {
         self.busy > 0
     }
 
+    /// Handles an event, and returns what to do next.
     pub fn on(&mut self, now: Instant, event: Event) -> Step {
         match event {
             Event::Tick if self.began.is_some() || now < self.due => return Step::Idle,
@@ -177,7 +183,7 @@ impl Repair {
         }
     }
 
-    /// Drops the first job, which is not compared, or not to its end.
+    /// Drops the current job without completing it, which makes the pass incomplete.
     fn leave_out(&mut self) -> Option<Job> {
         self.failures = 0;
         self.after = None;
@@ -185,11 +191,12 @@ impl Repair {
         self.jobs.pop_front()
     }
 
-    /// How long the page under way has taken.
+    /// Returns how long the current page has taken.
     fn work(&self, now: Instant) -> Duration {
         self.began.map_or(Duration::ZERO, |began| now.since(began))
     }
 
+    /// Schedules the next page after the given pause or, if no job is left, ends the pass.
     fn rest(&mut self, now: Instant, rest: Duration) -> Step {
         self.began = None;
         self.due = now + rest;
@@ -202,16 +209,16 @@ impl Repair {
     }
 }
 
-/// One of our rows.
+/// A local row that is being compared.
 #[derive(Clone, Copy, Debug)]
 pub struct Own {
     pub head: Head,
-    /// A tombstone so old that the other side may have forgotten it. It need not have it, but must not have something
-    /// older.
+    /// True for a tombstone that is so old that the other replica may have purged it. It is sent only if that replica
+    /// has an older version of the key.
     pub over_older_only: bool,
 }
 
-/// Returns which of our rows the other side lacks, or has only in an older version. Reorders `theirs`.
+/// Returns the indices of the local rows that the other replica lacks or has in an older version. Sorts `theirs`.
 #[must_use]
 pub fn lacking(own: &[Own], theirs: &mut [Head]) -> Vec<usize> {
     theirs.sort_unstable();
@@ -269,7 +276,7 @@ mod tests {
 
     const END: Event = Event::Done { upto: None };
 
-    /// A machine whose pass has begun, with the first page under way.
+    /// Returns a state machine whose pass has begun, with the first page in flight.
     fn begun(jobs: Vec<Job>) -> Repair {
         let mut repair = Repair::new(Instant(0), EVERY);
         assert_eq!(repair.on(seconds(59), Event::Tick), Step::Idle);
@@ -337,7 +344,7 @@ mod tests {
             };
             assert_eq!(page, same);
             assert_eq!(repair.on(now, Event::Failed), Step::Idle);
-            assert_eq!(repair.on(now, Event::Tick), Step::Idle, "it rests");
+            assert_eq!(repair.on(now, Event::Tick), Step::Idle, "it pauses");
             now = now + RETRY_AFTER;
         }
         let mut last = Step::Idle;

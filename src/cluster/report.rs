@@ -1,7 +1,8 @@
-//! Pure. What nodes tell each other about epochs, as JSON in one [`Ask`](crate::wire::epochs::Epochs) and its answer.
+//! Pure. The request and the reply of the membership RPC. The request travels as JSON in an
+//! [`Ask`](crate::wire::epochs::Epochs) message, and the reply in the response to it.
 //!
-//! Every question carries the asker's epoch, and every answer a later one if there is any. So whatever is asked, both
-//! know the same afterwards.
+//! Every request carries the sender's epoch, and the reply carries the receiver's epoch if that is later. After any
+//! exchange, both nodes therefore know the later of their epochs.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,46 +10,54 @@ use super::epoch::Epoch;
 use super::vote::{Acceptor, Ballot};
 use crate::base::slices::Slices;
 
+/// A request of the membership RPC.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
+    /// The sender's current epoch.
     pub epoch: Epoch,
+    /// The requested operation.
     pub wish: Wish,
 }
 
+/// The operation that a membership RPC requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wish {
+    /// Only return the receiver's report.
     Report,
-    /// About the epoch after this one. Without a value, the first phase.
+    /// A Paxos request about the epoch that follows the sender's: prepare if there is no value, and accept otherwise.
     Vote(Ballot, Option<Box<Epoch>>),
-    /// The asker wants to be taken in under this name.
+    /// A request to add the sender to the cluster under this name.
     Join(String),
 }
 
-/// How a node stands. All of it is on its disk.
+/// The reply to a membership RPC: the state of the replying node. All of that state is on the node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The identity of its data directory.
+    /// The identity of the node's data directory.
     pub node: String,
+    /// The node's cluster id.
     pub era: u64,
+    /// The number of the node's epoch.
     pub number: u64,
-    /// Its epoch, if that is later than the asker's.
+    /// The node's epoch, if it is later than the one in the request.
     pub later: Option<Epoch>,
     pub is_member: bool,
-    /// It belongs to no cluster that works: it waits, was removed, or has never met a majority of its list.
+    /// True if the node belongs to no working cluster: it is waiting to join, was removed, or has never met a majority
+    /// of its member list.
     pub is_free: bool,
-    /// It is still being sent rows that it lacks or, in epoch 0, sends some.
+    /// True if the node is still bootstrapping or, in epoch 0, still has rows to send to another member.
     pub is_partial: bool,
-    /// All that it has to hand over in this epoch is on the disks of others.
+    /// True if all rows that the node must stream in this epoch are durable on their receivers.
     pub has_handed_over: bool,
-    /// Slices that it has given up, and whose rows it has still to remove.
+    /// The slices that the node no longer replicates, and whose rows still await cleanup.
     pub unclean: Slices,
     pub data_bytes: u64,
     pub free_bytes: Option<u64>,
-    /// W and R, as they were set.
+    /// The node's configured W and R.
     pub quorums: (u16, u16),
-    /// Its own by its flags.
+    /// The zone in the node's own settings.
     pub zone: String,
-    /// If it was asked to vote, and may.
+    /// The node's acceptor state, if the request was a vote and the node may vote.
     pub vote: Option<Acceptor<Epoch>>,
 }

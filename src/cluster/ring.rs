@@ -1,4 +1,4 @@
-//! Pure. Who owns what: derives from the member list alone which members keep each slice.
+//! Pure. The consistent-hash ring: computes the replicas of every slice from the member list alone.
 //!
 //! ```text
 //! token(name, i)  = xxh3_64(name ‖ 0x00 ‖ le32(i))          i < virtual nodes, smaller name first on a tie
@@ -8,19 +8,20 @@
 //!                                                            slice s+1 -> b c a
 //! ```
 //!
-//! A slice is kept by the first `copies` distinct members met clockwise, in two passes: the first takes a member only
-//! if its zone has none yet, the second fills up in ring order. Members without a zone count as one zone: nothing says
-//! that they lie apart. With no more zones than copies, a zone of one member gets a copy of every slice, whatever that
-//! does to its load; see [`Ring::load`].
+//! The replicas of a slice are the first N distinct members clockwise, chosen in two passes. The first pass takes a
+//! member only if its zone has no replica yet, and the second fills the remaining positions in ring order. Members
+//! without a zone count as one zone, because nothing says that they fail independently. If there are at most N zones,
+//! the only member of a zone replicates every slice, whatever that does to its load; see [`Ring::load`].
 //!
-//! Invariants: a ring depends only on the topology, and a topology does not depend on the order in which its members
-//! were given. So members that agree on [`Topology::digest`] agree on every slice without talking to each other. A
-//! member that joins takes over slices, each from exactly one member, and moves nothing else.
+//! Invariants:
+//! - A ring depends only on the topology, and a topology does not depend on the order in which its members were given.
+//!   Members that agree on [`Topology::digest`] therefore agree on every slice without communicating.
+//! - A joining member takes over slices, each from exactly one member, and no other slice moves.
 //!
-//! The order within a list of replicas is only a tie-break: there is no primary. Placing whole slices instead of exact
-//! token ranges costs no balance: the random distances between tokens are far coarser than a slice.
+//! The order of a slice's replicas only breaks ties: there is no primary. Placing slices instead of exact token ranges
+//! does not harm the balance, because the random distances between tokens are much larger than a slice.
 //!
-//! What it does not do: change (each epoch has its own), or know who is alive. Liveness never moves ownership.
+//! A ring is immutable, and each epoch has its own. It knows nothing about liveness, which never changes the replicas.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,39 +32,40 @@ use crate::base::limits::{MEMBERS_MAX, TOPOLOGY_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice};
 
-/// The most tokens one member can have.
+/// The maximum number of virtual nodes (tokens) of one member.
 pub const VIRTUAL_NODES_MAX: u32 = 1024;
-/// Stands before the fields when they are digested, and names the way the ring is computed. Whoever changes that must
-/// change this too, or old and new programs would believe that they agree.
+/// A prefix of the input of the topology digest, which identifies the placement algorithm. It must change whenever the
+/// algorithm does, or old and new releases would wrongly believe that they agree.
 const CANON: &str = "ring=1;slices=4096;hash=xxh3;";
 
-const _: () = assert!(SLICES == 4096, "CANON says so");
+const _: () = assert!(SLICES == 4096, "the digest prefix says so");
 // A `NodeId` has 16 bits.
 const _: () = assert!(MEMBERS_MAX <= u16::MAX as usize);
 
-/// One member as the ring sees it.
+/// A member, as far as it affects placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Ring name: chosen once, it decides where the tokens lie. The address may change, this may not.
+    /// The member's ring name, which determines its tokens. The member's address may change, but this name must not.
     pub name: String,
-    /// Members that may fail together (a rack, a room) have the same zone. Empty if none was given.
+    /// The member's zone, or empty if none was given. Members that may fail together, such as those in one rack, share
+    /// a zone.
     pub zone: String,
 }
 
-/// Everything the ring depends on. All members must agree on it. One per process, copied to each core.
+/// All inputs of the ring, on which the members must agree. Each process has one, and each core a copy of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
-    /// Sorted by name, without duplicates; the index is the [`NodeId`].
+    /// The members, sorted by name and without duplicates. The index is the [`NodeId`].
     members: Vec<Member>,
-    /// For each member, the name whose tokens it has: its own, unless it took the place of another.
+    /// For each member, the name from which its tokens are computed: its own, unless it has replaced another member.
     places: Vec<String>,
     copies: usize,
     virtual_nodes: u32,
 }
 
 impl Topology {
-    /// Sorts the members, and refuses what no ring can be made of, with an error for people to read. Copies are capped
-    /// at the number of members, so that a lone node serves with one.
+    /// Sorts and validates the members. The error is a message for the operator. The replication factor is capped at
+    /// the number of members, so that a single node serves with one replica.
     pub fn new(
         members: Vec<Member>,
         copies: usize,
@@ -76,7 +78,7 @@ impl Topology {
         Topology::placed(placed.collect(), copies, virtual_nodes)
     }
 
-    /// The same for members that have the tokens of these names.
+    /// Like [`Topology::new`], but each member comes with the name from which its tokens are computed.
     pub fn placed(
         mut members: Vec<(Member, String)>,
         copies: usize,
@@ -91,7 +93,7 @@ impl Topology {
             ));
         }
         if copies == 0 {
-            return Err("a key needs at least 1 copy".to_string());
+            return Err("a key needs at least 1 replica".to_string());
         }
         if virtual_nodes == 0 || virtual_nodes > VIRTUAL_NODES_MAX {
             return Err(format!(
@@ -126,12 +128,13 @@ impl Topology {
         Ok(topology)
     }
 
-    /// Sorted by name.
+    /// Returns the members, sorted by name.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
+    /// Returns the id of the member with this name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<NodeId> {
         self.members
@@ -140,26 +143,26 @@ impl Topology {
             .map(node)
     }
 
-    /// The number of members that keep each slice: N, at most the number of members.
+    /// Returns the number of replicas of each slice: N, but at most the number of members.
     #[must_use]
     pub fn copies(&self) -> usize {
         self.copies
     }
 
-    /// The number of tokens of each member.
+    /// Returns the number of tokens of each member.
     #[must_use]
     pub fn virtual_nodes(&self) -> u32 {
         self.virtual_nodes
     }
 
-    /// Equal topologies have equal digests; different ones differ, but for a collision of 64 bits. Peers compare the
-    /// digest before they exchange any data.
+    /// Returns a 64-bit hash of the topology. Different topologies have different digests, except for hash collisions.
+    /// Peers compare their digests before they exchange any data.
     #[must_use]
     pub fn digest(&self) -> u64 {
         xxh3_64(format!("{CANON}{}", self.fields()).as_bytes())
     }
 
-    /// Parses the text of [`Topology::fields`]; `None` for any other text.
+    /// Parses the text that [`Topology::fields`] returns. Returns `None` for any other text.
     #[must_use]
     pub fn of_fields(fields: &str) -> Option<Topology> {
         let mut parts = fields.split(';');
@@ -180,8 +183,8 @@ impl Topology {
         (topology.fields() == fields).then_some(topology)
     }
 
-    /// What the digest covers, for people: `members=a,b;zones=east,;n=2;vnodes=10`, zones in the order of the members.
-    /// Then `;places=a,c`, if a member has the tokens of another name.
+    /// Returns the text that the digest covers, such as `members=a,b;zones=east,;n=2;vnodes=10`. The zones are in the
+    /// order of the members. A suffix such as `;places=a,c` follows if a member has the tokens of another name.
     #[must_use]
     pub fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
@@ -200,7 +203,8 @@ impl Topology {
     }
 }
 
-/// `host:port` as all members must spell it: lower case, and `localhost` for every loopback address.
+/// Returns the canonical form of `host:port`, which all members must use: lower case, with `localhost` for every
+/// loopback address.
 #[must_use]
 pub fn ring_name(peer: &str) -> String {
     let peer = peer.to_ascii_lowercase();
@@ -215,8 +219,8 @@ pub fn ring_name(peer: &str) -> String {
     }
 }
 
-/// Names and zones go unescaped into [`Topology::fields`] and a header field, so they must not contain the separators
-/// used there. Host names and addresses never do, not even IPv6 in brackets.
+/// Checks that a name or zone contains none of the separators of [`Topology::fields`], where it appears unescaped, as
+/// it does in a header field. Host names and addresses never contain them, not even IPv6 addresses in brackets.
 fn check_word(what: &str, word: &str) -> Result<(), String> {
     match word
         .chars()
@@ -233,8 +237,8 @@ fn node(index: usize) -> NodeId {
     NodeId(u16::try_from(index).expect("a topology holds at most MEMBERS_MAX members"))
 }
 
-/// The replicas of every slice: 4096 lists of `copies` members, 24 KiB for three copies. Computed once an epoch;
-/// each core has its own and only reads it.
+/// The replicas of every slice: 4096 lists of N members, which take 24 KiB for N = 3. A ring is computed once for each
+/// epoch, and each core has its own read-only instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     replicas: Vec<NodeId>,
@@ -242,12 +246,12 @@ pub struct Ring {
     members: usize,
 }
 
-/// How evenly the slices are spread.
+/// How evenly the slices are spread over the members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Load {
-    /// Slices each member keeps a copy of, by [`NodeId`].
+    /// The number of slices that each member replicates, indexed by [`NodeId`].
     pub slices: Vec<usize>,
-    /// The load of the fullest member over the average: 1.0 is even, 1.4 means 40 % more data than planned for.
+    /// The load of the fullest member divided by the average: 1.0 is even, and 1.4 means 40 % more data than planned.
     pub max_over_mean: f64,
 }
 
@@ -257,9 +261,9 @@ impl Ring {
         Ring::place(topology, tokens(topology))
     }
 
-    /// Takes at most members × tokens steps per slice, and usually a few dozen.
+    /// Builds the ring from the given tokens. Each slice takes at most members × tokens steps, and usually a few dozen.
     fn place(topology: &Topology, mut tokens: Vec<(u64, NodeId)>) -> Ring {
-        // On equal tokens the smaller member, that is the smaller name, comes first.
+        // Of equal tokens, the one of the member with the smaller name comes first.
         tokens.sort_unstable();
         let zones: BTreeSet<&str> = topology.members.iter().map(|m| m.zone.as_str()).collect();
         let zone_of: Vec<usize> = topology
@@ -295,7 +299,7 @@ impl Ring {
         assert_eq!(
             replicas.len(),
             SLICES * topology.copies,
-            "every slice has all its copies"
+            "every slice has all its replicas"
         );
         Ring {
             replicas,
@@ -304,7 +308,7 @@ impl Ring {
         }
     }
 
-    /// The same with other ids for its members, all below `ids`.
+    /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below `ids`.
     #[must_use]
     pub fn renumbered(mut self, nodes: &[NodeId], ids: usize) -> Ring {
         self.replicas
@@ -316,13 +320,13 @@ impl Ring {
         }
     }
 
-    /// Of each slice.
+    /// Returns the number of replicas of each slice.
     #[must_use]
     pub fn copies(&self) -> u16 {
         self.copies as u16
     }
 
-    /// The members that keep a slice, all different. Their order is only a tie-break.
+    /// Returns the replicas of a slice, which are distinct members. Their order only breaks ties.
     #[must_use]
     pub fn replicas(&self, slice: Slice) -> &[NodeId] {
         let from = slice.index() * self.copies;
@@ -334,6 +338,7 @@ impl Ring {
         self.replicas(slice).contains(&node)
     }
 
+    /// Returns how evenly the slices are spread over the members.
     #[must_use]
     pub fn load(&self) -> Load {
         let mut slices = vec![0; self.members];
@@ -349,7 +354,7 @@ impl Ring {
     }
 }
 
-/// Every member's tokens, unsorted.
+/// Returns the tokens of all members, unsorted.
 fn tokens(topology: &Topology) -> Vec<(u64, NodeId)> {
     let mut tokens = Vec::with_capacity(topology.members.len() * topology.virtual_nodes as usize);
     for (index, place) in topology.places.iter().enumerate() {
@@ -360,7 +365,8 @@ fn tokens(topology: &Topology) -> Vec<(u64, NodeId)> {
     tokens
 }
 
-/// The zero byte keeps `a` + `11…` and `a1` + `1…` apart; names cannot hold one.
+/// Returns the `i`th token of a name. The zero byte, which no name contains, distinguishes `a` + `11…` from `a1` +
+/// `1…`.
 fn token(name: &str, i: u32) -> u64 {
     let mut bytes = Vec::with_capacity(name.len() + 5);
     bytes.extend_from_slice(name.as_bytes());
@@ -369,19 +375,19 @@ fn token(name: &str, i: u32) -> u64 {
     xxh3_64(&bytes)
 }
 
-/// Chooses the replicas of a slice.
+/// The state of the clockwise walk that chooses the replicas of a slice.
 struct Walk {
     /// The zone of each member, numbered from 0.
     zone_of: Vec<usize>,
     zones: usize,
     copies: usize,
-    /// What the second pass would find, in its order.
+    /// The members that the second pass would take, in ring order.
     rest: Vec<NodeId>,
 }
 
 impl Walk {
-    /// Makes both passes in one walk, and appends what they take. The walk may end once no further zone can be added
-    /// and `rest` fills the remaining places.
+    /// Runs both passes in one walk, and appends the chosen members to `replicas`. The walk ends once no further zone
+    /// can be added and `rest` fills the remaining positions.
     fn choose(&mut self, clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
         let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];

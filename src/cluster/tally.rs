@@ -1,21 +1,25 @@
-//! Pure. Counts the answers to a question that was put to the replicas of a key, until they have shown whatever is in
-//! effect: an answered write, or what a read of a majority has returned.
+//! Pure. Counts the replies to a quorum query (for the newest version, or a Paxos prepare), until they are certain to
+//! include every row that has taken effect: a write that a majority acknowledged, or a row that a majority read
+//! returned.
 //!
-//! Half of the replicas hold such a row, so any majority of whole copies meets it. Copies that are still being sent
-//! their rows prove nothing, unless no copy at all is left out.
+//! At least half of the replicas hold such a row, so any majority of complete replicas includes one that has it.
+//! Replies of bootstrapping replicas prove nothing, unless all replicas have replied.
 
 use super::majority;
 use super::quorum::{Places, Quorum};
 
-/// What one replica has said.
+/// The kind of reply that one replica has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voice {
+    /// The replica has replied, and is complete.
     Whole,
+    /// The replica has replied, but is still bootstrapping.
     Partial,
-    /// It has refused, or cannot be reached.
+    /// The replica has refused the request, or cannot be reached.
     Missing,
 }
 
+/// The replies to one quorum query so far.
 #[derive(Clone, Copy, Debug)]
 pub struct Tally {
     majority: Quorum,
@@ -25,7 +29,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts among the replicas of this quorum.
+    /// Returns a tracker for the replicas of the given quorum. It requires a majority, whatever that quorum requires.
     #[must_use]
     pub fn new(replicas: Quorum) -> Tally {
         Tally {
@@ -36,7 +40,7 @@ impl Tally {
         }
     }
 
-    /// To be called at most once for each replica.
+    /// Records the reply of the replica at index `place`. Must be called at most once for each replica.
     pub fn add(&mut self, place: usize, voice: Voice) {
         *match voice {
             Voice::Whole => &mut self.whole,
@@ -45,30 +49,32 @@ impl Tally {
         } |= 1 << place;
     }
 
-    /// The whole copies that have answered, and how many must.
+    /// Returns how many complete replicas have replied, and how many are required.
     #[must_use]
     pub fn whole(&self) -> (u16, u16) {
         self.majority.worst(self.whole)
     }
 
-    /// Whether the replica at this place is of use if those that were `asked` answer well.
+    /// True if the replica at index `place` is still needed for a majority, assuming that all replicas in `asked` reply
+    /// and are complete.
     #[must_use]
     pub fn wants(&self, place: usize, asked: Places) -> bool {
         self.majority.helping(asked) >> place & 1 == 1
     }
 
+    /// True if a bootstrapping replica has replied.
     #[must_use]
     pub fn any_is_partial(&self) -> bool {
         self.partial != 0
     }
 
-    /// Of those that have answered so far.
+    /// True if no replica has so far failed or been found to be bootstrapping.
     #[must_use]
     pub fn are_all_whole(&self) -> bool {
         self.partial | self.missing == 0
     }
 
-    /// Whether enough have answered; `None`: that depends on those that are still silent.
+    /// Returns whether enough replicas have replied, or `None` if that depends on replies that are still outstanding.
     #[must_use]
     pub fn is_enough(&self) -> Option<bool> {
         let all = self.majority.with(|copies| copies);

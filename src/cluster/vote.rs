@@ -1,27 +1,31 @@
-//! Pure. Paxos for one value: what the next epoch is.
+//! Pure. Single-decree Paxos, by which the members decide the next epoch.
 //!
 //! ```text
-//!  Prepare(ballot) ─▶ enough voters promise, and show what they have accepted ─▶ the highest of that, or the own wish
-//!  Accept(ballot, epoch) ─▶ enough accept ─▶ decided
+//!  Prepare(ballot)        A quorum of acceptors promises the ballot and returns what it has accepted. The proposer
+//!                         takes the value with the highest ballot or, if there is none, its own.
+//!  Accept(ballot, value)  The value is chosen once a quorum has accepted it.
 //! ```
 //!
-//! A voter answers only when its [`Acceptor`] is on disk. So two sides of a partition cannot both decide, and of two
-//! operators one wins.
+//! An acceptor replies only after its [`Acceptor`] state is on disk. The two sides of a partition therefore cannot both
+//! decide, and only one of two concurrent changes wins.
 
 use serde::{Deserialize, Serialize};
 
-/// No two attempts share one.
+/// The number of one Paxos attempt, ordered by `round` and then by `chance`. No two attempts share a ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
+    /// A counter that the proposer raises in order to exceed the ballots that it has seen.
     pub round: u64,
-    /// Random.
+    /// A random number that distinguishes the ballots of different proposers in the same round.
     pub chance: u64,
 }
 
-/// What one voter remembers, and answers with.
+/// The durable state of one Paxos acceptor, which is also its reply in both phases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acceptor<V> {
+    /// The highest ballot promised. Lower ballots are ignored.
     pub promised: Ballot,
+    /// The value that was accepted last, with its ballot.
     pub accepted: Option<(Ballot, V)>,
 }
 
@@ -35,7 +39,8 @@ impl<V> Default for Acceptor<V> {
 }
 
 impl<V> Acceptor<V> {
-    /// Promises the ballot and, in the second phase, accepts its value; unless a higher one was promised.
+    /// Handles a prepare request (`value` is `None`) or an accept request: promises the ballot and accepts the value,
+    /// if any. Does nothing if a higher ballot has been promised.
     pub fn hear(&mut self, ballot: Ballot, value: Option<V>) {
         if ballot >= self.promised {
             self.promised = ballot;
@@ -46,22 +51,25 @@ impl<V> Acceptor<V> {
     }
 }
 
-/// How many of so many voters decide. `has_heir`: one of them is certainly gone, so half of all are a majority of the
-/// others, which meets every majority that there was before.
+/// Returns the quorum size for `voters` acceptors, which is normally a majority.
+///
+/// `has_heir` says that one acceptor's data directory has been replaced and can never vote again. Half of all acceptors
+/// are then enough: they are a majority of the others, which intersects every earlier majority.
 #[must_use]
 pub fn votes_needed(voters: usize, has_heir: bool) -> usize {
     (voters - usize::from(has_heir)) / 2 + 1
 }
 
-/// What the answers to one phase add up to.
+/// The combined replies to one Paxos phase.
 #[derive(Debug)]
 pub struct Poll<V> {
     ballot: Ballot,
-    /// How many have not promised more.
+    /// The number of acceptors that have promised this ballot and no higher one.
     pub ayes: usize,
-    /// The next ballot must exceed it.
+    /// The highest ballot seen. The next attempt must exceed it.
     pub highest: Ballot,
-    /// What the ayes have accepted last: it may have been decided.
+    /// The accepted value with the highest ballot among the acceptors counted in `ayes`. It may already be chosen, so
+    /// the proposer must propose it instead of its own value.
     pub accepted: Option<(Ballot, V)>,
 }
 
@@ -76,7 +84,7 @@ impl<V> Poll<V> {
         }
     }
 
-    /// To be called at most once for each voter.
+    /// Counts the reply of one acceptor. Must be called at most once for each acceptor.
     pub fn add(&mut self, answer: Acceptor<V>) {
         self.highest = self.highest.max(answer.promised);
         if answer.promised == self.ballot {
@@ -91,7 +99,7 @@ impl<V> Poll<V> {
 mod tests {
     use super::*;
 
-    /// Three proposers with a wish each; messages arrive in any order, or never. Returns all that was decided.
+    /// Runs three proposers, each with its own value, while messages are reordered and lost. Returns the chosen values.
     fn decided(seed: u64, forgets: bool) -> Vec<u64> {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut voters = vec![Acceptor::default(); rng.usize(2..=5)];
@@ -119,7 +127,8 @@ mod tests {
             let at = unasked.swap_remove(rng.usize(..unasked.len()));
             if rng.u8(..4) > 0 && !(gone && at == 0) {
                 voters[at].hear(poll.ballot, *value);
-                // Who counts on an heir has not heard the member that it replaces.
+                // Proposer 0 may use the smaller quorum for a replaced acceptor 0, so it never counts that acceptor's
+                // reply.
                 if !(chance == 0 && at == 0) {
                     poll.add(voters[at].clone());
                 }

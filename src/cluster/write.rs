@@ -1,26 +1,28 @@
-//! Pure. One client write: from the replicas of its keys to the one answer the client gets.
+//! Pure. The coordinator's state machine for a quorum write. It sends the write to the replicas, counts their
+//! acknowledgements, and decides the client's answer and the hints.
 //!
 //! ```text
-//!              start                      needed have Applied ─────────▶ Stored
-//!  targets ─▶ Send to all not Down ─────┬ all have Refused ────────────▶ NotApplied: nobody has it, or ever will
-//!     │                                 ├ too few may still apply ─────▶ Unknown: somebody has it, or may
-//!     │ fewer than needed not Down      └ Deadline ────────────────────▶ Unknown
-//!     └─▶ NotApplied: nothing sent, nothing hinted
+//!              start                      W replicas have Applied ─────▶ Stored
+//!  targets ─▶ Send to all not Down ─────┬ all have Refused ────────────▶ NotApplied: no replica has it, or ever will
+//!     │                                 ├ W can no longer be reached ──▶ Unknown: a replica has it, or may have it
+//!     │ fewer than W are not Down       └ Deadline ────────────────────▶ Unknown
+//!     └─▶ NotApplied: nothing is sent, and no hint is stored
 //! ```
 //!
 //! Invariants:
-//! - Only distinct replicas that have applied the write count. A hint is not a copy.
-//! - `NotApplied` is said only when no replica can have applied the write, and then no hint is ever written: a
-//!   client that was told "no" must not see its write appear.
-//! - A hint is written only once some replica holds the write. Otherwise a hint replayed later would create a write
-//!   that every reader has been told, again and again, not to exist.
-//! - Nothing is `Stored` while the coordinator's own copy is on its way. So a client that writes and then reads through
-//!   one node finds what it wrote at every level, even with W = R = 1. Its own disk is as near as any.
-//! - Every replica that is not known to hold the write when it ends is owed a hint, the coordinator's own included,
-//!   provided that some replica holds it. Hints carry the version of the write, so one too many is harmless.
+//! - Only distinct replicas that have applied the write count towards W. A hint never does.
+//! - `NotApplied` is reported only if no replica can have applied the write. No hint is stored in that case, because a
+//!   write that was reported as not applied must never appear.
+//! - A hint is stored only once some replica holds the write. Otherwise a replayed hint could create a write that all
+//!   reads had consistently reported as absent.
+//! - The outcome is not `Stored` while the write to the local replica is in flight. A client that writes and then reads
+//!   through the same node therefore sees its write at every consistency level, even with W = R = 1. This costs little,
+//!   because the local disk is as close as any other.
+//! - If some replica holds the write when it ends, a hint is stored for every replica that is not known to hold it,
+//!   including the local one. Hints carry the version of the write, so a superfluous hint is harmless.
 //!
-//! What it does not do: stamp a version, resend (the outcome of a resend could not be told from the outcome of the
-//! first), or cancel: all replicas are to get the write, needed or not.
+//! The state machine does not assign the version. It never resends, because the outcome of a second attempt could not
+//! be distinguished from that of the first. It never cancels either: all replicas should get the write, whatever W is.
 
 use std::fmt;
 
@@ -29,13 +31,13 @@ use super::{PeerState, REPLICAS_MAX, Target, majority};
 use crate::base::member::NodeId;
 use crate::base::planted::{self, Bug};
 
-/// One write in progress: one row, or several with the same preference list. One per request, owned by the core that
-/// coordinates it.
+/// The state of one write, which covers one row or several rows with the same preference list. Each request has one,
+/// owned by the core that coordinates it.
 #[derive(Debug)]
 pub struct Write {
     replicas: [Option<Replica>; REPLICAS_MAX],
     quorum: Quorum,
-    /// The coordinator's own replica.
+    /// This node, if it is a replica.
     own: Option<NodeId>,
     answered: bool,
     finished: bool,
@@ -51,80 +53,81 @@ struct Replica {
 /// What is known about the write at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// Not sent there.
+    /// The write was not sent, because the replica is down.
     Down,
-    /// On its way.
+    /// The write is in flight.
     Sent,
     Applied,
-    /// Certainly not applied.
+    /// The replica has certainly not applied the write.
     Refused(Refusal),
-    /// It will never be known: it may be applied.
+    /// The outcome is unknown: the replica may have applied the write.
     Lost,
 }
 
-/// What a replica, or the clock, reports.
+/// An input of a write: the reply of a replica, or a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It is durable there.
+    /// The write is durable on this replica.
     Applied(NodeId),
-    /// It is certainly not applied there.
+    /// This replica has certainly not applied the write.
     Refused(NodeId, Refusal),
-    /// The connection broke, or the replica itself does not know: it may be applied there.
+    /// This replica may have applied the write: the link broke, or the replica itself does not know the outcome.
     Lost(NodeId),
-    /// The time of the request is over.
+    /// The request's deadline has passed.
     Deadline,
 }
 
 /// Why a replica did not apply a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It has too much to do; the client may try again.
+    /// The replica is overloaded. The client may retry.
     Busy,
-    /// Its disk is full.
+    /// The replica's disk is full.
     Full,
-    /// It is shutting down.
+    /// The replica is shutting down.
     Closed,
 }
 
-/// What the driver is to do.
+/// An action that the driver must carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send the write; an event about this replica follows.
+    /// Send the write to this replica. An event about the replica follows.
     Send(NodeId),
-    /// Write a hint for this replica.
+    /// Store a hint for this replica.
     Hint(NodeId),
-    /// Tell the client.
+    /// Answer the client.
     Answer(Outcome),
     /// Free the write.
     Finished,
 }
 
-/// What the client is told.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// This many replicas hold it durably, at least as many as were needed.
+    /// The write is durable on `acks` replicas, which is at least W.
     Stored { acks: u16 },
-    /// It is not applied anywhere and never will be.
+    /// The write was not applied on any replica, and never will be.
     NotApplied { why: NotApplied },
-    /// Too few replicas are known to hold it, perhaps none; it may yet appear. The client may send it again.
+    /// Too few replicas, possibly none, are known to hold the write, but it may still take effect. The client may
+    /// retry.
     Unknown { acks: u16 },
 }
 
 /// Why a write is certainly not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotApplied {
-    /// Too few replicas are alive: it was not even sent.
+    /// Too few replicas are alive, so the write was not sent.
     Unavailable { alive: u16, needed: u16 },
-    /// Every replica it was sent to refused it; this is why the first one in the list did.
+    /// Every replica that was sent the write refused it. This is the reason of the first one in the preference list.
     Refused(Refusal),
 }
 
 impl Write {
-    /// Starts a write to `targets`, of which `needed` must hold it before the client is told so; `own`: this node, if
-    /// it is one of them.
+    /// Starts a write to `targets`, of which `needed` must acknowledge it. `own` is this node, if it is one of the
+    /// targets.
     ///
     /// # Panics
-    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0: both are refused at the door.
+    /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
     pub fn start(
         targets: &[Target],
         needed: u16,
@@ -140,7 +143,7 @@ impl Write {
         Write::to(targets, Quorum::calm(targets.len(), need), own, out)
     }
 
-    /// The same for any quorum of the targets.
+    /// Starts a write with an arbitrary quorum of the targets.
     pub fn to(
         targets: &[Target],
         quorum: Quorum,
@@ -179,7 +182,7 @@ impl Write {
         write
     }
 
-    /// Takes in one event. Events that are late, repeated or from strangers change nothing.
+    /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
     pub fn on(&mut self, event: Event, out: &mut Vec<Action>) {
         if self.finished {
             return;
@@ -188,7 +191,7 @@ impl Write {
             Event::Applied(node) => self.learn(node, Standing::Applied),
             Event::Refused(node, why) => self.learn(node, Standing::Refused(why)),
             Event::Lost(node) => self.learn(node, Standing::Lost),
-            // From now on silent replicas are like those whose connection broke.
+            // Replicas that have not replied are now treated as if their link had broken.
             Event::Deadline => {
                 for replica in self.replicas.iter_mut().flatten() {
                     if replica.standing == Standing::Sent {
@@ -205,7 +208,7 @@ impl Write {
         }
     }
 
-    /// The first answer of a replica stands, with one exception: "may be applied" can turn into "is applied".
+    /// Records a replica's reply. The first reply is final, except that an unknown outcome can still become "applied".
     fn learn(&mut self, node: NodeId, heard: Standing) {
         let mut replicas = self.replicas.iter_mut().flatten();
         let Some(replica) = replicas.find(|replica| replica.node == node) else {
@@ -241,8 +244,8 @@ impl Write {
         if self.quorum.is_met(held | open) {
             return None;
         }
-        // It will not be stored. Whether it is applied anywhere is another question: as long as no replica has applied
-        // it, or may have, that depends on those that are still silent.
+        // The write cannot reach its quorum. If no replica has applied it or may have, the outstanding replies decide
+        // between `Unknown` and `NotApplied`.
         if held | self.those(Standing::Lost) != 0 {
             return Some(Outcome::Unknown { acks });
         }
@@ -262,7 +265,7 @@ impl Write {
         replicas.any(|replica| Some(replica.node) == self.own && replica.standing == Standing::Sent)
     }
 
-    /// Once some replica holds the write, hints every other that has missed it, or may have.
+    /// Once some replica holds the write, emits a hint for every replica that has missed it or may have.
     fn hint(&mut self, out: &mut Vec<Action>) {
         if self.those(Standing::Applied) == 0 {
             return;
@@ -279,7 +282,7 @@ impl Write {
         }
     }
 
-    /// Whether a majority has applied it without these.
+    /// True if a majority has applied the write, not counting the given nodes.
     #[must_use]
     pub fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
         let counts = |r: &Replica| r.standing == Standing::Applied && !nodes.contains(&r.node);
@@ -371,14 +374,14 @@ mod tests {
         });
     }
 
-    /// What the events add up to, kept independently of the machine.
+    /// A reference model of the write, computed from the events independently of the state machine.
     #[derive(Default)]
     struct Ledger {
         needed: usize,
         own: Option<NodeId>,
         targets: BTreeSet<NodeId>,
         sent: BTreeSet<NodeId>,
-        /// The answer of each replica that stands.
+        /// The reply of each replica that counts.
         heard: BTreeMap<NodeId, Event>,
         deadline: bool,
         hinted: BTreeSet<NodeId>,
@@ -405,7 +408,7 @@ mod tests {
             }
         }
 
-        /// Whether the coordinator's own copy is on its way.
+        /// True if the write to the local replica is in flight.
         fn own_is_open(&self) -> bool {
             let open = |own| self.sent.contains(own) && !self.heard.contains_key(own);
             !self.deadline && self.own.as_ref().is_some_and(open)
@@ -430,7 +433,7 @@ mod tests {
             }
         }
 
-        /// Checks that an action was allowed after what was heard.
+        /// Checks that the events so far allow this action.
         fn judge(&mut self, action: Action) {
             assert!(!self.finished, "{action} after the end");
             match action {
@@ -482,18 +485,18 @@ mod tests {
             }
         }
 
-        /// Checks that everything due has been done.
+        /// Checks that every action that is due has been emitted.
         fn settle(&self) {
             let (applied, open) = (self.applied(), self.open());
             let sent = self.sent.len();
             assert!(sent == 0 || sent >= self.needed, "sent in vain");
             if self.answer.is_none() {
                 let stored = applied >= self.needed && !self.own_is_open();
-                assert!(!stored, "stored, and not said");
+                assert!(!stored, "stored, but not answered");
                 assert!(
                     applied + open >= self.needed
                         || (open > 0 && self.refused() == self.heard.len()),
-                    "lost, and not said"
+                    "failed, but not answered"
                 );
             }
             assert_eq!(self.finished, open == 0);
@@ -504,7 +507,7 @@ mod tests {
                 };
                 assert!(
                     applied == 0 || !missed || self.hinted.contains(who),
-                    "{who} is owed a hint"
+                    "{who} needs a hint"
                 );
             }
             let refused = matches!(self.answer, Some(Outcome::NotApplied { .. }));
@@ -513,7 +516,7 @@ mod tests {
     }
 
     fn random_event(rng: &mut fastrand::Rng, replicas: u16) -> Event {
-        // One number more than there are replicas: a stranger.
+        // The highest id is that of a node that is not a replica.
         let who = NodeId(rng.u16(0..=replicas));
         match rng.u8(0..20) {
             0..=9 => Event::Applied(who),
@@ -523,8 +526,8 @@ mod tests {
         }
     }
 
-    /// Any events in any order, also repeated, contradicting and from strangers: every action is allowed, and
-    /// everything due is done at once.
+    /// Delivers random events, including duplicates, contradictions and events from other nodes. Every action must be
+    /// allowed, and every action that is due must be emitted at once.
     #[test]
     fn every_order_of_events_keeps_the_promises() {
         for seed in 0..50_000 {
@@ -542,7 +545,7 @@ mod tests {
                 })
                 .collect();
             let needed = rng.u16(1..=replicas);
-            // The highest number is no replica: a coordinator without a copy.
+            // The highest id gives a coordinator that is not a replica.
             let own = Some(NodeId(rng.u16(0..=replicas)));
             let mut ledger = Ledger {
                 needed: usize::from(needed),
@@ -569,7 +572,7 @@ mod tests {
                 write.on(event, &mut out);
             }
             write.on(random_event(&mut rng, replicas), &mut out);
-            assert!(out.is_empty(), "a word after the end: {story}");
+            assert!(out.is_empty(), "an action after the end: {story}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Pure. How two replicas find out where they differ: sums over a range of keys, and versions where the sums differ.
+//! Pure. The anti-entropy messages, by which two replicas find their differences. They compare the checksum of a key
+//! range and, if that differs, the versions of its keys.
 //!
 //! ```text
 //! 06 Compare  shard u16, of u16, part u16, young_from u64, young_to u64,
@@ -9,13 +10,15 @@
 //! flags = Compare: 1 AFTER    Heads: 1 RESUME
 //! ```
 //!
-//! A row never changes under its version, so two replicas hold the same if they hold the same set of (key, version): no
-//! value needs to travel. A sum does not depend on the order of the rows in it. Rejected: Merkle trees, which must be
-//! kept up to date by every write or built anew for every comparison (where two trees differ, the rows would be walked
-//! again anyway), while here a range that is equal costs one walk on each side and one frame.
+//! A row never changes under its version, so two replicas are equal if they have the same set of (key, version) pairs,
+//! and no value needs to be sent. The checksum does not depend on the order of the rows.
 //!
-//! Keys are compared by 64 bits of their hash. That two of the few thousand keys of one range agree has a probability
-//! of about 10^-13, and would hide a difference, not make one.
+//! Merkle trees are not used. They must be updated by every write or rebuilt for every comparison, and where two trees
+//! differ, the rows would have to be scanned again anyway. Here an equal range costs one scan on each side and one
+//! frame.
+//!
+//! Keys are compared by 64 bits of their hash. A collision among the few thousand keys of one range has a probability
+//! of about 10^-13, and would hide a difference rather than create one.
 
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::hash::KeyHash;
@@ -25,65 +28,71 @@ use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 use crate::wire::message::{Malformed, read_array, read_bound, read_flags, read_key, read_version};
 
-/// The only flag of either message.
+/// The only flag of `Compare` and of `Heads`.
 const SET: u8 = 1;
-/// Key and version.
+/// The encoded size of a key hash and a version.
 const HEAD_BYTES: usize = 8 + 12;
 const _: () = assert!(size_of::<Head>() <= 2 * HEAD_BYTES);
 
-/// Do both sides hold the same in this range? `after` exclusive (`None`: from the first key), `to` inclusive.
+/// A request to compare a key range. `after` is exclusive, or `None` to start at the first key, and `to` is inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare<'a> {
-    /// Shard of the answerer.
+    /// The shard of the responder.
     pub shard: u16,
-    /// Only keys that lie in the asker's shard `part` count; it has `of` shards.
+    /// The sender's number of shards.
     pub of: u16,
+    /// The sender's shard. Only keys that belong to it are compared.
     pub part: u16,
+    /// Which rows are compared.
     pub window: Window,
-    /// The sum of what the asker holds.
+    /// The checksum of the sender's rows in the range.
     pub sum: Sum,
     pub after: Option<&'a [u8]>,
     pub to: &'a [u8],
-    /// The slices that both are replicas of.
+    /// The slices that both nodes replicate.
     pub slices: Box<Slices>,
 }
 
-/// Which rows count. The others may be on their way, or forgotten by one side already.
+/// Selects the rows that are compared. The others may still be in flight, or may already have been purged on one side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// Rows whose version has a clock ([`Version::hlc`]) in this range are too young, `young_to` exclusive. A clock
-    /// beyond it was stamped by a node that was far ahead, and says nothing of the row's age.
+    /// The start of the range of timestamps ([`Version::hlc`]) whose rows are too recent to compare.
     pub young_from: u64,
+    /// The exclusive end of the range of recent timestamps. A later timestamp was assigned by a clock that was far
+    /// ahead, and says nothing about the row's age.
     pub young_to: u64,
-    /// Tombstones with a smaller clock are too old.
+    /// The tombstone cutoff: tombstones with an earlier timestamp are too old to compare.
     pub graves_from: u64,
 }
 
-/// How many rows, and the wrapping sum of their hashes.
+/// The checksum of a key range: the number of rows, and the wrapping sum of the hashes of their keys and versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     pub rows: u32,
     pub sum: u64,
 }
 
-/// That a key is there, and in which version.
+/// The hash of a key, with the version of its row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Head {
-    /// Half of the key's hash.
+    /// The token of the key, which is half of its 128-bit hash.
     pub key: u64,
     pub version: Version,
 }
 
 impl Window {
+    /// True if a row with this version is too recent to compare.
     #[must_use]
     pub fn is_young(&self, version: Version) -> bool {
         (self.young_from..self.young_to).contains(&version.hlc)
     }
 
+    /// True if the row is included in the comparison.
     #[must_use]
     pub fn holds(&self, entry: &Entry<'_>) -> bool {
         let young = self.is_young(entry.version);
-        // One side may have made a tombstone of a value that has ended, and forgotten that since.
+        // An expired value is treated like a tombstone, because one side may have converted it into one and purged
+        // that.
         let now = Version {
             hlc: self.young_to,
             origin: 0,
@@ -165,7 +174,7 @@ impl Head {
     }
 }
 
-/// `resume`: the last key that was examined, if the range does not end there.
+/// Encodes the body of `Heads`. `resume` is the last key examined, if the range continues after it.
 pub(super) fn put_heads(out: &mut Vec<u8>, heads: &[Head], resume: Option<&[u8]>) {
     put_optional(out, resume);
     put_varint(out, heads.len() as u64);
@@ -225,7 +234,7 @@ mod tests {
         assert_eq!(sum(&heads), sum(&turned));
         assert_ne!(sum(&heads), sum(&heads[1..]));
         assert_ne!(sum(&heads), sum(&[head(1, 5), head(2, 6), head(3, 9)]));
-        // Swapped versions: each number is there, in another pair.
+        // The versions are swapped: the same numbers occur, but in different pairs.
         assert_ne!(
             sum(&[head(1, 5), head(2, 6)]),
             sum(&[head(1, 6), head(2, 5)])

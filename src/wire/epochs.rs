@@ -1,15 +1,15 @@
-//! Pure. What nodes say about changes of members. Those before 0.7.0 know none of it, and those before 0.7.2 pass
-//! over beats.
+//! Pure. The messages and handshake fields for membership changes and rollback detection. Releases before 0.7.0 support
+//! none of them, and releases before 0.7.2 ignore the generation counter.
 //!
 //! ```text
-//! 20 Mark  oldest u64, newest u64                  never answered
+//! 20 Mark  oldest u64, newest u64                  has no reply
 //! 21 Ask   varint length, a JSON object            a1 Answer  varint length, a JSON object
 //!                                                  a2 Beat    u64; before each Pong, under an id that no request has
 //!
-//! X-KV-Epoch: 5     in both heads of a handshake, from epoch 1 on
-//! X-KV-Call: yes    in a request: the connection is for one Ask, and its ends need not be members
-//! X-KV-Heard: 81..  in both heads: the latest Beat that the sender has heard of the other end, in decimal
-//! X-KV-Purged: 17.. in both heads, from 0.9.0 on: the sender may have purged tombstones older than this, in ms since 1970
+//! X-KV-Epoch: 5     in both heads of a handshake, from epoch 1 on: the sender's epoch
+//! X-KV-Call: yes    in a request: the connection carries one Ask, and neither node needs to be a member
+//! X-KV-Heard: 81..  in both heads: the other node's latest generation that the sender has seen, in decimal
+//! X-KV-Purged: 17.. in both heads, from 0.9.0 on: the sender may have purged tombstones up to this time (Unix ms)
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -19,26 +19,32 @@ use super::message::{Malformed, read_bytes};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::QUESTION_BYTES_MAX;
 
+/// A message about membership or rollback detection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Epochs<'a> {
-    /// What follows on this link was planned in epoch `oldest` or later; the sender knows `newest`.
+    /// The epoch watermark of a link: all later requests on it were planned in epoch `oldest` or later. `newest` is the
+    /// latest epoch that the sender knows.
     Mark {
         oldest: u64,
         newest: u64,
     },
-    /// A question of `cluster::report`.
+    /// A request of the membership RPC ([`crate::cluster::report`]), as JSON.
     Ask(&'a [u8]),
+    /// The reply of the membership RPC, as JSON.
     Answer(&'a [u8]),
-    /// The answerer has this on its disk.
+    /// The generation that the responder has stored on its disk. This is not a heartbeat.
     Beat(Beat),
 }
 
-/// How far a data directory has counted, in the lower half. The upper half is drawn when it begins to: beats of
-/// different lines say nothing about each other.
+/// The generation counter of a data directory, which reveals a rollback.
+///
+/// The lower 32 bits count. The upper 32 bits are chosen at random when the counter starts, and generations that differ
+/// in them cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beat(u64);
 
 impl Beat {
+    /// Starts a new counter, whose upper half is taken from `entropy`.
     #[must_use]
     pub fn first(entropy: u64) -> Beat {
         Beat(entropy << 32)
@@ -49,6 +55,7 @@ impl Beat {
         Beat(self.0.wrapping_add(1))
     }
 
+    /// True if both generations are of the same counter, and this one is later.
     #[must_use]
     pub fn is_after(self, other: Beat) -> bool {
         self.0 >> 32 == other.0 >> 32 && self.0 > other.0
@@ -86,7 +93,7 @@ impl<'a> Epochs<'a> {
         }
     }
 
-    /// `None`: the kind is none of these.
+    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
     pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<Epochs<'a>>, Malformed> {
         Ok(Some(match kind {
             MARK => Epochs::Mark {
@@ -101,46 +108,50 @@ impl<'a> Epochs<'a> {
     }
 }
 
-/// Adds to either head the epoch of its sender.
+/// Adds the sender's epoch to a handshake head, unless it is 0.
 pub fn put_epoch(head: &mut Vec<u8>, number: u64) {
     if number > 0 {
         put_last(head, EPOCH, number);
     }
 }
 
+/// Returns the sender's epoch from the fields of a handshake head, or 0 if there is none.
 #[must_use]
 pub fn epoch<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
     field(fields, EPOCH).unwrap_or(0)
 }
 
-/// Adds to either head the latest beat that its sender has heard of the other end.
+/// Adds to a handshake head the latest generation of the other node that the sender has seen.
 pub fn put_heard(head: &mut Vec<u8>, beat: Option<Beat>) {
     if let Some(beat) = beat {
         put_last(head, HEARD, beat.0);
     }
 }
 
+/// Returns the latest generation of this node that the sender of a handshake head has seen.
 #[must_use]
 pub fn heard<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Beat> {
     field(fields, HEARD).map(Beat)
 }
 
-/// Adds to either head the time up to which its sender may have purged tombstones.
+/// Adds to a handshake head the time up to which the sender may have purged tombstones.
 pub(crate) fn put_purged(head: &mut Vec<u8>, purged_ms: u64) {
     if purged_ms > 0 {
         put_last(head, PURGED, purged_ms);
     }
 }
 
+/// Returns the time up to which the sender of a handshake head may have purged tombstones, or 0 if it does not say.
 pub(crate) fn purged<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
     field(fields, PURGED).unwrap_or(0)
 }
 
-/// Adds to a request that it is a call.
+/// Marks a handshake request as a connection for one membership RPC.
 pub fn put_call(request_head: &mut Vec<u8>) {
     put_last(request_head, CALL, "yes");
 }
 
+/// True if a handshake request opens a connection for one membership RPC.
 #[must_use]
 pub fn is_call<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
     field::<String>(fields, CALL).is_some_and(|value| value == "yes")

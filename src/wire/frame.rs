@@ -1,11 +1,11 @@
-//! Pure. The frame: the envelope of one message between two nodes.
+//! Pure. The frame, which carries one message between two nodes, with its length, request id and checksum.
 //!
 //! ```text
 //!  0  magic        u16  0x4B56 ("VK")
 //!  2  version      u8   1
 //!  3  kind         u8   of the message
 //!  4  len          u32  bytes of the body, at most FRAME_BODY_BYTES_MAX
-//!  8  id           u64  chosen by the dialler; the answer repeats it
+//!  8  id           u64  chosen by the initiator; the reply repeats it
 //! 16  crc          u32  crc32 of bytes 0..16 and the body
 //! 20  body
 //!
@@ -13,64 +13,68 @@
 //!   56 4b 01 03  03 00 00 00  07 00 00 00 00 00 00 00  (crc)  00 01 61
 //! ```
 //!
-//! Integers are little-endian. A frame carries one message; the driver puts many frames into one write to the socket.
-//! Rejected: several messages in a frame, which would save 20 bytes each, but need a second level of lengths, and one
-//! late message would hold up the answers to the others.
+//! Integers are little-endian. A frame carries one message, and the driver batches many frames into one write to the
+//! socket. Several messages in one frame would save 20 bytes each, but would need a second level of lengths, and one
+//! slow request would delay the replies to the others.
 //!
-//! The trap: the length has no checksum of its own. A damaged one that is within bounds is noticed when all the bytes
-//! it claims have come or, if they never do, by the silence of the connection. A second checksum was rejected: TCP has
-//! one, and ours is for what slips past it.
+//! The length has no checksum of its own. A corrupt length that is within bounds is detected only when all the bytes
+//! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
+//! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
 use super::message::{Malformed, Message, Why};
 use super::proof::Mac;
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
 
-/// Bytes of a frame before its body.
+/// The size of a frame's header.
 pub const FRAME_HEAD_BYTES: usize = 20;
-/// Bytes of the head that the checksum covers.
+/// The number of header bytes that the checksum covers.
 const COVERED_BYTES: usize = 16;
 const MAGIC: u16 = 0x4B56;
 const VERSION: u8 = 1;
 
-// The length field can hold every length allowed.
+// The length field can hold every allowed length.
 const _: () = assert!(FRAME_BODY_BYTES_MAX <= u32::MAX as usize);
 
-/// One whole frame; its message borrows from the input.
+/// One complete frame. Its message borrows from the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub id: u64,
     pub message: Message<'a>,
 }
 
-/// No request has this id, so a dialler that does not expect such an answer passes over it.
+/// The id of a frame that is not the reply to any request. No request has this id, so an initiator that does not expect
+/// the frame ignores it.
 pub const UNASKED: u64 = u64::MAX;
 
-/// The last frame of an answerer that stops, from 0.7.1 on: no `Decide` that it has left unanswered was begun.
+/// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Decide`
+/// request that is still unanswered was started.
 pub const FAREWELL: Frame<'static> = Frame {
     id: UNASKED,
     message: Message::Refused { why: Why::Closed },
 };
 
-/// The bytes are not frames: close the connection; the outcome of everything in flight on it is unknown.
+/// The error that the received bytes are not a valid frame. The connection must be closed, and the outcome of all
+/// requests in flight on it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
-    /// The other end speaks another protocol.
+    /// The peer uses another protocol.
     Magic(u16),
-    /// Frames of a version that the handshake did not agree on.
+    /// The frame has a version that the handshake did not agree on.
     Version(u8),
-    /// A body longer than allowed.
+    /// The body is longer than allowed.
     Length(u32),
-    /// Damaged on the way.
+    /// The frame was corrupted in transit.
     Checksum,
-    /// The frame is undamaged, but the body does not fit its kind: the sender is at fault.
+    /// The checksum is correct, but the body is not valid for its kind, so the sender is at fault.
     Body { kind: u8 },
 }
 
 /// Appends one frame.
 ///
 /// # Panics
-/// When the body is longer than `FRAME_BODY_BYTES_MAX`: whoever gathers rows for a message stays below it.
+/// If the body is longer than `FRAME_BODY_BYTES_MAX`. Callers that collect rows for a message must stay below that
+/// limit.
 pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
@@ -90,13 +94,14 @@ pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
     head[COVERED_BYTES..].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The frame at the front of `bytes` and its length; `None` while it is incomplete.
+/// Decodes the frame at the start of `bytes`, and returns it with its length. Returns `None` while the frame is
+/// incomplete.
 pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Broken> {
     next_within(bytes, FRAME_BODY_BYTES_MAX)
 }
 
-/// As [`next`], for a dialler that has not proven itself yet: a frame longer than its proof is refused by its head, so
-/// that a stranger cannot make this node keep a long one.
+/// Like [`next`], for an initiator that has not authenticated yet. A frame that is longer than a proof is rejected by
+/// its header, so that an unauthenticated peer cannot make this node buffer a long frame.
 pub fn next_unproven(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Broken> {
     next_within(bytes, size_of::<Mac>())
 }
@@ -106,7 +111,8 @@ fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>,
     let Ok(head) = Head::read(&mut cursor) else {
         return Ok(None);
     };
-    // Checked before the body comes: a stranger is turned away at once, and nobody waits for an impossible length.
+    // The header is checked before the body arrives, so that a foreign protocol or an impossible length is rejected at
+    // once.
     if head.magic != MAGIC {
         return Err(Broken::Magic(head.magic));
     }
@@ -132,9 +138,11 @@ fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>,
     Ok(Some((frame, FRAME_HEAD_BYTES + body_bytes)))
 }
 
-/// Passes `take` what has come on a connection: what earlier calls left in `kept`, then `bytes`. `take` returns how
-/// many bytes it has used; the rest is kept. Whole frames are read where they lie. A long one comes in many pieces and
-/// is copied once: moving all of it for each piece would cost the square of its length.
+/// Passes the received input to `take`: the bytes that earlier calls left in `kept`, followed by `bytes`. `take`
+/// returns how many bytes it has consumed, and the rest is stored in `kept`.
+///
+/// Complete frames are decoded in place. A long frame arrives in many pieces, and is copied only once: moving all of it
+/// for each piece would take quadratic time.
 pub fn offer<E>(
     kept: &mut Vec<u8>,
     bytes: &[u8],
@@ -148,13 +156,13 @@ pub fn offer<E>(
     kept.extend_from_slice(bytes);
     let used = take(kept)?;
     if used > 0 {
-        // The rest moves to memory of its own size, so that the memory of a long frame is freed.
+        // The remainder moves to an allocation of its own size, so that the memory of a long frame is freed.
         *kept = kept[used..].to_vec();
     }
     Ok(())
 }
 
-/// The fields as they were read, not checked yet.
+/// The fields of a frame's header, not yet validated.
 struct Head {
     magic: u16,
     version: u8,
@@ -192,7 +200,7 @@ mod tests {
 
     const GOLDEN: &str = include_str!("../../tests/golden/wire/frame.txt");
 
-    /// The id that frame.py gives to the frame at this place.
+    /// Returns the id that frame.py gives to the frame at this index.
     fn id_at(at: usize) -> u64 {
         0x0102_0304_0506_0700 + at as u64
     }
@@ -228,8 +236,8 @@ mod tests {
         }
     }
 
-    /// Two versions of this program meet in these bytes. The golden file was made by
-    /// tests/golden/wire/frame.py, not by this code.
+    /// Different releases must agree on these bytes. The golden file was made by tests/golden/wire/frame.py, not by
+    /// this code.
     #[test]
     fn golden_bytes_both_ways() {
         let golden = golden::blocks(GOLDEN);
@@ -242,7 +250,7 @@ mod tests {
         }
     }
 
-    /// Only a length that became longer is not noticed at once: then bytes are missing.
+    /// Every flipped bit is detected at once, except one that increases the length: the frame then looks incomplete.
     #[test]
     fn every_bit_of_a_frame_counts() {
         for (title, bytes) in golden::blocks(GOLDEN) {
@@ -289,7 +297,7 @@ mod tests {
         assert_eq!(next_unproven(&head), Err(Broken::Length(33)));
     }
 
-    /// A sound checksum does not make a sound body.
+    /// A correct checksum does not imply a valid body.
     #[test]
     fn a_body_of_another_kind_is_the_senders_fault() {
         let mut bytes = framed(0, &Message::Refused { why: Why::Busy });
@@ -306,7 +314,7 @@ mod tests {
         let mut broken = 0;
         for round in 0..20_000 {
             let mut noise: Vec<u8> = (0..rng.usize(0..80)).map(|_| rng.u8(..)).collect();
-            // Half of them pass for a head, so that the checks after it are reached too.
+            // Half of the inputs get a valid start of a header, so that the later checks are reached too.
             if round % 2 == 0 {
                 let front = [0x56, 0x4b, 1, rng.u8(..), rng.u8(0..60), 0, 0, 0];
                 for (place, byte) in noise.iter_mut().zip(front) {

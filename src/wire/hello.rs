@@ -1,4 +1,5 @@
-//! Pure. The handshake: who dials whom, as header fields of an HTTP Upgrade and of its 101.
+//! Pure. The handshake of a link, in which both nodes identify themselves in the header fields of an HTTP upgrade
+//! request and of its 101 response.
 //!
 //! ```text
 //! GET /internal/peer HTTP/1.1                      HTTP/1.1 101 Switching Protocols
@@ -6,26 +7,28 @@
 //! Connection: Upgrade                              Upgrade: kvpeer/1
 //! Upgrade: kvpeer/1                                X-KV-From: b:8081
 //! X-KV-From: a:8081    ring name of the sender     X-KV-To: a:8081
-//! X-KV-To: b:8081      ring name it dialled        X-KV-Node: 18c7..
+//! X-KV-To: b:8081      ring name of the target     X-KV-Node: 18c7..
 //! X-KV-Node: 9f86..    32 hex digits               X-KV-Core: 3
-//! X-KV-Core: 3         the core it is for          X-KV-Topology: 00c0..
+//! X-KV-Core: 3         the target core             X-KV-Topology: 00c0..
 //! X-KV-Topology: 00c0..  digest, 16 hex digits     X-KV-Nonce: 77aa..
 //! X-KV-Nonce: 51ee..   16 hex digits, random       X-KV-Secret: yes
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
-//! X-KV-Dialler: 0      its core that dials         X-KV-Replaced: yes   the dialler had another data directory
-//! X-KV-Speaks: 4       in the answer too           X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
+//! X-KV-Speaks: 4       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
-//! The digest decides whether two nodes agree on who owns what; the fields that it covers are sent so that a refusal
-//! can name what differs. They stand in the request only: a 101 follows only if the digests agree. The cut at
-//! `TOPOLOGY_BYTES_MAX` is a safeguard: a node with a longer topology does not start.
+//! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
+//! as well, so that a refusal can name the difference. Only the request carries them, because a 101 follows only if the
+//! digests agree. They are truncated at `TOPOLOGY_BYTES_MAX` merely as a safeguard: a node with a longer topology does
+//! not start.
 //!
-//! Both ends check in one order: identity, names, the secret, then the topology, so that a refusal does not tell the
-//! members to a node that says it has no secret. If only one end has a secret there is no connection: that end would
-//! not serve the other, and without a reason this would look like a broken network.
+//! Both nodes check in the same order: identity, names, the secret, and then the topology. A refusal therefore does not
+//! reveal the members to a node that says it has no secret. If only one node has a secret, the handshake fails. That
+//! node would not serve the other, and without a stated reason this would look like a network fault.
 //!
-//! Unknown fields are ignored (later versions may add some); known ones are checked strictly and come once.
+//! Unknown fields are ignored, because later releases may add some. Known fields are validated strictly, and must not
+//! be repeated.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Write};
@@ -33,78 +36,81 @@ use std::fmt::{self, Display, Write};
 use super::proof::{Ends, Mac, Role, Secret};
 use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 
-/// Where peers dial; the route is for them only.
+/// The HTTP path to which peers connect. It is not for clients.
 pub const PATH: &str = "/internal/peer";
-/// The protocol asked for in `Upgrade`, with the version of its frames.
+/// The protocol requested in the `Upgrade` field, with the version of its frames.
 pub const PROTOCOL: &str = "kvpeer/1";
-/// What members speak that know fields and the messages of `order`.
+/// The first protocol version with row metadata and the messages of [`super::order`].
 pub const SPEAKS_ORDER: u16 = 2;
-/// Those of `observe` as well.
+/// The first protocol version with the messages of [`super::observe`].
 pub const SPEAKS_OBSERVE: u16 = 3;
-/// What this version speaks: those of `epochs` too.
+/// The protocol version of this release, which adds the messages of [`super::epochs`].
 pub const SPEAKS_CURRENT: u16 = 4;
 
-/// How the text of a [`Mismatch`] in the topology begins.
+/// The beginning of the text of a topology [`Mismatch`].
 pub const DIFFERS: &str = "topology differs in";
-/// Ends such a refusal if more than half of the members have been met with the refuser's list.
+/// The suffix of a topology refusal if the refusing node has met more than half of the members with its own member
+/// list.
 pub const BACKED: &str = "; most members have had this list";
 
-/// What an end says of itself.
+/// What a node says about itself in a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
-    /// Ring name of the sender; see [`is_ring_name`].
+    /// The ring name of the sender; see [`is_ring_name`].
     pub from: &'a str,
-    /// Ring name of the node it is for: in an answer, the one that dialled.
+    /// The ring name of the receiver. In a response, that is the initiator.
     pub to: &'a str,
-    /// Identity of the sender's data directory.
+    /// The identity of the sender's data directory.
     pub node: u128,
-    /// In the request, the core of the answerer that the connection is for; in the answer, the core that has it
-    /// (another one when there are fewer cores than the dialler thought).
+    /// In a request, the responder's core that should serve the connection. In a response, the core that does, which
+    /// differs if the responder has fewer cores than the initiator assumed.
     pub core: u16,
-    /// Digest of the topology.
+    /// The digest of the sender's topology.
     pub topology: u64,
-    /// What the digest covers, as `name=value;name=value`; a value may be a list `a,b,c`.
+    /// The text that the digest covers, as `name=value;name=value`. A value may be a list such as `a,b,c`.
     pub fields: &'a str,
-    /// Random, and never used twice.
+    /// A random number that is never used twice.
     pub nonce: u64,
     /// Whether the sender has a cluster secret.
     pub secret: bool,
 }
 
-/// Adds to a request which core of the dialler it comes from.
+/// Adds to a request the initiator's core that opens the connection.
 pub fn put_dialler(request_head: &mut Vec<u8>, core: u16) {
     put_last(request_head, DIALLER, core);
 }
 
-/// Which core of the dialler a request comes from; `None`: version 0.1.0 does not say.
+/// Returns the initiator's core that has opened the connection, or `None` for release 0.1.0, which does not send it.
 #[must_use]
 pub fn dialler<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
     field(fields, DIALLER)
 }
 
-/// Adds to an answer that the dialler came with another data directory once, and was accepted with this one.
+/// Adds to a response that the initiator's data directory was accepted in place of an earlier one.
 pub fn put_replaced(answer_head: &mut Vec<u8>) {
     put_last(answer_head, REPLACED, "yes");
 }
 
-/// Whether an answer says so. Versions before 0.3.0 never do.
+/// True if a response says that the initiator's data directory was accepted in place of an earlier one. Releases before
+/// 0.3.0 never say so.
 #[must_use]
 pub fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
     let mut fields = fields.into_iter();
     fields.any(|(name, value)| name.eq_ignore_ascii_case(REPLACED) && value.trim_ascii() == b"yes")
 }
 
-/// Adds to either head which messages its sender knows.
+/// Adds the sender's protocol version to a request or response head.
 pub fn put_speaks(head: &mut Vec<u8>) {
     put_last(head, SPEAKS, SPEAKS_CURRENT);
 }
 
-/// What the sender of a head speaks; 1: it is of a version before 0.5.0, which does not say.
+/// Returns the protocol version of a head's sender. Releases before 0.5.0 do not send one, and have version 1.
 #[must_use]
 pub fn speaks<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
     field(fields, SPEAKS).unwrap_or(1)
 }
 
+/// Parses the first header field with the given name. Returns `None` if it is missing or invalid.
 pub(super) fn field<'a, T: std::str::FromStr>(
     fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
     of: &str,
@@ -114,58 +120,61 @@ pub(super) fn field<'a, T: std::str::FromStr>(
     str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
-/// Adds a field to a whole head.
+/// Appends a field to a head that already ends with its blank line.
 pub(super) fn put_last(head: &mut Vec<u8>, name: &str, value: impl Display) {
     let end = head.len() - 2;
     let line = format!("{name}: {value}\r\n");
     head.splice(end..end, line.bytes());
 }
 
-/// The answer to a [`Hello`].
+/// The response to a [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer<'a> {
     pub hello: Hello<'a>,
-    /// Cores of the answerer, at least one.
+    /// The responder's number of cores, which is at least one.
     pub cores: u16,
-    /// Shards of the answerer, at least one.
+    /// The responder's number of shards, which is at least one.
     pub shards: u16,
-    /// Present exactly when it has a secret; not verified yet.
+    /// The responder's proof, which is not verified yet. It is present if and only if the responder has a secret.
     pub proof: Option<Mac>,
 }
 
-/// A head that is not a handshake: answer 400 (or 426 when `field` is `Upgrade`), or hang up.
+/// The error that a head is not a valid handshake. A responder replies 400, or 426 if `field` is `Upgrade`. An
+/// initiator closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bad {
     pub field: &'static str,
     pub problem: &'static str,
 }
 
-/// Why two nodes do not serve each other. The text names both, so that it can be read in either's log.
+/// The reason why two nodes refuse to serve each other. Its text names both nodes, so that it makes sense in the log of
+/// either.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mismatch {
     pub field: Field,
     pub mine: String,
     pub theirs: String,
-    /// Ring names of this end and of the other.
+    /// The ring names of this node and of the other node.
     pub ends: [String; 2],
 }
 
-/// Where two hellos disagree.
+/// The item in which two hellos disagree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// The other end dialled another node than this one.
+    /// The other node meant to reach a different node than this one.
     Dialled,
-    /// This end dialled another node than the one that answers.
+    /// This node meant to reach a different node than the one that has responded.
     Reached,
-    /// Both ends have the same identity: a node that dialled itself, or a copied data directory.
+    /// Both nodes have the same identity: a node has connected to itself, or a data directory was copied.
     Node,
-    /// Only one end has a cluster secret.
+    /// Only one node has a cluster secret.
     Secret,
-    /// The named part of the topology: they would own different data, so each counts the other as down.
+    /// The named part of the topology differs. The nodes would disagree on replica placement, so each treats the other
+    /// as down.
     Topology(String),
 }
 
-/// Why the dialler hangs up after a 101.
+/// The reason why the initiator closes the connection after a 101.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     Mismatch(Mismatch),
@@ -175,7 +184,7 @@ pub enum Refusal {
     },
 }
 
-/// Whether a text may be a ring name: printable ASCII without blanks, and without the separators of lists of names.
+/// True if the text is a valid ring name: printable ASCII without spaces, and without the separators of name lists.
 #[must_use]
 pub fn is_ring_name(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_graphic() && !b",;".contains(&byte);
@@ -183,10 +192,11 @@ pub fn is_ring_name(text: &str) -> bool {
 }
 
 impl<'a> Hello<'a> {
-    /// The whole request; `host` is the address that was dialled.
+    /// Returns the complete request head. `host` is the address that was connected to.
     ///
     /// # Panics
-    /// If a name is not a ring name, or `host` or `fields` hold what a header field cannot: all are checked at start.
+    /// If a name is not a ring name, or `host` or `fields` contain characters that a header field cannot. All of these
+    /// are checked at startup.
     #[must_use]
     pub fn request_head(&self, host: &str) -> Vec<u8> {
         assert!(is_text(host) && is_text(self.fields), "checked at start");
@@ -197,10 +207,11 @@ impl<'a> Hello<'a> {
         head.into_bytes()
     }
 
-    /// The whole 101 to a request that [`judge`] has accepted, with the proof if there is a secret.
+    /// Returns the complete 101 head for a request that [`judge`] has accepted. It includes the proof if there is a
+    /// secret.
     ///
     /// # Panics
-    /// As `request_head`, and if `self.secret` does not say whether there is a secret.
+    /// If a name is not a ring name, or if `self.secret` does not match the presence of `secret`.
     #[must_use]
     pub fn answer_head(
         &self,
@@ -209,7 +220,7 @@ impl<'a> Hello<'a> {
         shards: u16,
         secret: Option<&Secret>,
     ) -> Vec<u8> {
-        assert_eq!(self.secret, secret.is_some(), "a hello tells the truth");
+        assert_eq!(self.secret, secret.is_some(), "the hello must match the secret");
         let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
         self.put(&mut head);
         put_field(&mut head, CORES, cores);
@@ -223,7 +234,7 @@ impl<'a> Hello<'a> {
         head.into_bytes()
     }
 
-    /// Appends what both heads have in common.
+    /// Appends the fields that requests and responses have in common.
     fn put(&self, head: &mut String) {
         assert!(
             is_ring_name(self.from) && is_ring_name(self.to),
@@ -267,14 +278,14 @@ impl<'a> Answer<'a> {
         })
     }
 
-    /// Checks the answer for the dialler, and returns the proof to send as the first frame; `None` without a secret.
-    /// That proof leaves only after the other end's has been verified.
+    /// Validates the response on the initiator. Returns the proof to send as the first frame, or `None` if there is no
+    /// secret. The initiator's proof is produced only after the responder's has been verified.
     pub fn accept(
         &self,
         mine: &Hello<'_>,
         secret: Option<&Secret>,
     ) -> Result<Option<Mac>, Refusal> {
-        assert_eq!(mine.secret, secret.is_some(), "a hello tells the truth");
+        assert_eq!(mine.secret, secret.is_some(), "the hello must match the secret");
         judge(mine, &self.hello).map_err(Refusal::Mismatch)?;
         let Some(secret) = secret else {
             return Ok(None);
@@ -292,8 +303,8 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// Checks whether two nodes may serve each other; each end does so with the hello it got. In the answerer's own hello
-/// `to` is whoever dialled.
+/// Checks whether two nodes may serve each other. Each node calls this with its own hello and the one that it has
+/// received. In the responder's own hello, `to` is the initiator.
 pub fn judge(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
     let says = |has: bool| if has { "a secret" } else { "none" }.to_string();
     let (field, here, there) = if mine.node == theirs.node {
@@ -318,12 +329,13 @@ pub fn judge(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
     })
 }
 
-/// The first field whose values differ, with both. The digests if none does: then the text was cut, or the two programs
-/// compute the ring differently.
+/// Returns the first topology field that differs, with both values. If none does, returns the digests: the text was
+/// then truncated, or the two releases compute the ring differently.
 fn topology_difference(mine: &Hello<'_>, theirs: &Hello<'_>) -> (Field, String, String) {
     let (here, there) = (cut(mine.fields), theirs.fields);
     let names: Vec<&str> = parts(here).map(|(name, _)| name).collect();
-    // Their names are looked up among ours, which are few: never all of theirs among all of theirs.
+    // The peer's names are looked up only among the few local ones, so a long text from the peer cannot cause quadratic
+    // work.
     let foreign = parts(there)
         .map(|(name, _)| name)
         .find(|name| !names.contains(name));
@@ -332,7 +344,7 @@ fn topology_difference(mine: &Hello<'_>, theirs: &Hello<'_>) -> (Field, String, 
         if mine != theirs {
             let field = Field::Topology(shown(name));
             return match (only(mine, theirs), only(theirs, mine)) {
-                // The same items in another order: show the order.
+                // The lists have the same items in a different order, so show them in full.
                 (here, there) if here == there => (field, shown(mine), shown(theirs)),
                 (here, there) => (field, here, there),
             };
@@ -350,13 +362,13 @@ fn parts(fields: &str) -> impl Iterator<Item = (&str, &str)> {
     fields.split(';').filter_map(|part| part.split_once('='))
 }
 
-/// The value of that name; empty when there is none.
+/// Returns the value of the named part, or an empty string if there is none.
 fn part<'a>(fields: &'a str, name: &str) -> &'a str {
     let mut of_name = parts(fields).filter(|(found, _)| *found == name);
     of_name.next().map_or("", |(_, value)| value)
 }
 
-/// What the first list has and the second lacks.
+/// Returns the items of the first list that the second lacks.
 fn only(list: &str, other: &str) -> String {
     let others: BTreeSet<&str> = other.split(',').collect();
     let lacking: Vec<&str> = list
@@ -366,7 +378,7 @@ fn only(list: &str, other: &str) -> String {
     shown(&lacking.join(","))
 }
 
-/// Shortens a text for one line of a log, whatever a peer sends.
+/// Truncates a text for a log line, however long a text the peer has sent.
 fn shown(text: &str) -> String {
     match text.get(..SHOWN_BYTES_MAX) {
         Some(start) if start.len() < text.len() => format!("{start}.."),
@@ -374,7 +386,7 @@ fn shown(text: &str) -> String {
     }
 }
 
-/// The part that fits a head. Printable ASCII can be cut anywhere.
+/// Truncates the topology text to the length that fits into a head. Printable ASCII can be cut at any byte.
 fn cut(fields: &str) -> &str {
     fields.get(..TOPOLOGY_BYTES_MAX).unwrap_or(fields)
 }
@@ -396,16 +408,17 @@ const REPLACED: &str = "X-KV-Replaced";
 const SPEAKS: &str = "X-KV-Speaks";
 const PROOF: &str = "X-KV-Proof";
 
-/// Fields that come once.
+/// The fields that must not occur more than once.
 const SINGLE: [&str; 11] = [
     FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF,
 ];
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// The header fields that mean something here.
+/// The header fields that the handshake uses.
 struct Fields<'a> {
     values: [Option<&'a str>; SINGLE.len()],
-    /// `Connection` and `Upgrade` are lists that may come in several fields (RFC 9110 5.3).
+    /// Whether `Connection` names the upgrade. Like `Upgrade`, it is a list that may be split over several fields (RFC
+    /// 9110 5.3).
     connection: bool,
     upgrade: bool,
 }
@@ -455,7 +468,7 @@ impl<'a> Fields<'a> {
         self.get(name).ok_or(bad(name, "missing"))
     }
 
-    /// Reads what requests and answers have in common.
+    /// Reads the fields that requests and responses have in common.
     fn hello(&self) -> Result<Hello<'a>, Bad> {
         if !self.connection {
             return Err(bad(CONNECTION, "does not say Upgrade"));
@@ -484,14 +497,14 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Whether a comma-separated list has this word, in upper or lower case.
+/// True if a comma-separated list contains the word, ignoring case.
 fn lists(value: &[u8], word: &str) -> bool {
     value
         .split(|&byte| byte == b',')
         .any(|item| item.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Whether a header field can hold this text.
+/// True if a header field can hold this text.
 fn is_text(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
@@ -505,7 +518,8 @@ fn name_of<'a>(field: &'static str, text: &'a str) -> Result<&'a str, Bad> {
     is_ring_name(text).then_some(text).ok_or(problem)
 }
 
-/// Reads exactly this many lower-case digits, as we write them. `from_str_radix` alone would take more, such as a sign.
+/// Parses a fixed number of lower-case hex digits, which is how nodes write them. `from_str_radix` alone would accept
+/// more, such as a sign.
 fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, Bad> {
     if text.len() != digits {
         return Err(bad(field, "wrong number of hex digits"));
@@ -534,7 +548,7 @@ fn count_of(field: &'static str, text: &str, max: u16) -> Result<u16, Bad> {
     (1..=max).contains(&count).then_some(count).ok_or(problem)
 }
 
-/// Reads a proof of 64 digits: two halves, the first one first.
+/// Parses a proof of 64 hex digits, as two big-endian halves.
 fn mac_of(text: &str) -> Result<Mac, Bad> {
     let (first, second) = text
         .split_at_checked(32)
@@ -548,7 +562,7 @@ fn mac_of(text: &str) -> Result<Mac, Bad> {
 }
 
 fn put_field(head: &mut String, name: &str, value: impl Display) {
-    write!(head, "{name}: {value}\r\n").expect("a string takes all");
+    write!(head, "{name}: {value}\r\n").expect("writing to a string cannot fail");
 }
 
 impl Display for Bad {

@@ -1,7 +1,7 @@
-//! Pure. The messages: what one node asks of another, and the answers.
+//! Pure. The requests and replies between nodes, and their binary encoding.
 //!
 //! ```text
-//! requests, dialler to answerer               answers, bit 7 set
+//! requests, initiator to responder            replies, with bit 7 set
 //! 01 Ping                                     81 Pong     wall_ms u64, flags u8, [slices 512]
 //! 02 Write  rows                              82 Written
 //! 03 Read   flags u8, key                     83 Refused  why u8
@@ -16,18 +16,18 @@
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state
 //! version = hlc u64, origin u32               state = 0 DELETED, 1 LIVE, 2 LIVE and UTF-8, 3 ABSENT (Got only)
-//!           (whether it is UTF-8 was checked by the node that took the write, not here)
+//!           (the coordinator of the write has checked whether the value is UTF-8; the decoder does not)
 //! flags   = Read: 1 DIGEST    Scan: 1 FROM, 2 AFTER, 4 TO, 8 SLICES    Page: 1 RESUME
-//!           Pong: 1 OWES, 2 UNSURE whether it does, never both, 4 LACKS the slices
+//!           Pong: 1 ROWS_PENDING or 2 PENDING_UNKNOWN (never both), 4 INCOMPLETE (the slices follow)
 //!
 //! Write of "a" = "xy" (text), version 5.7:
 //!   01  02  05 00 00 00 00 00 00 00  07 00 00 00  02 78 79  01 61
 //! ```
 //!
-//! Integers are little-endian. Everything is checked while it is read: keys and values must be within the limits of the
-//! store, and unknown flags and bytes left over are errors, so that a message that was read can be carried out. A new
-//! meaning therefore needs a new kind, which nodes that do not know it answer with `Refused`. Bit 7 tells them which
-//! kinds are answers, as those must not be answered.
+//! Integers are little-endian. The decoder validates everything, so that a decoded message can be carried out: keys and
+//! values must be within the store's limits, and unknown flags and trailing bytes are errors. A new meaning therefore
+//! needs a new kind of message, which older nodes answer with `Refused`. Bit 7 lets them recognise replies of unknown
+//! kinds, which must not be answered.
 
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
@@ -43,104 +43,108 @@ use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 use crate::wire::proof::Mac;
 
-/// One message. Keys and values are borrowed from the frame, or from wherever the sender has them.
+/// A request or a reply. Keys and values are borrowed from the received frame, or from the sender's buffers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Are you there, and what time is it?
+    /// The heartbeat, which also requests the responder's wall clock.
     Ping,
-    /// Make these rows durable; a row older than what is there changes nothing.
+    /// Stores the rows durably. A row that is older than the stored one has no effect.
     Write { rows: Vec<Row<'a>> },
-    /// What do you have for this key? `digest_only`: answer `Digest`, else `Got`.
+    /// Requests the row of a key. The reply is `Digest` if `digest_only` is set, and `Got` otherwise.
     Read { key: &'a [u8], digest_only: bool },
-    /// One page of a shard.
+    /// Requests one page of a shard's rows.
     Scan(Scan<'a>),
-    /// Proves that the dialler knows the secret too; first after the handshake, and never answered.
+    /// Proves that the initiator knows the cluster secret. It is the first frame after the handshake, and has no reply.
     Proof { mac: Mac },
-    /// Do both sides hold the same?
+    /// Compares a key range for anti-entropy.
     Compare(Compare<'a>),
 
-    /// The answerer's wall clock, and how complete the copies of both are.
+    /// The reply to `Ping`, with the responder's wall clock and the bootstrap state of both nodes.
     Pong {
         wall_ms: u64,
-        /// Whether it has still to send the dialler slices that no log of hints covers; `None`: it does not know yet.
+        /// Whether the responder still has dirty slices to send to the initiator, or `None` if it does not know yet.
         owes: Option<bool>,
-        /// Slices in which its own copy is not complete yet; `None`: there are none.
+        /// The slices in which the responder's own replica is incomplete, or `None` if there are none.
         lacks: Option<Box<Slices>>,
     },
-    /// All rows are on stable storage.
+    /// All rows of the request are on stable storage.
     Written,
-    /// Not done, or not known to be done.
+    /// The request was not carried out, or its outcome is unknown.
     Refused { why: Why },
-    /// `None`: the key was never there, or its tombstone is gone.
+    /// The row of a key, or `None` if the key was never written or its tombstone has been purged.
     Got { entry: Option<Entry<'a>> },
-    /// The version and [`sum`] of what `Got` would hold.
+    /// The version and the checksum ([`sum`]) of the row that `Got` would contain.
     Digest { version: Version, sum: u32 },
-    /// Rows in key order. The next page begins strictly after `resume`; `None`: the shard has no more in this range.
+    /// Rows in key order. The next page begins strictly after `resume`, which is `None` if the shard has no more rows
+    /// in the range.
     Page {
         rows: Vec<Row<'a>>,
         resume: Option<&'a [u8]>,
     },
 
-    /// The answerer holds the same.
+    /// The reply to `Compare` if the responder has the same rows.
     Same,
-    /// It does not: this is all that the answerer has up to `resume`; `None`: in the whole range.
+    /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
+    /// `None`, in the entire range.
     Heads {
         heads: Vec<Head>,
         resume: Option<&'a [u8]>,
     },
 
-    /// A request or an answer about the order of writes.
+    /// A message of compare-and-set or of majority reads and writes.
     Order(Order<'a>),
-    /// One by which a member observes another.
+    /// A status or change feed message.
     Observe(Observe<'a>),
-    /// One about changes of members.
+    /// A message about membership or rollback detection.
     Epochs(Epochs<'a>),
 
-    /// A kind that this version does not know, whatever its body. If it is a request, answer `Refused { Unsupported }`;
-    /// if it is an answer, the request failed.
+    /// A message of a kind that this release does not know. If it is a request, the receiver replies
+    /// `Refused { Unsupported }`. If it is a reply, the request has failed.
     Unknown(u8),
 }
 
-/// Which page. Bounds as in the store: `from` and `to` inclusive, `after` exclusive, `None` open.
+/// A request for one page of a shard. The bounds are as in the store: `from` and `to` are inclusive, `after` is
+/// exclusive, and `None` is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan<'a> {
-    /// Shard of the answerer.
+    /// The shard of the responder.
     pub shard: u16,
-    /// The answerer may send fewer. [`Scan::NONE`] and [`Scan::REMAINS`] ask for something else.
+    /// The maximum number of rows; the responder may send fewer. [`Scan::NONE`] and [`Scan::REMAINS`] have special
+    /// meanings.
     pub rows_max: u32,
     pub from: Option<&'a [u8]>,
     pub after: Option<&'a [u8]>,
     pub to: Option<&'a [u8]>,
-    /// Only keys of these slices; `None`: all that the answerer has.
+    /// Restricts the page to the keys of these slices. `None` selects all keys that the responder has.
     pub slices: Option<Box<Slices>>,
 }
 
-/// Why a request was not carried out. The codes are on the wire and never reused.
+/// The reason why a request was refused. The codes are sent on the wire, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Why {
-    /// Queues are full; nothing was done, try again soon.
+    /// The queues are full. Nothing was done, and the request may be retried soon.
     Busy = 1,
     /// The disk is full; nothing was done.
     Full = 2,
     /// The node is shutting down; nothing was done.
     Closed = 3,
-    /// A write that may or may not be durable.
+    /// The write may or may not be durable.
     Unknown = 4,
-    /// What is on the disk is damaged: another copy is needed.
+    /// The data on disk is corrupt, so another replica must be read.
     Unreadable = 5,
-    /// No such kind of message here.
+    /// The responder does not know this kind of message.
     Unsupported = 6,
-    /// This copy is still being sent its rows: what it has is no answer.
+    /// The replica is still bootstrapping, so its rows are not a valid answer.
     Partial = 7,
-    /// Too many want to write this key under a condition; nothing was done.
+    /// Too many conditional writes compete for this key; nothing was done.
     Contended = 8,
-    /// It was planned in an epoch that is over here; nothing was done.
+    /// The request was planned in an epoch that the responder has fenced; nothing was done.
     Outdated = 9,
 }
 
 impl Why {
-    /// Codes of later versions read as `Unknown`, the one meaning that promises nothing.
+    /// Decodes a refusal code. A code of a later release becomes `Unknown`, the only reason that guarantees nothing.
     fn of(code: u8) -> Why {
         match code {
             1 => Why::Busy,
@@ -156,11 +160,11 @@ impl Why {
     }
 }
 
-/// A body that does not fit its kind.
+/// The error that a message body is not valid for its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// Set in the kinds of answers.
+/// The bit that is set in the kind of every reply.
 const ANSWER: u8 = 0x80;
 const PING: u8 = 0x01;
 const WRITE: u8 = 0x02;
@@ -177,7 +181,7 @@ const PAGE: u8 = ANSWER | 0x06;
 const SAME: u8 = ANSWER | 0x07;
 const HEADS: u8 = ANSWER | 0x08;
 
-/// The only flag of Write, of Read and of Page.
+/// The only flag of `Read` and of `Page`.
 const SET: u8 = 1;
 const FROM: u8 = 1;
 const AFTER: u8 = 2;
@@ -193,12 +197,12 @@ const LIVE: u8 = 1;
 const TEXT: u8 = 2;
 const ABSENT: u8 = 3;
 
-/// The shortest row: state, version, and a key of one byte with its length.
+/// The size of the shortest encoded row: state, version, and a one-byte key with its length.
 const ROW_BYTES_MIN: usize = 1 + 12 + 1 + 1;
-/// The most that a message holds besides its rows: flags, a bound with its length, a count.
+/// The maximum size of a message without its rows: flags, a bound with its length, and a count.
 const ROWS_OVERHEAD_BYTES: usize = 1 + (3 + SCAN_BOUND_BYTES_MAX) + 3;
 const _: () = assert!(size_of::<Row<'_>>() <= 4 * ROW_BYTES_MIN);
-// One row always fits: its two lengths take four bytes each at most.
+// A single row always fits into a frame. Its two lengths take at most four bytes each.
 const _: () = assert!(
     ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + STORED_VALUE_BYTES_MAX
         <= FRAME_BODY_BYTES_MAX
@@ -206,13 +210,14 @@ const _: () = assert!(
 const _: () = assert!(MESSAGE_ROWS_MAX < 1 << 21 && SCAN_BOUND_BYTES_MAX < 1 << 21);
 
 impl<'a> Message<'a> {
-    /// Whether it answers a request. Works for unknown kinds too.
+    /// True if the message is a reply. This also works for unknown kinds.
     #[must_use]
     pub fn is_answer(&self) -> bool {
         self.kind() & ANSWER != 0
     }
 
-    /// Whether it is of a kind that members before 0.5.0 know, and holds a row that they would misread.
+    /// True if the message is of a kind that releases before 0.5.0 know, but contains a row with metadata, which they
+    /// would misread.
     #[must_use]
     pub fn has_fields(&self) -> bool {
         match self {
@@ -224,7 +229,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The answer to a `Read` of the digest.
+    /// Returns the reply to a `Read` that requests only the digest.
     #[must_use]
     pub fn digest_of(entry: Option<&Entry<'_>>) -> Message<'static> {
         Message::Digest {
@@ -358,8 +363,8 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Checksum of an entry without its version: two copies with the same version and sum are the same. Whether the value
-/// is UTF-8 follows from the value.
+/// Returns the checksum of a row without its version. Two rows with the same version and checksum are equal. The UTF-8
+/// flag is not covered, because it follows from the value.
 #[must_use]
 pub fn sum(entry: &Entry<'_>) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
@@ -369,10 +374,10 @@ pub fn sum(entry: &Entry<'_>) -> u32 {
 }
 
 impl<'a> Scan<'a> {
-    /// As `rows_max`: no rows are wanted, only an answer if all of the shard can be read.
+    /// A value of `rows_max` that requests no rows. The scan only checks that the entire shard is readable.
     pub const NONE: u32 = 0;
-    /// As `rows_max`: the rows that are left of a copy, even if others of the range are known to be lost. Older versions
-    /// refuse these as unreadable.
+    /// A value of `rows_max` that requests the replica's remaining rows, even if other rows of the range are known to
+    /// be lost. Older releases refuse such a range as unreadable.
     pub const REMAINS: u32 = u32::MAX;
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -431,7 +436,7 @@ pub(super) fn read_slices(
         .transpose()
 }
 
-/// The state and the version of an entry.
+/// The encoded size of an entry's state and version.
 const ENTRY_HEAD_BYTES: usize = 13;
 
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
@@ -442,7 +447,8 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     );
     put_varint(out, rows.len() as u64);
     for row in rows {
-        // In one step: the key would otherwise double a buffer that a long value has just filled.
+        // Reserve for the entire row at once. Otherwise the key would double a buffer that a long value has just
+        // filled.
         let value = row.entry.value().unwrap_or_default();
         out.reserve(ENTRY_HEAD_BYTES + prefixed_len(value) + prefixed_len(row.key));
         put_entry(out, &row.entry);
@@ -473,8 +479,8 @@ pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<Row<'a>>, Mal
     Ok(rows)
 }
 
-/// Reads the number of rows to reserve for: never more than the bytes that have come can hold. In memory a row takes at
-/// most four times its shortest encoding.
+/// Reads a row count, and rejects one that the remaining bytes cannot hold. That bounds the allocation, because a row
+/// in memory takes at most four times the size of its shortest encoding.
 fn read_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
     let count = usize::try_from(cursor.varint()?).map_err(|_| Malformed)?;
     if count > MESSAGE_ROWS_MAX || count > cursor.rest().len() / ROW_BYTES_MIN {
@@ -483,7 +489,7 @@ fn read_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
     Ok(count)
 }
 
-/// `None`: absent.
+/// Reads an entry. Returns `None` for the state `ABSENT`.
 pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>>, Malformed> {
     let state = cursor.u8()?;
     if state == ABSENT {
@@ -556,7 +562,7 @@ impl From<Short> for Malformed {
     }
 }
 
-/// One message of each shape, as spelled by tests/golden/wire/frame.py.
+/// One sample of each shape of message, matching tests/golden/wire/frame.py.
 #[cfg(test)]
 pub(super) mod samples;
 

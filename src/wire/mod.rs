@@ -1,27 +1,33 @@
-//! Pure. What two nodes say to each other, as bytes and as values; connections are handled elsewhere.
+//! Pure. The protocol between nodes: its handshake, frames and messages, and their encoding. Connections are handled
+//! elsewhere.
+//!
+//! The node that opens a connection is the initiator (or dialler), and the node that accepts it is the responder (or
+//! answerer).
 //!
 //! ```text
-//!  dialler                                                     answerer
-//!    | GET /internal/peer, Upgrade: kvpeer/1, who I am ----------> |  hello::Hello::read_request, hello::judge
-//!    | <---------- 101, who I am, my proof (or 4xx and a reason)   |  hello::Hello::answer_head
-//!    | [Proof] ---------------------------------------------------> |  only with a cluster secret; proof::Secret
-//!    | Ping Write Read Scan Compare, each with an id -------------> |  frame::next
-//!    | <---- Pong Written Got Digest Page Same .., in any order     |  frame::put
+//!  initiator                                                   responder
+//!    | GET /internal/peer, Upgrade: kvpeer/1, identity ----------> |  `Hello::read_request`, `hello::judge`
+//!    | <--------- 101, identity, proof (or 4xx and a reason)       |  `Hello::answer_head`
+//!    | [Proof] --------------------------------------------------> |  only with a cluster secret; `proof::Secret`
+//!    | Ping Write Read Scan Compare, each with an id ------------> |  `frame::next`
+//!    | <---- Pong Written Got Digest Page Same .., in any order    |  `frame::put`
 //! ```
 //!
-//! Reading order: `message` (what is said; `compare`, `order`, `observe` and `epochs` are parts of it), `frame` (the
-//! envelope), `hello` and `proof` (who may say it).
+//! Start reading at [`message`], which defines the messages; [`compare`], [`order`], [`observe`] and [`epochs`] add
+//! further groups of them. [`frame`] wraps a message for transport, and [`hello`] and [`proof`] are the handshake and
+//! its authentication.
 //!
-//! Invariants
-//! - Requests flow only from the dialler to the answerer, and answers only the other way; an answer repeats the id of
-//!   its request. A node that wants to ask dials its own connection, so that no two dials can cross.
-//! - Decoding borrows from the input, and what it reserves is bounded by the bytes that have come, never by a count or
-//!   a length that they claim.
-//! - A request of a kind that this version does not know is answered with `Refused`, and the connection stays open:
-//!   nodes of two versions serve together during an upgrade. Everything else unexpected is `Broken`.
+//! Invariants:
+//! - Requests flow only from the initiator to the responder, and replies only the other way. A reply repeats the id of
+//!   its request. Each node opens its own connections for its requests, so simultaneous connection attempts never
+//!   conflict.
+//! - Decoding borrows from the input. Its allocations are bounded by the bytes received, never by a count or length
+//!   that those bytes claim.
+//! - A request of an unknown kind is answered with `Refused`, and the connection stays open, because nodes of two
+//!   releases serve together during an upgrade. Any other unexpected input is a `Broken` error.
 //!
-//! Absent on purpose: sockets, timeouts, the table of requests in flight, HTTP parsing, and encryption (`rt::tls`).
-//! Without that, anyone who can alter bytes on the way can alter frames (a checksum is no signature).
+//! This module has no sockets, timeouts, table of requests in flight, HTTP parser or encryption (see `rt::tls`).
+//! Without TLS, anyone who can alter bytes in transit can alter frames, because a checksum is not a signature.
 
 pub mod compare;
 pub mod epochs;
@@ -32,10 +38,10 @@ pub mod observe;
 pub mod order;
 pub mod proof;
 
-/// Golden files of bytes: hex, `#` starts the title of a block.
+/// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]
 mod golden {
-    /// The blocks of a file, in order, each with its title.
+    /// Returns the blocks of a file in order, each with its title.
     pub(crate) fn blocks(file: &str) -> Vec<(&str, Vec<u8>)> {
         let mut blocks: Vec<(&str, Vec<u8>)> = Vec::new();
         for line in file.lines() {

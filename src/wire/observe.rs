@@ -1,4 +1,4 @@
-//! Pure. The messages by which one member observes another. Members before 0.6.0 know none of them.
+//! Pure. The messages for cluster status and for watches. Releases before 0.6.0 support none of them.
 //!
 //! ```text
 //! 18 Tell                                                           98 Told      varint length, a JSON object
@@ -7,7 +7,7 @@
 //! position = feed u64, number u64      flags = Follow: 1 EXACT, 2 WAITS, 4 SLICES    Followed: 1 MORE, 2 LOST
 //! ```
 //!
-//! `base::follow` describes how a `Follow` subscribes to expiries within this format.
+//! [`crate::base::follow`] describes how a `Follow` request subscribes to expiries within this format.
 
 use std::borrow::Cow;
 
@@ -16,15 +16,19 @@ use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::follow::{Follow, Followed, Keys, Position};
 use crate::base::limits::{KEY_BYTES_MAX, VITALS_BYTES_MAX};
 
+/// A status or change feed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observe<'a> {
-    /// How are you?
+    /// Requests the responder's status.
     Tell,
-    /// What `GET /cluster` shows of the answerer. JSON, so that later versions may say more.
+    /// The reply to `Tell`: what `GET /cluster` shows about the responder. It is JSON, so that later releases can add
+    /// fields.
     Told {
         vitals: &'a [u8],
     },
+    /// Requests the next changes from the change feed of one shard.
     Follow(Box<Follow>),
+    /// The reply to a change feed request.
     Followed(Cow<'a, Followed>),
 }
 
@@ -68,7 +72,7 @@ impl<'a> Observe<'a> {
         }
     }
 
-    /// `None`: the kind is none of these.
+    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
     pub(super) fn read(
         kind: u8,
         cursor: &mut Cursor<'a>,

@@ -1,4 +1,5 @@
-//! Pure. The messages that put the writes of one key in order. Members before 0.5.0 know none of them.
+//! Pure. The messages that order the writes of a key: the Paxos messages of compare-and-set, and the version query of
+//! majority writes. Releases before 0.5.0 support none of them.
 //!
 //! ```text
 //! 10 Newest   horizon version, count varint, key*        90 Bound    flags u8, version
@@ -20,29 +21,35 @@ use crate::base::limits::MESSAGE_ROWS_MAX;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
 
+/// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// Name a version that none of these keys exceeds. Any up to `horizon` will do, so nothing need be looked up.
+    /// Requests a version that none of the keys exceeds. Any such version up to `horizon` is acceptable, so the replica
+    /// usually need not look the keys up. The reply is `Bound`.
     Newest {
         horizon: Version,
         keys: Vec<&'a [u8]>,
     },
-    /// As `Write`; but say `Outbid`, once they are durable, if more was promised for any of them.
+    /// Paxos accept, and any write to a majority. The rows are stored as for `Write`. Once they are durable, the reply
+    /// is `Outbid` if a higher ballot was promised for any of them.
     Put {
         rows: Vec<Row<'a>>,
     },
-    /// As `Read`; but say `Outbid` if more was promised than is there.
+    /// A read that respects promises. It is like `Read`, but the reply is `Outbid` if a ballot above the replica's row
+    /// is promised.
     Look {
         key: &'a [u8],
         digest_only: bool,
     },
-    /// Promise this durably, and show your row. `adds`: a value is to follow, so refuse if the disk is full.
+    /// Paxos prepare: the replica promises the ballot durably, and returns its row. `adds` says that a value will be
+    /// proposed, so a replica with a full disk refuses.
     Promise {
         key: &'a [u8],
         ballot: Version,
         adds: bool,
     },
-    /// Carry out this conditional write of my client.
+    /// Forwards a client's compare-and-set to the key's proposer. `needed` is the number of replicas that must store
+    /// the write.
     Decide {
         key: &'a [u8],
         condition: Condition,
@@ -50,15 +57,18 @@ pub enum Order<'a> {
         change: Entry<'a>,
     },
 
-    /// `partial`: this copy is still being sent its rows.
+    /// The reply to `Newest`. `partial` is true if the replica is still bootstrapping.
     Bound {
         version: Version,
         partial: bool,
     },
+    /// The reply that the request was preempted. `by` is the ballot that was promised or, for `Promise`, possibly the
+    /// version of a newer row.
     Outbid {
         by: Version,
     },
-    /// The version that was written or, if the condition is false, the one in force.
+    /// The reply to `Decide`. If `done` is set, `version` was written. Otherwise the condition is false, and `version`
+    /// is the key's current one.
     Verdict {
         done: bool,
         version: Version,
@@ -131,7 +141,7 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// `None`: it is of another kind.
+    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
     pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<Order<'a>>, Malformed> {
         let flag = |cursor: &mut Cursor<'_>| read_flags(cursor, 1).map(|flags| flags != 0);
         Ok(Some(match kind {
@@ -200,7 +210,7 @@ fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
         0 => Condition::Any,
         1 => Condition::Absent,
         2 => Condition::Present,
-        // A client may name a version that no clock can have stamped.
+        // A client may name a version that no clock can have assigned, so this version is not validated.
         3 => Condition::Is(cursor.version()?),
         4 => Condition::Missed(read_version(cursor)?),
         5 => Condition::Never,

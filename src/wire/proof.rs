@@ -1,23 +1,23 @@
-//! Pure. The cluster secret, and the proofs that both ends of a new connection know it.
+//! Pure. Mutual authentication of a link: the cluster secret, and the proofs that both nodes know it.
 //!
 //! ```text
-//! proof = HMAC-SHA256(secret, "kvpeer/1" | role u8 | dialler nonce u64 | answerer nonce u64
-//!                             | dialler node u128 | answerer node u128)          little-endian, 57 bytes
-//! role  = 1 the dialler proves itself, 2 the answerer does
+//! proof = HMAC-SHA256(secret, "kvpeer/1" | role u8 | initiator nonce u64 | responder nonce u64
+//!                             | initiator node u128 | responder node u128)        little-endian, 57 bytes
+//! role  = 1 for the initiator's proof, 2 for the responder's
 //! ```
 //!
-//! Each end contributes a nonce, so a proof that was overheard fits no later connection. The role keeps the two
-//! directions apart: what an end receives is never what it would have to send, so a proof cannot be sent back to where
-//! it came from. All fields have a fixed length, so no two connections share their input. The answerer proves itself
-//! first, and the dialler only after that, so a stranger that listens at a member's address gets no proof from the
-//! dialler at all.
+//! Each node contributes a nonce, so an intercepted proof cannot be replayed on a later connection. The role separates
+//! the two directions, so a proof cannot be reflected to its sender. All fields have a fixed length, so no two
+//! connections have the same input. The responder sends its proof first, and the initiator only after verifying it. An
+//! impostor that listens at a member's address therefore gets no proof from the initiator.
 //!
-//! Under TLS the key is `HMAC-SHA256(secret, "kvpeer/1" | 3 | binding)`, with the 32 bytes that only the two ends of that
-//! connection know. So even somebody with a valid certificate cannot pass a handshake from one connection to another.
+//! Under TLS, the key is `HMAC-SHA256(secret, "kvpeer/1" | 3 | binding)`, where the channel binding is 32 bytes that
+//! only the two endpoints of that connection know. Even an attacker with a valid certificate therefore cannot relay a
+//! handshake from one connection to another.
 //!
-//! Without TLS, anyone who can alter packets on the way can pass the handshake through and then speak in place of an
-//! end. And a stranger who dials gets a proof against which to test guesses of the secret offline, hence
-//! [`SECRET_BYTES_MIN`].
+//! Without TLS, an attacker who can alter packets in transit can relay the handshake and then impersonate a node. Also,
+//! anyone who connects gets a proof against which to test guesses of the secret offline, which is why
+//! [`SECRET_BYTES_MIN`] exists.
 
 use std::fmt;
 
@@ -26,31 +26,33 @@ use sha2::Sha256;
 
 use super::hello::Hello;
 
-/// Shortest secret. Shorter: the node does not start.
+/// The minimum length of the cluster secret. A node with a shorter secret does not start.
 pub const SECRET_BYTES_MIN: usize = 16;
 
-/// One proof.
+/// A proof of the cluster secret: an HMAC-SHA256 tag.
 pub type Mac = [u8; 32];
 
 const LABEL: &[u8; 8] = b"kvpeer/1";
 
-/// The secret that all members know and nobody else does. Never printed.
+/// The cluster secret, which only the members know. It is never printed.
 #[derive(Clone)]
 pub struct Secret(Box<[u8]>);
 
-/// The secret is shorter than [`SECRET_BYTES_MIN`].
+/// The error that a secret is shorter than [`SECRET_BYTES_MIN`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooShort;
 
-/// Which end proves itself.
+/// The node that a proof comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
+    /// The initiator, which has opened the connection.
     Dialler,
+    /// The responder, which has accepted the connection.
     Answerer,
 }
 
-/// What distinguishes one connection from all others. Kept by the answerer until the dialler's proof comes, perhaps on
-/// another core.
+/// The nonces and node identities of one handshake, which distinguish its connection from all others. The responder
+/// keeps them until the initiator's proof arrives, possibly on another core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ends {
     dialler_nonce: u64,
@@ -72,7 +74,7 @@ impl Ends {
 }
 
 impl Secret {
-    /// Every byte counts: strip the newline at the end of a file first.
+    /// Returns the secret with exactly these bytes. The caller must strip the trailing newline of a file first.
     pub fn new(bytes: &[u8]) -> Result<Secret, TooShort> {
         if bytes.len() < SECRET_BYTES_MIN {
             return Err(TooShort);
@@ -80,19 +82,19 @@ impl Secret {
         Ok(Secret(bytes.into()))
     }
 
-    /// The proof that this end knows the secret.
+    /// Returns the proof that the node in `role` knows the secret.
     #[must_use]
     pub fn prove(&self, role: Role, ends: &Ends) -> Mac {
         self.mac(role, ends).finalize().into_bytes().into()
     }
 
-    /// Whether the other end knows the secret too. Takes equally long wherever the first wrong byte is.
+    /// True if `mac` proves that the node in `role` knows the secret. The comparison takes constant time.
     #[must_use]
     pub fn verify(&self, role: Role, ends: &Ends, mac: &Mac) -> bool {
         self.mac(role, ends).verify_slice(mac).is_ok()
     }
 
-    /// The secret whose proofs hold on one TLS connection only.
+    /// Derives a secret whose proofs are valid only on the TLS connection with this channel binding.
     #[must_use]
     pub fn bound_to(&self, binding: &[u8; 32]) -> Secret {
         Secret(self.begin(3).chain_update(binding).finalize().into_bytes()[..].into())
@@ -172,7 +174,7 @@ mod tests {
     fn a_proof_cannot_be_handed_back() {
         let from_answerer = secret().prove(Role::Answerer, &ends());
         assert!(!secret().verify(Role::Dialler, &ends(), &from_answerer));
-        // Nor with the ends exchanged: the same two nodes, dialling the other way.
+        // The proof also fails for a connection between the same two nodes in the opposite direction.
         let exchanged = Ends {
             dialler_nonce: 2,
             answerer_nonce: 1,

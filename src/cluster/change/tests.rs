@@ -1,4 +1,4 @@
-//! What becomes of orders: their plans, and the words of each refusal.
+//! Tests of the planning of membership changes: the plans, and the text of each refusal.
 
 use super::*;
 use crate::cluster::epoch::spelt;
@@ -10,7 +10,7 @@ fn node(name: &str) -> u128 {
     name.as_bytes()[0].into()
 }
 
-/// Three members of 12 GB, and `d:1`, which waits.
+/// Returns a stable cluster of three members with 12 GB each, and the node `d:1`, which is waiting to join.
 fn calm() -> (Epoch, Reports) {
     let members = ["a:1", "b:1", "c:1"].map(|name| Member {
         name: name.to_owned(),
@@ -106,7 +106,7 @@ fn refusals_say_what_to_do() {
         (
             with("c:1", |it| it.is_partial = true),
             ADD,
-            "c:1 still sends or is sent missing rows",
+            "c:1 is still sending or receiving missing rows",
         ),
         (
             with("d:1", |it| it.data_bytes = 12 * GB),
@@ -164,7 +164,7 @@ fn orders_that_make_no_sense_are_refused() {
         (r#"{"add":["d:1","d:01"]}"#, "d:1 is named twice"),
         (
             r#"{"add":["d:1"],"lost":["c:1"]}"#,
-            "c:1 is called lost, but neither removed nor replaced",
+            "c:1 is marked as lost, but is neither removed nor replaced",
         ),
         ("{}", "nothing to do"),
     ] {
@@ -218,7 +218,7 @@ fn a_slice_comes_back_only_when_its_old_rows_are_gone() {
         planned(&(four.clone(), unclean), remove),
         Err(Declined::NotYet(_))
     ));
-    // By flags, nobody knows what is left where.
+    // In epoch 0, no node knows which leftover rows the others have.
     four.number = 0;
     four.list.seats.iter_mut().for_each(|seat| seat.since = 0);
     reports

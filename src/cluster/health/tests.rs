@@ -1,4 +1,4 @@
-//! The failure detector, in stories and by its rules.
+//! Tests of the failure detector: golden scenarios, and random events checked against its rules.
 
 use super::super::tests::node;
 use super::*;
@@ -15,7 +15,7 @@ fn in_ms(time: Instant) -> u64 {
     time.0 / 1_000_000
 }
 
-/// A detector, its time, and what it said.
+/// A detector with a simulated clock, and the transcript of its state changes.
 struct Story {
     detector: Detector,
     members: u16,
@@ -52,8 +52,8 @@ impl Story {
         }
     }
 
-    /// Lets time pass, with a tick whenever one is due. The nodes in `answering` send a pong every half second, but
-    /// not at the present moment.
+    /// Advances the time to `until`, with a tick whenever one is due. The nodes in `answering` send a pong every half
+    /// second, but not at the starting time.
     fn run(&mut self, until: u64, answering: &[NodeId]) {
         while self.now < until {
             let ping = (self.now / 500 + 1) * 500;
@@ -118,13 +118,13 @@ fn golden_stories() {
     });
 }
 
-/// What happened to one peer, recorded apart from the detector to check it against the rules.
+/// The history of one peer, recorded independently of the detector in order to check it against the rules.
 #[derive(Clone, Default)]
 struct Seen {
-    /// Refused and Lost since the peer was last heard, in order.
+    /// The `Refused` and `Lost` events since the peer's last message, in order.
     failures: Vec<Event>,
     heard: Option<u64>,
-    /// Since it went Down.
+    /// The number of pongs since the peer last went Down.
     pongs: usize,
     downs: Vec<u64>,
 }
@@ -149,7 +149,8 @@ impl Seen {
             || lost_at.is_some_and(|at| self.failures[at..].contains(&Event::Refused))
     }
 
-    /// `silent_from`: when silence last began to count, as the peer was heard, forgiven or started.
+    /// Checks one transition. `silent_from` is the start of the current silence: the peer's last message, the end of a
+    /// local pause, or startup.
     fn check(&mut self, now: u64, from: PeerState, to: PeerState, silent_from: u64) {
         let silent = now - silent_from;
         let flapping = self.downs.len() >= 3 && {
@@ -185,7 +186,8 @@ impl Seen {
     }
 }
 
-/// Any events at any times, late ticks included: every transition is one the rules allow, none is missed.
+/// With random events at random times, including late ticks, every transition is allowed by the rules, and none is
+/// missed.
 #[test]
 fn random_lives_obey_the_rules() {
     let mut transitions = [[0u32; 3]; 3];
@@ -240,7 +242,7 @@ fn random_lives_obey_the_rules() {
                 let seen = &mut seen[node.index()];
                 seen.take(now, event, now - ticked > 1000);
                 transitions[from as usize][to as usize] += 1;
-                // Silence is judged by ticks alone, so an event is checked as if there had been none.
+                // Only ticks evaluate silence, so an event is checked as if there had been no silence.
                 seen.check(now, from, to, now);
             }
         }
@@ -262,7 +264,7 @@ fn states(detector: &Detector, members: usize) -> Vec<PeerState> {
         .collect()
 }
 
-/// Whatever happened before, silence brings everybody down and two to four pongs bring everybody back.
+/// After any history, silence makes all peers Down, and two to four pongs make them Up again.
 #[test]
 fn every_life_can_end_and_resume() {
     for seed in 0..200 {

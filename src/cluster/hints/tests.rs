@@ -1,4 +1,4 @@
-//! Tests of [`super`]: golden stories, and a small world under thousands of seeds that forgets nothing.
+//! Tests of hinted handoff: golden scenarios, and a randomized model which checks that no missed write is forgotten.
 
 use super::*;
 use crate::base::golden;
@@ -25,13 +25,13 @@ fn spell(step: Step) -> String {
     }
 }
 
-/// Applies a line `SECONDS WORD [NUMBER..]` to the handoff, and returns what came of it.
+/// Applies a line `SECONDS WORD [NUMBER..]` to the handoff, and returns the result as text.
 fn tell(handoff: &mut Handoff, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().expect("a number");
     let now = at(words[0].parse().expect("seconds"));
     let event = match words[1] {
-        // `relay`: this node is no replica of the slice.
+        // `relay` offers a hint for a slice that this node does not replicate.
         "offer" | "relay" => {
             let held = words[1] == "offer";
             let verdict = handoff.offer(now, slice(number(2) as usize), number(3), held);
@@ -88,24 +88,24 @@ fn golden_stories() {
 
 const KEYS: u16 = 40;
 
-/// A shard with its log, a driver, and a target that fails at random.
+/// A model of a shard with its hint log and its driver, and of a target that fails at random.
 struct World {
     rng: fastrand::Rng,
     handoff: Handoff,
     now: Instant,
     up: bool,
     gone_since: Option<Instant>,
-    /// The newest version of each key, here and at the target.
+    /// The newest version of each key on this node. The next field has the same for the target.
     rows: BTreeMap<u16, u32>,
     target: BTreeMap<u16, u32>,
     log: VecDeque<Hint>,
-    /// The slices the driver walks over, and the key after which it goes on.
+    /// The slices of the driver's current pass, and the key after which it continues.
     walk: Option<(Slices, Option<u16>)>,
-    /// What the last step asked for.
+    /// The request that the last step has started.
     flight: Option<Flight>,
-    /// Some rows cannot be read now and then.
+    /// True if rows are occasionally unreadable.
     rots: bool,
-    /// The longest that work may be put off.
+    /// The longest time for which work may be delayed.
     patience: Duration,
     passes: usize,
     examined: usize,
@@ -155,7 +155,7 @@ impl World {
         self.log.iter().map(|hint| hint.bytes).sum()
     }
 
-    /// A write that reaches every replica except the target.
+    /// Makes a write that reaches every replica except the target.
     fn miss(&mut self) {
         let key = self.rng.u16(..KEYS);
         let newest = self.rows.entry(key).or_default();
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// A write whose hint the disk refuses.
+    /// Makes a write whose hint cannot be stored.
     fn lose(&mut self) {
         let key = self.rng.u16(..KEYS);
         *self.rows.entry(key).or_default() += 1;
@@ -223,9 +223,9 @@ impl World {
         });
     }
 
-    /// The target's answer to what is on its way.
+    /// Returns the target's reply to the request in flight.
     fn answer(&mut self, fails: bool) -> Event {
-        // Part of what fails may have been applied.
+        // A request that fails may have been applied in part.
         let kept = |rng: &mut fastrand::Rng| !fails || rng.bool();
         match self.flight.take() {
             None => Event::Tick,
@@ -250,7 +250,7 @@ impl World {
                 resume,
                 damaged,
             }) => {
-                // What cannot be read is not sent, so nothing else can fail.
+                // Unreadable rows are not sent, so there is no request that could fail.
                 let fails = fails && !damaged;
                 for &(key, version) in &rows {
                     if kept(&mut self.rng) {
@@ -320,7 +320,7 @@ impl World {
         }
     }
 
-    /// Checks that whatever the target lacks is in the log, or its slice is marked.
+    /// Checks that every row that the target lacks is in the hint log or in a dirty slice.
     fn check(&self, seed: u64) {
         assert_eq!(self.handoff.pending(), self.pending(), "seed {seed}");
         for (&key, &version) in &self.rows {
@@ -336,11 +336,11 @@ impl World {
         }
     }
 
-    /// Lets nothing fail any more, and checks that all work ends.
+    /// Stops all failures, and checks that all work completes.
     fn finish(&mut self, seed: u64) {
         self.on(Event::Up);
         self.rots = false;
-        // Slices of which something could not be read are tried again after the pause.
+        // Slices with unreadable rows are retried after the delay.
         for pause in [Duration::ZERO, DAMAGE_RETRY_MAX] {
             self.now = self.now + pause;
             for _ in 0..400 {
@@ -355,8 +355,8 @@ impl World {
     }
 }
 
-/// Hints, losses, returns, failures and time in any order: at most one batch or page is in flight, nothing that the
-/// target lacks is forgotten, and in the end nothing is left.
+/// With hints, lost hints, outages, failures and time in any order, at most one batch or page is in flight, no missed
+/// write is forgotten, and all work completes in the end.
 #[test]
 fn nothing_is_forgotten_and_everything_ends() {
     let counts = anything_goes(0..2000);
@@ -378,7 +378,8 @@ fn planted_bugs_are_caught() {
     }
 }
 
-/// Returns how many slices were left marked, how many passes there were, and how often one was interrupted.
+/// Runs the model for each seed. Returns how many slices were left dirty, how many passes ran, and how often a pass was
+/// interrupted.
 fn anything_goes(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
     let (mut overflows, mut passes, mut resumed) = (0, 0, 0);
     for seed in seeds {
@@ -415,7 +416,7 @@ fn anything_goes(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
     (overflows, passes, resumed)
 }
 
-/// All slices of a shard cost one walk over it.
+/// One scan of a shard covers all its dirty slices.
 #[test]
 fn a_pass_examines_each_row_once_however_many_slices_are_dirty() {
     let mut world = World::new(1);
@@ -432,7 +433,7 @@ fn a_pass_examines_each_row_once_however_many_slices_are_dirty() {
     assert_eq!(world.target, world.rows);
 }
 
-/// A pass goes on where it was interrupted, and slices marked meanwhile wait for the next one.
+/// A pass resumes where it was interrupted, and slices that become dirty meanwhile wait for the next pass.
 #[test]
 fn a_pass_outlives_the_targets_absence() {
     let mut world = World::new(2);
@@ -447,7 +448,7 @@ fn a_pass_outlives_the_targets_absence() {
     world.on(Event::Down);
     let event = world.answer(true);
     world.on(event);
-    // A write to a key that the pass has left behind.
+    // Write a key that the pass has already covered.
     world.rows.insert(0, 2);
     world.handoff.mark(slice_of(0));
     world.check(2);
@@ -457,7 +458,7 @@ fn a_pass_outlives_the_targets_absence() {
         .rows
         .keys()
         .filter(|key| slice_of(**key) == slice_of(0));
-    // The second pass walks over all rows again, and each interruption costs a page.
+    // The second pass scans all rows again, and each interruption costs a page.
     let expected = 1000 + 1000;
     assert!(
         (expected..expected + 10).contains(&world.examined),

@@ -1,4 +1,5 @@
-//! Whatever a quorum of the old list holds, a quorum of the new one meets; and requests of a move count in both.
+//! Tests that streaming leaves every row on enough new replicas, and that requests in a joint epoch need a quorum in
+//! both configurations.
 
 use super::*;
 use crate::base::record::{OwnedEntry, OwnedState};
@@ -33,7 +34,8 @@ fn moving(old: List, new: List, lost: &[usize]) -> Result<Layout, String> {
     Layout::new(&epoch, |name| NodeId(name[1..].parse().unwrap()), 8)
 }
 
-/// The first random change in which a row on half of the old replicas, not all of them lost, ends on fewer of the new.
+/// Returns the first seed whose random change loses redundancy: a row on at least half of the old replicas, not all of
+/// them lost, ends up on too few new ones.
 fn loses_rows() -> Option<u64> {
     (0..150).find(|seed| {
         let mut rng = fastrand::Rng::with_seed(*seed);
@@ -68,7 +70,7 @@ fn loses_rows() -> Option<u64> {
                     let gets = |node: &&NodeId| {
                         holds(node) || sends.iter().any(|(from, to)| to == *node && holds(from))
                     };
-                    // Those that lack it do not become more.
+                    // The number of replicas that lack the row must not grow.
                     let lacking = new.len() - new.iter().filter(gets).count();
                     let is_majority = holders.count_ones() as u16 >= majority(old.len() as u16);
                     old.iter().any(holds)
@@ -96,8 +98,10 @@ fn a_member_that_comes_is_sent_each_row_once() {
     assert!(layout.moves().iter().all(|it| it.to == NodeId(3)));
 }
 
-/// With the stayer 0 silent, 2 leaving and 3 coming: whether a write is answered without the comer; a read is; and a
-/// read shows what only the old list holds.
+/// With the staying replica 0 down, 2 leaving and 3 joining, returns whether:
+/// - a write is answered without the joining replica;
+/// - a read is answered without the joining replica;
+/// - a read returns a row that only old replicas hold.
 fn is_answered_by_the_old_list() -> [bool; 3] {
     let layout = moving(list(&[0, 1, 2], 3), list(&[0, 1, 3], 3), &[]).unwrap();
     let slice = Slice::of(0);

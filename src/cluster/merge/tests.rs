@@ -1,4 +1,5 @@
-//! Tests of [`super`]: streams that answer in any order give what a sorted map of all their rows gives.
+//! Tests of the scan merge. Streams whose pages arrive in any order must give the same result as a sorted map of all
+//! their rows.
 
 use super::super::read::tests::entry;
 use super::*;
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 
 type Held = BTreeMap<Vec<u8>, OwnedEntry>;
 
-/// `a3` is key a of version 3, `a3!` its tombstone.
+/// Parses rows: `a3` is the key a with version 3, and `a3!` is a tombstone with that version.
 fn rows(text: &str) -> Rows {
     let mut rows = Rows::default();
     for word in text.split_whitespace() {
@@ -40,7 +41,7 @@ fn wanted(merge: &mut Merge) -> Vec<usize> {
     streams
 }
 
-/// What comes until the merge stops: `a3` per row.
+/// Returns the rows that the merge emits until it stops, each in the form `a3`.
 fn all(merge: &mut Merge) -> String {
     let mut out = String::new();
     loop {
@@ -78,7 +79,7 @@ fn no_streams_are_the_end() {
     assert!(merge.is_exhausted());
 }
 
-/// The picture at the top of this file.
+/// Tests the example in the documentation of the merge module.
 #[test]
 fn an_empty_page_lets_pass_what_it_has_examined() {
     let mut merge = merge_of(3);
@@ -104,7 +105,7 @@ fn a_tombstone_hides_what_is_older_wherever_it_lies() {
     assert_eq!(all(&mut merge), "b2 c3 d1 end");
 }
 
-/// The next page is asked for while the last row of the one before still waits, and not twice.
+/// The next page is requested while the last row of the current page is still waiting, and only once.
 #[test]
 fn a_page_is_wanted_when_the_last_row_enters_the_merge() {
     let mut merge = merge_of(2);
@@ -140,12 +141,13 @@ fn a_page_that_answers_nothing_asked_is_refused() {
     assert_eq!(all(&mut merge), "a1 end");
 }
 
-/// Streams with random versions of random keys, live and dead, some stale, some without the key.
+/// Returns streams with random versions of random keys. Some rows are tombstones, some are stale, and some streams lack
+/// a key.
 fn random_streams(rng: &mut fastrand::Rng) -> Vec<Held> {
     let mut streams: Vec<Held> = (0..rng.usize(1..9)).map(|_| Held::new()).collect();
     for _ in 0..rng.usize(0..60) {
         let key = format!("k{:03}", rng.u16(0..200)).into_bytes();
-        // Entries of one version are the same in every stream, with rare exceptions.
+        // Rows with the same version are equal in all streams, with rare exceptions.
         let newest = rng.u64(1..5);
         for held in &mut streams {
             if rng.u8(0..3) == 0 {
@@ -160,7 +162,7 @@ fn random_streams(rng: &mut fastrand::Rng) -> Vec<Held> {
     streams
 }
 
-/// The next page of a stream: some rows, perhaps none, and examined up to somewhere before the next row.
+/// Returns the next page of a stream: zero or more rows, and a resume key that lies before the next row.
 fn random_page(
     rng: &mut fastrand::Rng,
     held: &Held,
@@ -181,7 +183,7 @@ fn random_page(
     if later.is_empty() && rng.bool() {
         return (rows, None);
     }
-    // After the last row there may be keys that the store has examined and left out.
+    // The store may have examined and omitted keys after the last row.
     let mut upto = now.last().map(|(key, _)| key.to_vec());
     if upto.is_none() || rng.bool() {
         let base = upto.or(after.map(<[u8]>::to_vec)).unwrap_or_default();
@@ -190,7 +192,7 @@ fn random_page(
     (rows, upto.map(Vec::into_boxed_slice))
 }
 
-/// For each key the greatest entry of all streams, if it is live.
+/// Returns the expected result: the newest row of each key over all streams, unless it is a tombstone.
 fn model(streams: &[Held]) -> Vec<OwnedRow> {
     let mut newest = Held::new();
     for (key, entry) in streams.iter().flatten() {
@@ -207,7 +209,8 @@ fn model(streams: &[Held]) -> Vec<OwnedRow> {
     rows.collect()
 }
 
-/// What a lost stream has shown still counts, whether or not it has left, and nothing is waited for twice.
+/// The rows that a failed stream has returned still count, whether or not they were emitted, and no range is waited for
+/// twice.
 #[test]
 fn others_read_on_where_a_lost_stream_has_stopped() {
     let mut merge = merge_of(2);
@@ -229,8 +232,8 @@ fn others_read_on_where_a_lost_stream_has_stopped() {
     assert_eq!(all(&mut merge), "f1 end");
 }
 
-/// Random streams, random pages, random order of arrival: the result is always that of the model, and no row comes
-/// before every stream has examined its key.
+/// With random streams, pages and order of arrival, the result always equals the model's, and no row is emitted before
+/// every stream has examined its key.
 #[test]
 fn merges_to_the_model_in_any_order_of_arrival() {
     for seed in 0..2000 {

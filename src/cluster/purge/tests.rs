@@ -1,4 +1,4 @@
-//! The watermarks of one node, step by step.
+//! Step-by-step tests of the purge watermarks of one node.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn at(seconds: u64) -> Instant {
     Instant(seconds * 1_000_000_000)
 }
 
-/// A pass of epoch 1 that began at this second.
+/// Returns a pass of epoch 1 that began at the given second.
 fn pass(began: u64) -> Option<Pass> {
     Some(Pass {
         epoch: 1,
@@ -27,7 +27,7 @@ fn report(pass: Option<Pass>, received_seconds: u64) -> Option<Report> {
     Some(Report { pass, watermarks })
 }
 
-/// Node 0 of three. Its disk takes the watermarks after each step.
+/// Node 0 of a cluster of three. Its watermarks are stored after each step.
 struct Node {
     tracker: Tracker,
     stored: Watermarks,
@@ -54,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Advances to this second, and returns the blockage.
+    /// Advances to the given second, and returns what blocks purging, if anything.
     fn step(&mut self, second: u64) -> Option<Blockage> {
         let seen = Observation {
             now: at(second),
@@ -70,7 +70,7 @@ impl Node {
         self.tracker.blockage(&seen)
     }
 
-    /// Lets all members complete a pass, with this one for the last member, and this node complete a second one.
+    /// Lets all members complete a pass, and this node a second one. `last` is the pass of the last member.
     fn complete_passes(&mut self, last: Option<Pass>) {
         self.own_pass = pass(1_010);
         self.peers[0].report = report(pass(1_011), 0);
@@ -204,7 +204,7 @@ fn a_member_that_is_down_or_completes_no_pass_is_named() {
     node.peers[0].report = report(pass(1_190), 990);
     expected.are_down = false;
     assert_eq!(node.step(1_200).as_ref(), Some(&expected));
-    // Its passes complete, but it cannot record what it has received.
+    // The last member completes its passes, but cannot record what it has received.
     node.peers[0].report = report(pass(1_190), 1_180);
     node.peers[1].report = report(pass(1_190), 990);
     assert_eq!(node.step(1_201), Some(expected));

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: golden stories. Reads under thousands of seeds are in `read_tests`.
+//! Golden-file tests of the read state machine, and helpers that build and format rows for tests.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ pub(crate) fn digest(entry: Option<&OwnedEntry>) -> Digest {
     Digest::of(entry.map(OwnedEntry::as_entry).as_ref())
 }
 
-/// `5:a` is the value a of version 5, `5!` its tombstone, `-` absence.
+/// Parses a row: `5:a` is the value a with version 5, `5!` is a tombstone with version 5, and `-` is no row.
 pub(crate) fn held(text: &str) -> Option<OwnedEntry> {
     let version = |digits: &str| digits.parse().expect("a version");
     match (text.split_once(':'), text.strip_suffix('!')) {
@@ -61,6 +61,7 @@ pub(crate) fn held(text: &str) -> Option<OwnedEntry> {
     }
 }
 
+/// Formats a row in the notation that [`held`] parses.
 pub(crate) fn spell(entry: Option<&OwnedEntry>) -> String {
     let value = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     match entry.map(OwnedEntry::as_entry) {

@@ -1,10 +1,10 @@
-//! Tests of [`super`]: golden tokens and lists, and what holds for every topology.
+//! Tests of the ring: golden tokens and replica lists, and properties of every topology.
 
 use super::*;
 
 const GOLDEN: &str = include_str!("../../../tests/golden/ring/ring.txt");
 
-/// Parses members: `a b/east` is one without a zone and one with.
+/// Parses a list of members. In `a b/east`, a has no zone, and b is in the zone east.
 fn members(text: &str) -> Vec<Member> {
     text.split_whitespace()
         .map(|word| {
@@ -21,7 +21,7 @@ fn topology(text: &str, copies: usize, virtual_nodes: u32) -> Topology {
     Topology::new(members(text), copies, virtual_nodes).expect("a good topology")
 }
 
-/// `count` members `<stem>0:8081`, … spread over `zones` zones, 0 for none.
+/// Returns `count` members named `<stem>0:8081` and so on, spread over `zones` zones, or without zones if that is 0.
 fn many(stem: &str, count: usize, zones: usize) -> String {
     (0..count)
         .map(|i| match zones {
@@ -38,7 +38,7 @@ fn names<'a>(topology: &'a Topology, nodes: &[NodeId]) -> Vec<&'a str> {
         .collect()
 }
 
-/// The value of that name in [`Topology::fields`].
+/// Returns the value of the named part of [`Topology::fields`].
 fn value<'a>(fields: &'a str, name: &str) -> &'a str {
     let mut pairs = fields.split(';').filter_map(|pair| pair.split_once('='));
     pairs
@@ -47,14 +47,14 @@ fn value<'a>(fields: &'a str, name: &str) -> &'a str {
         .1
 }
 
-/// The topology described by a line of [`Topology::fields`], built from its members in reverse.
+/// Returns the topology that a text of [`Topology::fields`] describes, built from its members in reverse order.
 fn of_fields(fields: &str) -> Topology {
     let read = Topology::of_fields(fields).expect("a good topology");
     let members = read.members.into_iter().rev().collect();
     Topology::new(members, read.copies, read.virtual_nodes).expect("the same")
 }
 
-/// The golden file was made with python-xxhash and two literal passes, not with this code.
+/// The golden file was made with python-xxhash and a literal implementation of the two passes, not with this code.
 #[test]
 fn tokens_digests_and_lists_are_the_golden_ones() {
     let mut now = topology("x", 1, 1);
@@ -146,7 +146,7 @@ fn what_no_ring_can_be_made_of_is_refused_by_name() {
         ("", 3, 10, "1 to 256 members, not 0"),
         (&crowd, 3, 10, "1 to 256 members, not 257"),
         ("a b a", 3, 10, "member a is listed twice"),
-        ("a b", 0, 10, "at least 1 copy"),
+        ("a b", 0, 10, "at least 1 replica"),
         ("a b", 3, 0, "1 to 1024 virtual nodes, not 0"),
         ("a b", 3, 1025, "1 to 1024 virtual nodes, not 1025"),
         ("a b;c", 3, 10, "member name \"b;c\" holds ';'"),
@@ -245,7 +245,7 @@ fn copies_lie_in_as_many_zones_as_there_are() {
     }
 }
 
-/// Read backwards, this also shows what changes when a member leaves.
+/// In reverse, this also shows what changes when a member leaves.
 #[test]
 fn a_member_that_joins_takes_slices_and_moves_nothing_else() {
     for (count, zones, virtual_nodes) in
@@ -274,7 +274,8 @@ fn a_member_that_joins_takes_slices_and_moves_nothing_else() {
     }
 }
 
-/// Loose bounds around a simulation with other names: the average over several clusters of the same size.
+/// Compares the average imbalance of several clusters of one size with loose bounds around a simulation that used other
+/// names.
 #[test]
 fn load_is_as_uneven_as_simulated() {
     for (count, virtual_nodes, simulated) in [

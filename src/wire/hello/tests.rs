@@ -1,4 +1,4 @@
-//! Tests of [`super`]: the golden handshake, what each side refuses, and damaged heads.
+//! Tests of the handshake: the golden handshake, what each node refuses, and corrupt heads.
 
 use super::*;
 use crate::base::limits::HEAD_BYTES_MAX;
@@ -36,7 +36,7 @@ fn answer_head() -> Vec<u8> {
     answerer().answer_head(&dialler(), 8, 16, Some(&secret()))
 }
 
-/// The blocks of the golden file, with the line ends of HTTP.
+/// Returns the blocks of the golden file, with HTTP line endings.
 fn golden() -> Vec<String> {
     GOLDEN
         .split("# ")
@@ -48,7 +48,7 @@ fn golden() -> Vec<String> {
         .collect()
 }
 
-/// Header fields of a head, as an HTTP parser gives them.
+/// Returns the header fields of a head, as an HTTP parser would.
 fn fields(head: &[u8]) -> Vec<(&str, &[u8])> {
     head.split(|&byte| byte == b'\n')
         .skip(1)
@@ -144,7 +144,7 @@ fn the_dialler_proves_nothing_to_an_end_that_has_not_proven_itself() {
         unproven.to_string(),
         "b:8081 does not know our cluster secret"
     );
-    // A proof overheard from an earlier connection.
+    // Replay a proof from an earlier connection.
     let earlier = Hello {
         nonce: 1,
         ..dialler()
@@ -153,7 +153,7 @@ fn the_dialler_proves_nothing_to_an_end_that_has_not_proven_itself() {
     assert_eq!(accept(&replayed), Err(unproven));
 }
 
-/// What each end says of the other's hello.
+/// Checks the text of each kind of mismatch between two hellos.
 #[test]
 fn judgements() {
     let judged = |change: fn(&mut Hello<'static>)| {
@@ -231,7 +231,7 @@ fn a_secret_is_asked_for_before_the_topology_is_told() {
 #[test]
 fn bad_fields_are_named() {
     let head = answer_head();
-    // Replaces one value, or with `None` drops the field.
+    // Replaces the value of one field, or drops the field if the value is `None`.
     let with = |name: &str, value: Option<&str>| {
         let mut fields = fields(&head);
         fields.retain(|(known, _)| *known != name);
@@ -306,7 +306,7 @@ fn a_topology_too_long_for_a_head_is_cut_and_still_told_apart() {
     let read = Hello::read_request(fields(&head)).unwrap();
     let refused = judge(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("n".to_string()));
-    // Only what was cut differs.
+    // The topologies differ only in the truncated part.
     let same_start = Hello {
         fields: &here,
         ..theirs
@@ -317,7 +317,7 @@ fn a_topology_too_long_for_a_head_is_cut_and_still_told_apart() {
     assert_eq!(refused.field, Field::Topology("digest".to_string()));
 }
 
-/// A refusal goes into a log: a peer cannot make it long.
+/// A refusal is logged, so a peer must not be able to make it long.
 #[test]
 fn refusals_are_short_whatever_a_peer_sends() {
     let junk = [
@@ -350,7 +350,7 @@ fn ring_names_are_what_a_list_and_a_field_can_hold() {
     }
 }
 
-/// Any damage to a head either keeps it readable or is a `Bad`; what is read obeys the limits.
+/// A corrupt head either still parses or gives a `Bad` error, and what is parsed obeys the limits.
 #[test]
 fn damaged_heads_are_judged_without_a_panic() {
     let seed = 5;

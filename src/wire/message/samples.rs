@@ -1,4 +1,4 @@
-//! One message of each shape, as spelled by tests/golden/wire/frame.py.
+//! One sample of each shape of message, matching tests/golden/wire/frame.py.
 
 use std::borrow::Cow;
 

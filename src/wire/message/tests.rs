@@ -1,4 +1,4 @@
-//! Tests of [`super`]: every message comes back as it was, and bytes that are none are refused.
+//! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
 use crate::base::version::WALL_MS_MAX;
@@ -9,7 +9,8 @@ fn body(message: &Message<'_>) -> Vec<u8> {
     body
 }
 
-/// A message that was read can be written, reads back the same, and holds no more memory than its bytes allow.
+/// Returns whether the bytes decode. If they do, checks that the message round-trips, and that its memory is bounded by
+/// the size of the input.
 fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     let Ok(message) = Message::read(kind, bytes) else {
         return false;
@@ -66,7 +67,7 @@ fn a_body_with_bytes_missing_or_left_over_is_none() {
     }
 }
 
-/// The checksum would catch these, but a forging or faulty sender computes a good one.
+/// The frame's checksum would catch such corruption, but a malicious or faulty sender computes a valid checksum.
 #[test]
 fn flipped_bits_and_noise_never_panic() {
     let (mut sound, mut unsound) = (0, 0);
@@ -88,7 +89,7 @@ fn flipped_bits_and_noise_never_panic() {
     let kinds: Vec<u8> = samples::all().iter().map(Message::kind).collect();
     for round in 0..50_000 {
         let kind = kinds[rng.usize(0..kinds.len())];
-        // Small numbers pass for states, flags and lengths.
+        // Small bytes are likely to be valid states, flags and lengths.
         let small = rng.bool();
         let noise: Vec<u8> = (0..rng.usize(0..70))
             .map(|_| if small { rng.u8(0..4) } else { rng.u8(..) })
@@ -102,7 +103,7 @@ fn flipped_bits_and_noise_never_panic() {
 fn counts_and_lengths_are_believed_only_as_far_as_bytes_have_come() {
     let row = [DELETED, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'k'];
     assert_eq!(row.len(), ROW_BYTES_MIN);
-    // How many rows are reserved for, whether or not they follow in the end.
+    // Returns the number of rows that the decoder allocates for, whether or not that many follow.
     let reserved = |count: u64, rows: usize| {
         let mut bytes = Vec::new();
         put_varint(&mut bytes, count);
@@ -159,7 +160,7 @@ fn unknown_flags_and_states_are_not_guessed_at() {
         bytes[0] |= known + 1;
         assert_eq!(Message::read(kind, &bytes), Err(Malformed), "{kind}");
     }
-    // A row is never absent.
+    // The state `ABSENT` is not valid in a list of rows.
     assert_eq!(Message::read(WRITE, &[1, ABSENT]), Err(Malformed));
     let absent = [&[1, ABSENT][..], &[0; 20]].concat();
     assert_eq!(Message::read(WRITE, &absent), Err(Malformed));
@@ -167,7 +168,7 @@ fn unknown_flags_and_states_are_not_guessed_at() {
     assert_eq!(later, Ok(Message::Refused { why: Why::Unknown }));
 }
 
-/// No put and no deletion could ever replace it.
+/// No write or deletion could ever replace a row with such a version.
 #[test]
 fn a_version_no_clock_can_have_stamped_is_none() {
     for (wall_ms, good) in [
