@@ -1,7 +1,8 @@
-//! One question to any node, on a connection of its own: the handshake of members, one frame each way, the end.
+//! The client side of the membership RPC. Each RPC has its own connection, which carries the usual handshake between
+//! nodes, one request frame and one response frame, and is then closed.
 //!
-//! Links are for members that agree on who they are. A call needs only the secret, so it reaches a node that waits, was
-//! removed or has a new disk, and a member that is epochs ahead.
+//! Links connect only members that agree on the membership. An RPC requires only the cluster secret, so it can also
+//! reach a node that waits to join, was removed or has a new disk, and a member that is several epochs ahead.
 
 use std::io;
 use std::time::Duration;
@@ -23,26 +24,28 @@ use crate::wire::frame;
 use crate::wire::hello::{Answer, SPEAKS_CURRENT, put_speaks, speaks};
 use crate::wire::message::Message;
 
-/// For all of one call, which includes a write to the other node's disk.
+/// The time limit for a whole RPC, which includes a write to the other node's disk.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// The open membership RPCs of a core.
 #[derive(Default)]
 pub(super) struct Calls(Vec<Open>);
 
+/// The state of one open RPC.
 struct Open {
     call: Call,
     until: Instant,
-    /// Addresses that have refused.
+    /// The number of addresses of the node that have failed.
     tried: usize,
-    /// `None`: its address is not known yet.
+    /// The socket, or `None` while the node's address is not known.
     token: Option<Token>,
-    /// Of the handshake; `None` once that is over.
+    /// The nonce of the handshake, or `None` once the handshake is complete.
     nonce: Option<u64>,
     out: Outgoing,
     input: Vec<u8>,
 }
 
-/// `Ok(None)`: it goes on.
+/// The result of one step of an RPC: the response, an error, or `Ok(None)` if the RPC is still in progress.
 type Outcome = Result<Option<Vec<u8>>, String>;
 
 impl Calls {
@@ -64,7 +67,7 @@ impl Calls {
         self.look(net, peers);
     }
 
-    /// Dials those whose addresses have been found, and gives up on those that take too long.
+    /// Connects the RPCs whose addresses have been resolved, and fails those that have timed out.
     pub(super) fn look(&mut self, net: &mut Net, peers: &Peers) {
         let now = peers.rt.now();
         self.0.retain_mut(|open| {
@@ -81,7 +84,7 @@ impl Calls {
         });
     }
 
-    /// False: this is not the socket of a call.
+    /// Handles readiness of a socket. Returns false if the socket does not belong to an RPC.
     pub(super) fn on_ready(
         &mut self,
         net: &mut Net,
@@ -104,6 +107,7 @@ impl Calls {
 }
 
 impl Open {
+    /// If `outcome` is final, closes the socket and delivers the result. Returns true if the RPC is still in progress.
     fn goes_on(&mut self, net: &mut Net, outcome: Outcome) -> bool {
         let Some(outcome) = outcome.transpose() else {
             return true;
@@ -116,6 +120,7 @@ impl Open {
         false
     }
 
+    /// Connects and queues the handshake. It does nothing while the node's name is unresolved.
     fn dial(&mut self, net: &mut Net, peers: &Peers) -> io::Result<()> {
         let (name, book) = (&self.call.name, &peers.config.addresses);
         let Some(address) = book.nth(book.enter(name), self.tried) else {
@@ -131,7 +136,8 @@ impl Open {
         net.set_interest(token, true, true)
     }
 
-    /// Tries the next address, if this one has refused and there is another.
+    /// Handles a socket error. During the handshake it tries the node's next address, if there is another. Otherwise
+    /// the RPC fails.
     fn fail(&mut self, net: &mut Net, peers: &Peers, error: &io::Error) -> Outcome {
         let book = &peers.config.addresses;
         let at = book.enter(&self.call.name);
@@ -150,6 +156,7 @@ impl Open {
             .map_err(|error| error.to_string())
     }
 
+    /// Writes the pending output, and processes what has been received.
     fn exchange(
         &mut self,
         net: &mut Net,
@@ -177,7 +184,7 @@ impl Open {
         Ok(outcome)
     }
 
-    /// Asks, once the answer to the handshake is whole and good.
+    /// Processes the handshake response. Once that is complete and valid, queues the request.
     fn greeted(
         &mut self,
         net: &Net,
@@ -220,12 +227,13 @@ impl Open {
         Ok(())
     }
 
+    /// Parses the response frame, if it has arrived in full.
     fn answer(&self) -> Outcome {
         match frame::next(&self.input).map(|next| next.map(|(frame, _)| frame.message)) {
             Ok(None) => Ok(None),
             Ok(Some(Message::Epochs(Epochs::Answer(json)))) => Ok(Some(json.to_vec())),
             Ok(Some(_)) => Err("it cannot answer now; its log says why".to_owned()),
-            Err(broken) => Err(format!("it sends no frames: {broken:?}")),
+            Err(broken) => Err(format!("it sent an invalid frame: {broken:?}")),
         }
     }
 }

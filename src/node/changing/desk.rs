@@ -1,6 +1,7 @@
-//! Core 0 keeps the epoch and the votes of this node, answers for them, and leads the other cores through each epoch.
+//! The epoch state of a node, which core 0 keeps. It stores the epoch, acts as the Paxos acceptor for the next one,
+//! answers membership RPCs, and leads the other cores through the steps of each epoch.
 //!
-//! Nothing is said, to another node or another core, before it is on the disk ([`Desk::change`]).
+//! A change of this state is durable before it is revealed to another node or another core ([`Desk::change`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,62 +32,76 @@ use crate::node::shards::Shards;
 use crate::node::stage::{Progress, Stage, Word};
 use crate::rt::Rt;
 
-/// So long, and NETWORK_TIMEOUT, does the door stay open for members that have not marked their links.
+/// How long, in addition to `NETWORK_TIMEOUT`, requests of the old epoch are accepted from peers that have not yet
+/// announced the new one.
 const MARKS_PATIENCE: Duration = Duration::from_secs(8);
-/// So long does it stay open on a node that has just been taken in, to which members have no links yet.
+/// The minimum delay before a node that has just joined raises its fence, because the members have no links to it yet.
 const LINKS_PATIENCE: Duration = Duration::from_millis(500);
-/// How often the progress of a hand-over is written.
+/// How often the progress of streaming is written to disk.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
-/// How soon the file is written anew after a write has failed.
+/// The pause between two attempts to write `EPOCH` again after a write has failed.
 const RESTORE_AFTER: Duration = Duration::from_secs(1);
-/// How often a change looks whether the write before it has ended.
+/// How often a task checks for what it waits for, such as the end of the previous write of `EPOCH`.
 const POLL: Duration = Duration::from_millis(1);
 
+/// The node's epoch and votes, and the progress of its cores. It is shared by the event loop and the background tasks
+/// of core 0.
 pub(super) struct Desk {
     pub rt: Rt,
     pub config: Rc<ClusterConfig>,
     pub logger: Logger,
     pub errands: Rc<Mailbox<Errand>>,
     dir: PathBuf,
+    /// The identity of this node's data directory.
     node: u128,
+    /// The number of shards of the node.
     shards: u16,
-    /// As it is on the disk.
+    /// The content of `EPOCH`, as it is on disk.
     pub kept: RefCell<Kept>,
+    /// The lock that serialises the writes of `EPOCH`.
     is_writing: Cell<bool>,
-    /// The last write has failed, and may be on the disk all the same. The next start would then complete a vote that
-    /// everybody has taken for lost, however long ago that was.
+    /// True if the last write has failed, although it may have reached the disk. The file must then be written again.
+    /// Otherwise the next start, however much later, could complete a vote that everybody has considered failed.
     is_unsure: Cell<bool>,
     pub facts: RefCell<Facts>,
     lead: RefCell<Lead>,
-    /// What tasks are doing, so that none is begun twice.
+    /// The names of the running background tasks, so that none is started twice.
     chores: RefCell<BTreeSet<String>>,
 }
 
-/// What the loop last knew of the other members.
+/// What the event loop last knew about the other members and this node's ability to serve.
 #[derive(Default)]
 pub(super) struct Facts {
+    /// The data directory identities of the members that this node has met.
     pub met: Known,
+    /// The names of the other members that are not down.
     pub up: Vec<String>,
-    /// Those whose program knows epochs.
+    /// The names of the other members whose protocol version supports epochs.
     pub current: Vec<String>,
+    /// True if the local replica is bootstrapping or, in epoch 0, this node still has dirty slices to send.
     pub is_partial: bool,
-    /// Why this node serves no clients.
+    /// The reason why this node serves no clients, or `None` if it serves.
     pub doubt: Option<String>,
+    /// True once a majority has been seen with this node's member list.
     pub is_confirmed: bool,
-    /// A member has heard this node in a later state than its directory has.
+    /// True if a handshake has shown that this node's data directory was rolled back.
     pub is_outrun: bool,
 }
 
-/// How far the cores are in the latest epoch.
+/// The progress of all cores in the latest epoch.
 #[derive(Default)]
 struct Lead {
-    /// By core; `None`: it has not said yet.
+    /// The last report of each core, or `None` if the core has not reported yet.
     stages: Vec<Option<Stage>>,
-    /// The door closes no sooner than the first, and no later than the second.
+    /// The earliest time at which the fence is raised, and the time after which it no longer waits for the watermarks
+    /// of peers.
     closes: (Instant, Instant),
+    /// True once the cores have been told to fence the older epochs.
     is_closed: bool,
+    /// True once the cores have been told to begin streaming and cleanup.
     is_going: bool,
-    /// Slices that this node keeps, and that it sends, counted once for each receiver.
+    /// The number of slices that this node replicates, and the number that it streams, counted once for each receiver.
+    /// Both are 0 in a stable epoch.
     share: (usize, usize),
 }
 
@@ -120,6 +135,7 @@ impl Desk {
         })
     }
 
+    /// Writes `EPOCH` at startup, unless the file already has the current content.
     pub(super) async fn record_start(&self) -> Result<(), String> {
         let kept = self.kept.borrow().clone();
         if Kept::open(&self.rt, &self.dir)
@@ -144,7 +160,9 @@ impl Desk {
         })
     }
 
-    /// Changes what is kept, one change after the other. It counts, and this returns, once it is on the disk.
+    /// Modifies the content of `EPOCH` with the given function. Modifications run one at a time. A modification takes
+    /// effect, and this function returns, only when it is durable. If the epoch has changed, the cores are told to
+    /// adopt it.
     async fn change<R>(&self, change: impl FnOnce(&mut Kept) -> R) -> Result<R, String> {
         while self.is_writing.replace(true) {
             self.rt.sleep(POLL).await;
@@ -165,6 +183,7 @@ impl Desk {
         Ok(result)
     }
 
+    /// Returns the current epoch. Epoch 0 is built from the settings and the known identities.
     pub(super) fn epoch(&self) -> Epoch {
         self.epoch_of(&self.kept.borrow())
     }
@@ -188,12 +207,15 @@ impl Desk {
         self.role_of(&self.kept.borrow())
     }
 
+    /// True if this node belongs to no working cluster: it is not a member, or no majority has been seen with its
+    /// member list.
     fn is_free(&self) -> bool {
         self.role() != Role::Member || !self.facts.borrow().is_confirmed
     }
 
-    /// Whether this node runs on a restored backup, has met no member, and `epoch` has its name with another directory.
-    /// A restore begins a new era, so the node must adopt that of the running cluster before it can be replaced.
+    /// True if this node runs on a restored backup, has met no member, and `epoch` lists its name with another data
+    /// directory. A restore yields a new cluster id, so the node must adopt the id of the running cluster before it can
+    /// replace the member.
     async fn is_lone_backup(&self, epoch: &Epoch) -> bool {
         let seat = epoch.seat(self.config.own_name());
         let is_alone = self.facts.borrow().met == Known::default();
@@ -204,7 +226,8 @@ impl Desk {
             && self.rt.read_whole(&self.dir.join(LABEL)).await.is_ok()
     }
 
-    /// Makes this the epoch of this node, if it is a later one of its cluster, or takes it in.
+    /// Adopts `epoch` in three cases: it is a later epoch of this node's cluster; this node is a restored backup (see
+    /// [`Desk::is_lone_backup`]); or the epoch adds this node, which is empty and belongs to no working cluster.
     pub(super) async fn learn(&self, epoch: &Epoch) -> Result<(), String> {
         let is_lone_backup = self.is_lone_backup(epoch).await;
         let is_news = |kept: &Kept| {
@@ -235,24 +258,28 @@ impl Desk {
         .await
     }
 
+    /// Updates the file content for a new epoch: detects a rollback, computes the slices to clean up, records former
+    /// members, and resets the vote and the streaming progress.
     fn enter(&self, kept: &mut Kept, epoch: &Epoch) {
         let (before, me) = (self.epoch_of(kept), self.config.own_name());
         let was_member = self.role_of(kept) == Role::Member && before.era == epoch.era;
         let own = epoch.seat(me).filter(|seat| seat.is_of(&spelt(self.node)));
-        // A comer has had no epoch before the one that takes it in.
+        // The directory is rolled back if the member is known to have stored a later epoch than the directory has. A
+        // joining node passes this check, because it is not known to have stored any earlier epoch.
         kept.is_stale |= own.is_some_and(|seat| seat.had > before.number);
         let slices = |epoch: &Epoch| {
             let (layout, node) = placed(epoch, me)?;
             Some(layout.kept(node?))
         };
-        // Without the epoch between, or after changes by flags, nobody knows what was given up.
+        // After a skipped epoch, or after epoch 0 with its changes of the settings, it is unknown which slices this
+        // node has held. All slices are then candidates for cleanup.
         let is_next = before.number > 0 && before.number + 1 == epoch.number;
         kept.unclean.union(&match slices(&before) {
             _ if !was_member => Slices::NONE,
             Some(slices) if is_next => slices,
             _ => Slices::ALL,
         });
-        // What a node had when it was removed stays as it is: it may be all that is left of some write.
+        // A removed node cleans up nothing, because its rows may be all that is left of some write.
         kept.unclean.subtract(
             &slices(epoch)
                 .filter(|_| own.is_some())
@@ -271,7 +298,8 @@ impl Desk {
         kept.handed.clear();
     }
 
-    /// Passes a new epoch on to the cores.
+    /// Logs a new epoch, sets the deadlines for its fence, and tells all cores to adopt it. `before` is the previous
+    /// content of the file.
     fn proclaim(&self, before: &Kept) {
         let (epoch, now) = (self.epoch(), self.rt.now());
         let state = if epoch.next.is_some() {
@@ -297,7 +325,8 @@ impl Desk {
         )));
     }
 
-    /// The answer to a call; `None`: it makes no sense, or the disk refuses.
+    /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid or
+    /// `EPOCH` cannot be written.
     pub(super) async fn answer(self: &Rc<Self>, question: &[u8]) -> Option<Vec<u8>> {
         let report = self
             .hear(serde_json::from_slice(question).ok()?)
@@ -306,6 +335,8 @@ impl Desk {
         serde_json::to_vec(&report).ok()
     }
 
+    /// Executes a membership RPC from another node or from this one. It first adopts the sender's epoch if that is
+    /// news, then performs the operation, and returns this node's report.
     pub(super) async fn hear(
         self: &Rc<Self>,
         Question { epoch, wish }: Question,
@@ -330,7 +361,8 @@ impl Desk {
                     {
                         return None;
                     }
-                    // Before the first epoch, a proposer knows the data directories only as it has met them.
+                    // In epoch 0, the proposer knows only the identities that it has met itself. Do not vote if they
+                    // contradict those that this node knows.
                     let is_known = |seat: &Seat| {
                         seat.node.is_empty()
                             || own.seat(&seat.name).is_some_and(|it| it.is_of(&seat.node))
@@ -353,6 +385,7 @@ impl Desk {
         })
     }
 
+    /// Builds this node's report. It includes this node's epoch if that is later than `theirs`.
     fn report(&self, theirs: &Epoch) -> Report {
         let (own, config) = (self.epoch(), &self.config);
         Report {
@@ -373,10 +406,12 @@ impl Desk {
         }
     }
 
+    /// Sums a value over the cores that have reported.
     fn sum(&self, of: impl Fn(&Stage) -> u64) -> u64 {
         self.lead.borrow().stages.iter().flatten().map(of).sum()
     }
 
+    /// True if every core has reported, and all reports satisfy the predicate.
     fn all_are(&self, so: impl Fn(&Stage) -> bool) -> bool {
         self.lead
             .borrow()
@@ -385,7 +420,8 @@ impl Desk {
             .all(|stage| stage.as_ref().is_some_and(&so))
     }
 
-    /// By shard, as the cores have told it in this epoch or as it was written.
+    /// Returns the streaming progress of each shard: as its core has reported it in this epoch, or else as it is
+    /// stored.
     fn handed(&self) -> BTreeMap<u16, Progress> {
         let (kept, lead) = (self.kept.borrow(), self.lead.borrow());
         let stages = lead
@@ -398,30 +434,34 @@ impl Desk {
         handed
     }
 
+    /// True if this node has nothing to stream in this epoch, or all its shards have finished.
     fn has_handed_over(&self) -> bool {
         let done = self.handed().values().filter(|shard| shard.is_done).count();
         self.lead.borrow().share.1 == 0 || done == usize::from(self.shards)
     }
 
-    /// Takes in how far a core is.
+    /// Records the progress that a core has reported.
     pub(super) fn note(self: &Rc<Self>, core: usize, stage: Stage) {
         self.lead.borrow_mut().stages[core] = Some(stage);
         self.lead_on();
     }
 
-    /// Called at least twice a second.
+    /// Does the periodic work of core 0: advances the epoch's steps, starts the tasks that are due, and retries a
+    /// failed write. It is called at least twice a second.
     pub(super) fn look(self: &Rc<Self>, facts: Facts) {
         self.facts.replace(facts);
         self.lead_on();
         self.tend();
         if self.is_unsure.get() {
             self.chore("restore".to_owned(), RESTORE_AFTER, async |desk| {
-                // It was logged, and is tried again.
+                // A failure has been logged, and the write is retried later.
                 desk.change(|_| ()).await.ok();
             });
         }
     }
 
+    /// Takes the next step when all cores are ready for it: first the fence, then streaming and cleanup. It also
+    /// persists the end of the cleanup and the progress of streaming.
     fn lead_on(self: &Rc<Self>) {
         let (number, now) = (self.kept.borrow().number(), self.rt.now());
         let Lead {
@@ -478,13 +518,14 @@ impl Desk {
         }
         if self.handed() != self.kept.borrow().handed {
             self.chore("save".to_owned(), SAVE_EVERY, async |desk| {
-                // It was logged, and only costs a restart some work.
+                // A failure has been logged, and only means that some rows are sent again after a restart.
                 desk.change(|kept| kept.handed = desk.handed()).await.ok();
             });
         }
     }
 
-    /// Runs `work` as a task, unless one of this name runs or has ended less than `rest` ago.
+    /// Runs `work` as a background task, unless a task with this name is running, one has ended less than `rest` ago,
+    /// or the node is stopping.
     pub(super) fn chore(
         self: &Rc<Self>,
         name: String,
@@ -502,6 +543,7 @@ impl Desk {
         });
     }
 
+    /// Adds the node's epoch, streaming and cleanup gauges to `snapshot`.
     pub(super) fn add_to(&self, snapshot: &mut Snapshot) {
         let moved: u64 = self.handed().values().map(|shard| shard.bytes).sum();
         let (kept, sent) = self.lead.borrow().share;
@@ -511,7 +553,8 @@ impl Desk {
         if !self.has_handed_over() {
             snapshot.add(Metric::MovingBytes, expected.saturating_sub(moved).max(1));
         }
-        // Until the cores know their tables.
+        // Keep the gauge above 0 while a cleanup is pending, even if the cores have not yet counted the affected
+        // tables.
         snapshot.add(
             Metric::CleaningBytes,
             u64::from(!self.kept.borrow().unclean.is_empty()),
@@ -519,7 +562,7 @@ impl Desk {
     }
 }
 
-/// The layout of an epoch, and the id of this member in it.
+/// Returns the placement of an epoch, and the id that the member called `name` has in it, if any.
 fn placed(epoch: &Epoch, name: &str) -> Option<(Layout, Option<NodeId>)> {
     let (layout, names) = Layout::of(epoch).ok()?;
     Some((
@@ -531,7 +574,7 @@ fn placed(epoch: &Epoch, name: &str) -> Option<(Layout, Option<NodeId>)> {
     ))
 }
 
-/// As [`Lead::share`].
+/// Computes the value of [`Lead::share`] for the member `me`.
 fn share(layout: &Layout, me: Option<NodeId>) -> (usize, usize) {
     let Some(me) = me.filter(|_| layout.next.is_some()) else {
         return (0, 0);

@@ -1,4 +1,5 @@
-//! What the tasks of this room ask of the loop, which alone has the sockets and the shards.
+//! The requests that the background tasks of a membership change send to the event loop, which owns the sockets and the
+//! shards.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -12,26 +13,31 @@ use crate::node::peer::links::Heard;
 use crate::node::stage::Word;
 use crate::store::Store;
 
+/// A request from a background task to the event loop.
 pub(super) enum Errand {
+    /// Start a membership RPC.
     Call(Call),
-    /// To all cores.
+    /// Send this message to all cores.
     Tell(Word),
-    /// The shard at this place among those of the core; `None`: it is closed, or this node's copy is incomplete.
+    /// Return the store of the shard with this index on this core. The result is `None` if the shard is closed or the
+    /// local replica is incomplete.
     Store(usize, Rc<Awaited<Option<Rc<Store>>>>),
-    /// For that member to store.
+    /// Send these rows to the member, and return its response.
     Rows(NodeId, Rows, Rc<Awaited<Heard>>),
-    /// The stage of this core has changed.
+    /// Check this core's progress now, because it has changed.
     Look,
 }
 
-/// One question to any node. The error says why it has no answer.
+/// A membership RPC to the node called `name`, which need not be a member.
 pub(super) struct Call {
     pub name: String,
+    /// The request, as JSON.
     pub question: Rc<[u8]>,
+    /// Receives the response as JSON, or the reason why there is none.
     pub answer: Rc<Awaited<Result<Vec<u8>, String>>>,
 }
 
-/// An outcome that one task waits for.
+/// A one-shot channel within a core: one task waits for the result that the event loop sets.
 pub(super) struct Awaited<T> {
     outcome: Cell<Option<T>>,
     arrival: Bell,

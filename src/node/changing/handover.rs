@@ -1,15 +1,15 @@
-//! Hands the rows of this core's shards over to those who get them in this epoch.
+//! Streams the rows of this core's shards to their new replicas in a joint epoch.
 //!
-//! ```text
-//!  each shard:  promises are settled ─▶ a page ─▶ to each receiver its rows ─▶ all on their disks ─▶ rest ─▶ next page ..
-//! ```
+//! The shards are streamed one after the other. For each page of a shard, every receiver is sent the rows of its
+//! slices. When all have made them durable, the task pauses to limit the rate, and then reads the next page.
 //!
-//! One walk serves all slices and receivers. Rows keep their versions, so what is sent twice changes nothing. Nothing
-//! is passed over: a receiver that is down, or rows that cannot be read until other replicas have sent them, hold it
-//! up.
+//! One scan of a shard serves all slices and receivers. Rows keep their versions, so sending a row twice changes
+//! nothing. Nothing is skipped: streaming waits for a receiver that is down, and for unreadable rows until other
+//! replicas have restored them.
 //!
-//! Promises do not travel. One that stands above its row may have a write on its way that nobody has seen. So the walk
-//! begins only when a later round, which both lists take part in, has left a row above it (`Router::sweep_promises`).
+//! Paxos promises are not streamed. A promise above its key's row may belong to a write that is still in flight and
+//! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
+//! stored a row above each such promise (`Router::sweep_promises`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,31 +31,38 @@ use crate::node::stage::Progress;
 use crate::rt::Rt;
 use crate::store::{Page, ScanRange, Store};
 
-/// A receiver applies a page in one go, which takes its core about a millisecond.
+/// The maximum number of rows in a page. A receiver applies a page in one step, which takes its core about a
+/// millisecond.
 const PAGE_ROWS: usize = 1024;
 const PAGE_BYTES: usize = 512 << 10;
-/// Pause after a failure, doubled up to the last.
+/// The delay before the first retry after a failure. It doubles with each failure, up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// So much of the key that was reached is recorded. To go on from its beginning only sends some rows again.
+/// Only this many bytes of the last streamed key are saved as progress. Resuming from such a prefix only sends some
+/// rows again.
 const KEY_BYTES_KEPT: usize = 256;
 
+/// The streaming of one core's shards in one epoch.
 pub(super) struct Handover {
     rt: Rt,
     logger: Logger,
     errands: Rc<Mailbox<Errand>>,
-    /// With the names of their receivers.
+    /// The transfers that this node sends, each with the name of its receiver.
     moves: Vec<(Move, String)>,
+    /// The slices of all transfers together.
     slices: Slices,
-    /// Those of them in which a round can be held.
+    /// The streamed slices that still have a majority of their old replicas, so that a Paxos round can succeed. Only
+    /// their open promises are waited for.
     settled: Slices,
+    /// This core's share of `MOVE_RATE`.
     bytes_per_second: u64,
     progress: RefCell<BTreeMap<u16, Progress>>,
     has_ended: Cell<bool>,
 }
 
 impl Handover {
-    /// `None`: this node has nothing to hand over. `handed`: what an earlier process has done.
+    /// Starts the streaming task of this core. Returns `None` if this node has nothing to stream. `handed` is the
+    /// progress that an earlier process has saved.
     pub(super) fn start(
         shards: &Shards,
         members: &Membership,
@@ -111,19 +118,20 @@ impl Handover {
         self.progress.borrow().clone()
     }
 
-    /// Its epoch is over.
+    /// Stops the streaming, because its epoch has ended.
     pub(super) fn end(&self) {
         self.has_ended.set(true);
     }
 
-    /// Repeats `work` until it succeeds; `None`: the hand-over has ended first.
+    /// Retries `work` with exponential backoff until it succeeds. Returns `None` if the streaming is stopped or the
+    /// node shuts down first. Errors with an empty text are not logged.
     async fn insist<T>(&self, mut work: impl AsyncFnMut() -> Result<T, String>) -> Option<T> {
         let mut pause = RETRY_MIN;
         while !self.has_ended.get() && !self.rt.stop().is_raised() {
             match work().await {
                 Ok(done) => return Some(done),
                 Err(why) if pause == RETRY_MAX && !why.is_empty() => {
-                    let line = format!("the hand-over waits: {why}");
+                    let line = format!("streaming to the new replicas is waiting: {why}");
                     self.logger.warn_once_a_minute(&line, &line);
                 }
                 Err(_) => {}
@@ -134,15 +142,18 @@ impl Handover {
         None
     }
 
+    /// Gets the store of the shard with index `at` on this core from the event loop.
     async fn store(&self, at: usize) -> Result<Rc<Store>, String> {
         let store = Awaited::new();
         self.errands.push(Errand::Store(at, Rc::clone(&store)));
         store
             .get()
             .await
-            .ok_or_else(|| "this node's own copy is incomplete".to_owned())
+            .ok_or_else(|| "the local replica is incomplete".to_owned())
     }
 
+    /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
+    /// streaming was stopped.
     async fn walk(&self, at: usize, shard: u16) -> Option<()> {
         let mut progress = self
             .progress
@@ -182,7 +193,8 @@ impl Handover {
                 .collect();
             range.after = resume;
             self.progress.borrow_mut().insert(shard, progress.clone());
-            // As long as the page took, so that clients have half of this core and of the receivers' at least.
+            // Pause at least as long as the page took, so that clients get at least half of this core and of the
+            // receivers' cores. Pause longer if the rate limit requires it.
             let took = self
                 .rt
                 .now()
@@ -195,6 +207,8 @@ impl Handover {
         Some(())
     }
 
+    /// Waits until each key with an open Paxos promise in the streamed slices has a row at or above the promised
+    /// ballot.
     async fn settle_promises(&self, at: usize) -> Option<()> {
         let store = self.insist(async || self.store(at).await).await?;
         for (key, ballot) in store
@@ -205,7 +219,7 @@ impl Handover {
             let hash = KeyHash::of(&key);
             let is_settled = async || match store.get_from_disk(&key, hash).await {
                 Ok(Some(row)) if row.version >= ballot => Ok(()),
-                // It takes seconds as a rule.
+                // Waiting for some seconds is normal here, so nothing is logged.
                 _ => Err(String::new()),
             };
             if self.settled.contains(Slice::of(hash.token())) {
@@ -215,9 +229,10 @@ impl Handover {
         Some(())
     }
 
-    /// Returns how many bytes that were, once all are on stable storage.
+    /// Sends each receiver its rows of a page, and retries until all are durable. Returns the number of bytes, or
+    /// `None` if the streaming was stopped.
     async fn send(&self, rows: &Rows) -> Option<u64> {
-        // A page that was read before a cancel must not arrive behind the door of the next epoch.
+        // A page that was read before the change was cancelled must not arrive after the fence of the next epoch.
         (!self.has_ended.get()).then_some(())?;
         let slices: Vec<Slice> = rows
             .iter()

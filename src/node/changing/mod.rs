@@ -1,20 +1,21 @@
-//! Changes of members, while the cluster serves. Every node goes through these steps for each epoch:
+//! Changes the membership while the cluster serves. The protocol is explained in docs/internals/membership.md.
 //!
-//! ```text
-//!  desk, core 0    on the disk ─▶ Adopt        all cores are there ─▶ Close         all have drained ─▶ Go
-//!  every core      dial who comes ─▶ plan by it ─▶ mark the links   refuse what is older    hand over, or clean up
+//! On every node, core 0 leads all cores through these steps for each epoch:
 //!
-//!  what this node has on its disk, and answers     desk
-//!  orders, votes, the end of a move                steward
-//!  one question to any node                        calls
-//!  the rows                                        handover
-//! ```
+//! 1. Core 0 stores the epoch, and tells all cores to adopt it. Each core connects to the joining nodes, routes new
+//!    requests by the new epoch, and announces an epoch watermark on its links once its older requests have ended.
+//! 2. When all cores have done so, core 0 tells them to fence the older epochs, that is, to refuse their requests.
+//! 3. When all cores have finished the requests that they had accepted before the fence, core 0 tells them to stream
+//!    rows to their new replicas, or to clean up the slices that the node no longer replicates.
 //!
-//! The door closes once all members that have links here have marked them, so that no healthy one is ever refused. A
-//! start closes it at once. Rows are handed over only behind a closed door: whatever this node takes from then on has a
-//! quorum in the new list, too.
+//! The fence waits until all members with links to this node have announced the new epoch, so that no healthy member is
+//! ever refused. A node that starts is fenced at once. Rows are streamed only after the fence, so every request that
+//! this node accepts from then on also has a quorum in the new configuration.
 //!
-//! Absent: the rules (`cluster::{epoch, change, vote, layout, quorum}`), and the door itself (`replica`).
+//! `changing::desk` holds the durable epoch state and the Paxos acceptor. `changing::steward` proposes and completes
+//! changes, `changing::calls` sends membership RPCs, and `changing::handover` streams the rows. The rules are in
+//! `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::layout` and `cluster::quorum`, and `node::replica`
+//! enforces the fence.
 
 mod calls;
 mod desk;
@@ -55,37 +56,44 @@ use crate::cluster::layout::Layout;
 use crate::rt::net::{Net, Token};
 use crate::wire::message::Message;
 
-/// How often a core looks at its stage while an epoch is new; otherwise it does so when it pings.
+/// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
+/// it sends pings.
 const TICK: Duration = Duration::from_millis(20);
-/// So long does a core go on with the old epoch while it dials those who come.
+/// The longest time for which a core keeps routing by the previous epoch while it connects to the joining nodes.
 const DIALLING_MAX: Duration = Duration::from_secs(1);
 
-/// One core's part.
+/// One core's state in membership changes.
 pub(crate) struct Changing {
-    /// Requests that were planned in an earlier epoch are refused.
+    /// The epoch fence: requests that were routed by an earlier epoch than this are refused.
     door: u64,
-    /// The latest epoch is not planned by yet: these are being dialled, until then.
+    /// The joining nodes that this core is still connecting to, and the deadline. Meanwhile requests are routed by the
+    /// previous epoch.
     dialling: Option<(Vec<NodeId>, Instant)>,
-    /// Earlier layouts, which requests may still hold.
+    /// Earlier placements, with their epoch numbers, that requests in flight may still refer to.
     retired: Vec<(u64, Weak<Layout>)>,
-    /// What was under way when the door closed.
+    /// The requests that were in flight when the fence was raised. It is `None` once they have ended.
     fence: Option<Fence>,
+    /// This core's progress in the latest epoch.
     stage: Stage,
-    /// What core 0 has been told of it.
+    /// The progress that was last reported to core 0.
     told: Option<Stage>,
+    /// When [`Changing::look`] must run next, or `None` if it need not run before the next ping.
     due: Option<Instant>,
-    /// Slices whose rows are to be removed as soon as no shard is closed.
+    /// The slices whose rows are to be removed. The cleanup begins as soon as no shard of this core is closed.
     unclean: Option<Box<Slices>>,
+    /// The streaming of this core's shards in the current epoch, if it has rows to send.
     handover: Option<Rc<Handover>>,
-    /// Pages of it that wait for their answers.
+    /// The streamed pages that await their responses, indexed by ticket.
     pages: Slots<Rc<Awaited<Heard>>>,
+    /// The requests of background tasks to the event loop.
     errands: Rc<Mailbox<Errand>>,
+    /// The open membership RPCs.
     calls: Calls,
-    /// On core 0.
+    /// The node's epoch state. Only core 0 has it.
     desk: Option<Rc<Desk>>,
 }
 
-/// What the loop lends.
+/// The parts of a core that the event loop lends to this module for one call.
 pub(crate) struct Parts<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
@@ -112,7 +120,7 @@ impl Changing {
         }
     }
 
-    /// Begins with what the start has found.
+    /// Initialises the state from the content of `EPOCH` at startup. The stored epoch is fenced at once.
     pub(crate) fn begin(&mut self, shards: &mut Shards, members: &Membership, kept: Kept) {
         self.door = kept.number();
         self.stage.drained = self.door;
@@ -122,7 +130,8 @@ impl Changing {
         }
     }
 
-    /// Records a `-reform`, or that there is none, before anybody is served.
+    /// Writes `EPOCH` if this start has changed its content, which records whether the start had `-reform`. It must
+    /// finish before any request is served.
     pub(crate) async fn record_start(&self) -> Result<(), String> {
         match &self.desk {
             Some(desk) => desk.record_start().await,
@@ -134,12 +143,12 @@ impl Changing {
         self.due
     }
 
-    /// Ready when a task has something for the loop.
+    /// Is ready when a background task has a request for the event loop.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.errands.poll_any(cx)
     }
 
-    /// Does what tasks have asked for; true if there was anything.
+    /// Executes the queued requests of background tasks. Returns true if there were any.
     #[inline]
     pub(crate) fn run_errands(&mut self, parts: &mut Parts<'_>) -> bool {
         let count = self.errands.len();
@@ -177,14 +186,14 @@ impl Changing {
         count > 0
     }
 
-    /// Takes in the answer to a page of the hand-over.
+    /// Passes the response for a streamed page to the task that waits for it.
     pub(crate) fn on_heard(&mut self, ticket: u64, heard: Heard) {
         if let Some(awaited) = self.pages.remove(ticket) {
             awaited.set(heard);
         }
     }
 
-    /// Serves the socket if it is that of a call.
+    /// Handles readiness of a socket if it belongs to a membership RPC. Returns false if it does not.
     pub(crate) fn on_ready(
         &mut self,
         net: &mut Net,
@@ -195,6 +204,7 @@ impl Changing {
         self.calls.on_ready(net, &members.peers, token, buffer)
     }
 
+    /// Sends a message from core 0 to all cores, including itself.
     fn tell_all(&mut self, parts: &mut Parts<'_>, word: &Word) {
         let shards = &mut *parts.shards;
         tell_others(&shards.rt, &mut shards.port, || {
@@ -203,6 +213,7 @@ impl Changing {
         self.on_word(parts, 0, word.clone());
     }
 
+    /// Sends a message to the epoch state on core 0.
     fn tell_desk(&mut self, parts: &mut Parts<'_>, word: Word) {
         match self.desk {
             Some(_) => self.on_word(parts, 0, word),
@@ -213,7 +224,7 @@ impl Changing {
         }
     }
 
-    /// Takes in what a core says, which may be this one.
+    /// Handles an epoch message from core `from`, which may be this core.
     pub(crate) fn on_word(&mut self, parts: &mut Parts<'_>, from: usize, word: Word) {
         match (word, &self.desk) {
             (Word::Stage(stage), Some(desk)) => return desk.note(from, stage),
@@ -242,6 +253,8 @@ impl Changing {
         self.due = Some(Instant(0));
     }
 
+    /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous
+    /// epoch, and begins to connect to the joining nodes.
     fn adopt(&mut self, parts: &mut Parts<'_>, epoch: Rc<Epoch>, is_stale: bool) {
         let peers = &mut parts.members.peers;
         let (role, was_member) = (
@@ -250,7 +263,8 @@ impl Changing {
         );
         let comers = peers.adopt(parts.net, &epoch, role);
         if let Some(seat) = peers.roster.own_seat().filter(|_| !was_member) {
-            // Whoever is in an earlier epoch means another disk by this name.
+            // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
+            // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
             let is_heir = epoch.lost.contains(&seat.name) || seat.since < epoch.number;
             self.door = epoch.number - u64::from(!is_heir);
         }
@@ -262,8 +276,9 @@ impl Changing {
         self.dialling = Some((comers, parts.shards.rt.now() + DIALLING_MAX));
     }
 
-    /// Goes on as far as it can. `heard`: the oldest mark on the links of members; `ahead`: those that know a later
-    /// epoch. Returns whether requests are planned by another layout from now on.
+    /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
+    /// `heard` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a later epoch.
+    /// Returns true if requests are routed by another placement from now on.
     pub(crate) fn look(&mut self, parts: &mut Parts<'_>, heard: u64, ahead: Vec<String>) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch(parts, now);
@@ -317,7 +332,8 @@ impl Changing {
         is_switched
     }
 
-    /// Plans by the latest epoch once those who come can be asked.
+    /// Switches routing to the latest epoch once the joining nodes are connected or the deadline has passed. Returns
+    /// true if it has switched.
     fn switch(&mut self, parts: &mut Parts<'_>, now: Instant) -> bool {
         let members = &mut *parts.members;
         let is_over = |(comers, until): &mut (Vec<NodeId>, Instant)| {
@@ -334,7 +350,7 @@ impl Changing {
         true
     }
 
-    /// The oldest epoch whose requests are served.
+    /// Returns the oldest epoch whose requests this core serves.
     #[inline]
     pub(crate) fn lowest_epoch(&self) -> u64 {
         if planted::is(Bug::DoorOpen) {
@@ -344,7 +360,7 @@ impl Changing {
         }
     }
 
-    /// On core 0: answers the call of another node.
+    /// On core 0, answers a membership RPC from another node.
     pub(crate) fn answer(&self, shards: &Shards, asker: Asker, question: Box<[u8]>) {
         if let Some(desk) = self.desk.clone() {
             shards.reply_later(
@@ -354,7 +370,8 @@ impl Changing {
         }
     }
 
-    /// On core 0: carries out an operator's order; `None`: to cancel the change under way.
+    /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in
+    /// progress.
     pub(crate) fn order(&self, shards: &Shards, asker: Asker, order: Option<Order>) {
         if let Some(desk) = self.desk.clone() {
             shards.reply_later(asker, async move {
@@ -366,7 +383,7 @@ impl Changing {
         }
     }
 
-    /// Adds the node's gauges to the counters of core 0.
+    /// Adds the gauges of membership changes to `snapshot`. Core 0 also adds those of the whole node.
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
         snapshot.add(Metric::CleaningBytes, self.stage.unclean_bytes);
         if let Some(desk) = &self.desk {
@@ -375,7 +392,7 @@ impl Changing {
     }
 }
 
-/// Has this core stamp versions with the number of this node's seat.
+/// Makes this core's clock assign versions with the member number that this node has in the current epoch.
 fn stamp_as_seated(shards: &mut Shards, members: &Membership) {
     if let Some(seat) = members.peers.roster.own_seat() {
         let core = shards.rt.core() as u32;
@@ -385,6 +402,7 @@ fn stamp_as_seated(shards: &mut Shards, members: &Membership) {
     }
 }
 
+/// Collects what the epoch state and its tasks need to know about the other members.
 fn facts(members: &Membership) -> Facts {
     let peers = &members.peers;
     let named = |which: &dyn Fn(NodeId) -> bool| {

@@ -1,11 +1,13 @@
-//! Carries out orders, has epochs voted on and made known, and ends a move when all is handed over.
+//! The proposer of membership changes. It executes an operator's request, has the epochs decided by Paxos, announces
+//! them, and ends a joint epoch when streaming has finished.
 //!
-//! ```text
-//!  order ─▶ reports of all ─▶ plan ─▶ votes ─▶ moving ─▶ told to all ─▶ reports of senders, again and again ─▶ votes ─▶ calm
-//! ```
+//! 1. Collect reports from all members and joining nodes, and plan the change.
+//! 2. Have the joint epoch decided, and announce it to all nodes.
+//! 3. Poll the senders until all report that they have finished streaming.
+//! 4. Have the stable epoch decided, and announce it.
 //!
-//! All that is left to do follows from what is on the disks, so any member can go on for one that has died. Two that do
-//! so at once do no harm.
+//! The remaining work always follows from what is on the disks, so any member can continue for a proposer that has
+//! died. It does no harm if two members do so at once.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,19 +24,23 @@ use crate::cluster::report::{Question, Report, Wish};
 use crate::cluster::vote::{Ballot, Poll, votes_needed};
 use crate::node::peer::roster::Role;
 
-/// Ballots that are tried for one epoch, and the longest pause between two.
+/// The maximum number of ballots that are tried for one epoch.
 const BALLOTS_MAX: usize = 8;
+/// The upper limit of the random pause between two ballots, in milliseconds.
 const BALLOT_PAUSE_MS_MAX: u64 = 200;
-/// How often the first member that is up asks whether all is handed over.
+/// The shortest interval at which the first member that is up checks whether streaming has finished.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// The pause before the next two do so, before a vote that was left open is completed, and between two wishes to join.
+/// The delay before a standby member checks whether streaming has finished, before an unfinished Paxos round is
+/// completed, and between join requests.
 const STAND_BY: Duration = Duration::from_secs(3);
+/// The number of standby members, which also check whether streaming has finished.
 const DEPUTIES: usize = 2;
-/// The least time between two calls to a node that seems to be in another epoch.
+/// The minimum time between two RPCs to a node that appears to be in another epoch.
 const COMPARE_EVERY: Duration = Duration::from_millis(200);
 
 impl Desk {
-    /// Asks these nodes at once, this one too if it is among them, and learns from them what it does not know.
+    /// Sends a membership RPC to all these nodes concurrently, and returns their reports. If this node is among them,
+    /// it handles the request locally. A later epoch in a response is adopted.
     async fn ask(self: &Rc<Self>, names: BTreeSet<&String>, epoch: &Epoch, wish: Wish) -> Reports {
         let question = Question {
             epoch: epoch.clone(),
@@ -66,7 +72,7 @@ impl Desk {
                 later: Some(later), ..
             }) = &report
             {
-                // It was logged, and the next call brings it again.
+                // A failure to write has been logged, and the next RPC returns the epoch again.
                 self.learn(later).await.ok();
             }
             let is_known =
@@ -82,7 +88,7 @@ impl Desk {
         reports
     }
 
-    /// Leaves this node and that one with the later of their epochs.
+    /// Exchanges epochs with the node called `name` in the background, so that both end up with the later one.
     pub(super) fn compare_with(self: &Rc<Self>, name: String) {
         self.chore(
             format!("compare {name}"),
@@ -94,7 +100,8 @@ impl Desk {
         );
     }
 
-    /// The epoch, if this node may speak for its cluster.
+    /// Returns the current epoch if this node may propose changes: it must be a member and, in epoch 0, must be
+    /// serving.
     fn own_epoch(&self) -> Result<Epoch, Declined> {
         match (self.role(), &self.facts.borrow().doubt) {
             (Role::Member, Some(why)) if self.kept.borrow().number() == 0 => {
@@ -108,7 +115,8 @@ impl Desk {
         }
     }
 
-    /// Returns the plan as JSON, once its epoch is decided.
+    /// Plans a membership change and, unless it is a dry run, has its joint epoch decided. Returns whether the change
+    /// was started, and the plan as JSON.
     pub(super) async fn carry_out(
         self: &Rc<Self>,
         order: Order,
@@ -135,7 +143,7 @@ impl Desk {
         if let Some(prelude) = prelude.filter(|_| !order.dry_run) {
             self.decide(&now, Some(&prelude)).await?;
             return Err(Declined::NotYet(
-                "members first remove what earlier lists may have left with them".to_owned(),
+                "the members must first clean up rows left over from earlier member lists".to_owned(),
             ));
         }
         if !order.dry_run {
@@ -152,6 +160,8 @@ impl Desk {
         Ok((!order.dry_run, format!("{body}\n")))
     }
 
+    /// Cancels the change in progress by proposing a stable epoch with the old configuration. Returns true and the
+    /// result as JSON.
     pub(super) async fn cancel(self: &Rc<Self>) -> Result<(bool, String), Declined> {
         let now = self.own_epoch()?;
         if now.next.is_none() {
@@ -172,8 +182,9 @@ impl Desk {
         }
     }
 
-    /// Has the epoch after `now` decided, and returns it, or a later one. Without a `wish`, only what some voter has
-    /// accepted.
+    /// Runs Paxos for the epoch after `now`, and returns the decided epoch, or a later one if this node learns of it
+    /// meanwhile. `wish` is the value to propose if no acceptor has accepted another. If it is `None`, only a value
+    /// that has already been accepted is completed.
     async fn decide(self: &Rc<Self>, now: &Epoch, wish: Option<&Epoch>) -> Result<Epoch, Declined> {
         let all = now.list.seats.len();
         let needed = votes_needed(all, now.has_heir() || wish.is_some_and(Epoch::has_heir));
@@ -224,7 +235,8 @@ impl Desk {
         })
     }
 
-    /// One phase. Also returns how many voters have answered.
+    /// Runs one Paxos phase: prepare if `value` is `None`, and accept otherwise. Returns the result, and the number of
+    /// voters that have responded.
     async fn poll(
         self: &Rc<Self>,
         now: &Epoch,
@@ -246,7 +258,8 @@ impl Desk {
         (poll, answers)
     }
 
-    /// Tells those who come first, because the others will dial them. Whoever is not reached hears it by a handshake.
+    /// Announces a decided epoch. The joining nodes are told first, because the other members will connect to them. A
+    /// node that is not reached learns of the epoch through a handshake.
     async fn announce(self: &Rc<Self>, before: &Epoch, epoch: &Epoch) {
         self.ask(
             epoch.comers().map(|seat| &seat.name).collect(),
@@ -258,12 +271,13 @@ impl Desk {
             .members()
             .chain(epoch.voters())
             .map(|seat| &seat.name);
-        // It was logged, and the others tell it again.
+        // A failure to write has been logged, and the other members will report the epoch again.
         self.learn(epoch).await.ok();
         self.ask(all.collect(), epoch, Wish::Report).await;
     }
 
-    /// Begins what is left to do.
+    /// Starts the background tasks that the current state calls for: ending a joint epoch, completing an open vote,
+    /// asking to join, and replacing the members named by `-accept-member`.
     pub(super) fn tend(self: &Rc<Self>) {
         let changes = &self.config.changes;
         let (is_moving, is_open) = {
@@ -301,7 +315,8 @@ impl Desk {
         }
     }
 
-    /// Proposes the calm epoch once every sender has handed over.
+    /// Polls the senders of a joint epoch, and proposes the stable epoch once all have finished streaming. The first
+    /// member that is up polls most often, the next `DEPUTIES` members poll less often, and the others do not poll.
     async fn end_move(self: &Rc<Self>) {
         let Ok(now) = self.own_epoch() else {
             return self.rt.sleep(STAND_BY).await;
@@ -325,7 +340,7 @@ impl Desk {
             let rank = before_me
                 .filter(|seat| self.facts.borrow().up.contains(&seat.name))
                 .count();
-            // The longer it takes, the less it matters how soon the end is noticed.
+            // The interval grows with the time waited, because a short delay matters less in a long transfer.
             let pause = if rank == 0 {
                 (waited / 10).clamp(ASK_EVERY, STAND_BY)
             } else {
@@ -345,13 +360,14 @@ impl Desk {
             if senders.iter().all(is_done) {
                 let mut calm = now.ended(true);
                 senders.iter().for_each(|name| calm.note_present(name));
-                // If it fails, it is tried again.
+                // If the vote fails, the next iteration tries again.
                 self.decide(&now, Some(&calm)).await.ok();
             }
         }
     }
 
-    /// What a voter has accepted may be decided without anybody knowing.
+    /// Completes a Paxos round in which this node has accepted a value, if no epoch is decided within a few seconds.
+    /// The value may have been chosen without any node knowing it.
     async fn complete_vote(self: &Rc<Self>) {
         let number = self.kept.borrow().number();
         self.rt
@@ -364,7 +380,7 @@ impl Desk {
         }
     }
 
-    /// Adds a node that has asked for it.
+    /// Starts a membership change that adds a node which has asked to join.
     pub(super) fn take_in(self: &Rc<Self>, name: String) {
         self.try_order(Order {
             add: vec![name],
@@ -372,7 +388,8 @@ impl Desk {
         });
     }
 
-    /// `-accept-member`, once epochs count: replaces the member if it comes with another data directory.
+    /// Applies `-accept-member` after epoch 0: while the member is down, tries to replace it, which succeeds if it has
+    /// come back with another data directory.
     fn accept(self: &Rc<Self>, name: String) {
         if !self.facts.borrow().up.contains(&name) {
             self.try_order(Order {
@@ -383,7 +400,7 @@ impl Desk {
         }
     }
 
-    /// An order that nobody waits for.
+    /// Executes a membership change in the background. No client waits for the result, so a refusal is only logged.
     fn try_order(self: &Rc<Self>, order: Order) {
         let what = order.what();
         self.chore(what.clone(), STAND_BY, async move |desk| {
@@ -397,6 +414,7 @@ impl Desk {
     }
 }
 
+/// Returns the error for a proposal that has lost against the epoch `decided`.
 fn preceded(what: &str, decided: &Epoch) -> Declined {
     Declined::Refused(format!(
         "\"{what}\" is not done: \"{}\" was decided first (epoch {})",

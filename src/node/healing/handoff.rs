@@ -1,22 +1,22 @@
-//! Drives hinted handoff: what a replica has missed is kept in a log on disk, and sent when the replica is back.
+//! Drives hinted handoff. The writes that a replica has missed are kept in a log on disk, and sent when the replica is
+//! back.
 //!
-//! ```text
-//!  Action::Hint ─▶ owe ─▶ machine: Keep ─▶ log.add            log ─ batch ─▶ Write(healing) ─▶ peer
-//!                            └─ Overflow ─▶ slice marked       ▲                                 │ Written
-//!                                                              └────────── forget ◀──────────────┘
-//!  marked slices: one walk over the shard in key order, whose rows in those slices are sent page by page
-//! ```
+//! A missed write is offered to the state machine (`cluster::hints`), which either has it added to the hint log or
+//! marks its slice as dirty. Hints are replayed in batches, and removed from the log when the target acknowledges them.
+//! Dirty slices are sent in a *pass*: one scan of the shard in key order, which sends the rows of those slices page by
+//! page.
 //!
-//! There is one log per shard of this core, and one machine (`cluster::hints`) per shard and member. Each machine has
-//! at most one batch or page in flight, which bounds the memory used. A hint is removed, and the marks of a pass are
-//! cleared, only after the member has said that everything is on stable storage. Rows keep the versions of their
-//! writes, so sending them twice, or late, changes nothing.
+//! Each shard of this core has one log, and one state machine for each member. A state machine has at most one batch or
+//! page in flight, which bounds the memory used. A hint is removed, and the dirty flags of a pass are cleared, only
+//! after the member has confirmed that all rows are durable. Rows keep the versions of their writes, so sending them
+//! twice or late changes nothing.
 //!
-//! This node's own copy is treated like that of any other member: what its log refused is kept as hints and applied to
-//! its own store later. Only a pass cannot help it, because it would walk over the very shard that lacks the rows. So
-//! its slices are not marked, and what no hint log holds is found by reads and by comparison (`repair`).
+//! The local replica is a target like any other: writes that its write-ahead log has refused are kept as hints, and
+//! applied to the local store later. A pass cannot help it, because the pass would scan the very shard that lacks the
+//! rows. Its slices are therefore never marked as dirty, and writes that no hint log holds are left to read repair and
+//! anti-entropy (`healing::repair`).
 //!
-//! What it does not do: count hints as copies, or decide which members are up (`peer::peers`).
+//! Hints never count as replicas. Which members are up is decided in `peer::peers`.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -48,85 +48,98 @@ mod unsent;
 
 use self::unsent::oldest_hint;
 
-/// A batch or page that is not answered within this time counts as failed.
+/// A batch or page fails if it has no response within this time.
 const HANDOFF_PATIENCE: Duration = Duration::from_secs(10);
-/// After marks could not be written, the next attempt is made this much later.
+/// The delay before a failed write of the dirty slices is retried.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
-/// The most rows in one page: a member applies and logs them in one go, which takes its core about a millisecond.
+/// The maximum number of rows in a page. A member applies and logs a page in one step, which takes its core about a
+/// millisecond.
 const PAGE_ROWS_MAX: usize = 1024;
 
-// A page fits into a frame whatever its rows are: it ends with the row that fills it.
+// Any page fits into a frame, because a page ends with the row that reaches its byte limit.
 const _: () = assert!(
     WINDOW_BYTES_MAX as usize + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * PAGE_ROWS_MAX
         <= FRAME_BODY_BYTES_MAX
 );
 
-/// What one shard owes to all members.
+/// The hinted handoff of one shard to all members.
 pub(crate) struct ShardHints {
     pub(super) log: Rc<HintLog>,
-    /// By [`NodeId`].
+    /// The handoff state for each member, indexed by [`NodeId`].
     pub(super) owed: Vec<Owed>,
 }
 
+/// The hinted handoff of one shard to one member.
 pub(super) struct Owed {
     machine: Handoff,
+    /// Whether the state machine was last told that the member is up.
     is_up: bool,
-    /// When the machine wants the next `Tick`.
+    /// When the state machine needs its next `Tick`.
     due: Option<Instant>,
     flight: Flight,
-    /// Number of the last batch or page that was sent.
+    /// The number of the latest batch or page that was sent. Responses to earlier ones are ignored.
     sent: u64,
-    /// What the current pass still has to send; `None`: no pass has begun, or the next page is being read or sent.
+    /// The range that the current pass still has to send. It is `None` if no pass has begun, or while the next page is
+    /// being read or sent.
     rest: Option<Box<ScanRange>>,
-    /// The marks have changed since they were last written.
+    /// True if the dirty slices have changed since they were last written.
     unsaved: bool,
-    /// The marks are being written. Only one write at a time, so that the newest marks are written last.
+    /// True while the dirty slices are being written. Only one write runs at a time, so that the newest state is
+    /// written last.
     saving: bool,
-    /// The marks are not written before this: they could not be a moment ago.
+    /// The earliest time for the next write of the dirty slices, after one has failed.
     save_from: Instant,
-    /// The slices that the member and this node share; `None`: in epoch 0, where others may be marked too.
+    /// The slices that the member and this node both replicate. It is `None` in epoch 0, in which other slices may be
+    /// dirty too.
     shared: Option<Box<Slices>>,
 }
 
-/// What is on its way to one member.
+/// The step of a handoff that is in progress for one member.
 enum Flight {
     Nothing,
-    /// The log or the store is being read.
+    /// The hint log or the store is being read.
     Reading,
+    /// A batch of hints awaits its response.
     Batch {
         hints: Vec<Hint>,
         since: Instant,
     },
+    /// A page of a pass awaits its response.
     Page {
-        /// The range that this page was the beginning of, and the key after which to go on.
+        /// The remaining range of the pass, including this page.
         rest: Box<ScanRange>,
+        /// The key after which the next page begins, or `None` if this is the last page.
         resume: Option<Box<[u8]>>,
         since: Instant,
     },
-    /// These hints are too old to be sent. They leave the log as soon as the marks of their slices are on disk.
+    /// These hints are too old to be sent. They are removed from the log as soon as the dirty flags of their slices are
+    /// durable.
     Outdated {
         hints: Vec<Hint>,
-        /// The marks that are being written include them.
+        /// True if the write of the dirty slices that is in progress includes the slices of these hints.
         noted: bool,
     },
-    /// Done with, and being taken out of the log.
+    /// Hints that are no longer needed are being removed from the log.
     Forgetting,
 }
 
-/// The outcome of a task of this core.
+/// The result of a background task of hinted handoff.
 #[derive(Debug)]
 pub(crate) enum News {
+    /// The next batch of hints from the log.
     Batch(Result<Vec<Hint>, Damaged>),
-    /// The rest of a pass and the next page of it; the error is the key up to which the rows cannot be read.
+    /// The remaining range of a pass, and its next page. An error holds the key up to which the rows are unreadable, if
+    /// that is known.
     Page(Box<ScanRange>, Result<Page, Option<Box<[u8]>>>),
-    /// The number of bytes removed from the log; `None`: the log refused.
+    /// The number of bytes that were removed from the log, or `None` if the removal has failed.
     Forgotten(Option<u64>),
-    /// The marks are on disk, or not.
+    /// Whether the dirty slices were written durably.
     Saved(bool),
 }
 
 impl ShardHints {
-    /// `shards`: the number of shards of the whole node, which share the space for hints.
+    /// Creates the handoff state from what the log held for each member when it was opened. `shards` is the number of
+    /// shards of the whole node, which share the space for hints.
     pub(crate) fn new(log: Rc<HintLog>, pending: &[Pending], shards: u16) -> ShardHints {
         let owed = pending.iter().map(|pending| {
             let mut owed = Owed::new(shards);
@@ -143,17 +156,18 @@ impl ShardHints {
         &self.log
     }
 
-    /// Bytes of the hints that wait to be sent.
+    /// Returns the bytes of the hints that wait to be sent, summed over all members.
     pub(crate) fn pending(&self) -> u64 {
         self.owed.iter().map(|owed| owed.machine.pending()).sum()
     }
 
-    /// Whether this member lacks rows that no log holds.
+    /// True if the shard has dirty slices for this member, which means that the member lacks rows that the hint log
+    /// does not hold.
     pub(crate) fn owes(&self, node: NodeId) -> bool {
         !self.owed[node.index()].machine.marked().is_empty()
     }
 
-    /// The number of marked slices, summed over all members.
+    /// Returns the number of dirty slices, summed over all members.
     pub(crate) fn dirty(&self) -> u64 {
         let marked = self.owed.iter().map(|owed| owed.machine.marked().len());
         marked.sum::<usize>() as u64
@@ -161,7 +175,8 @@ impl ShardHints {
 }
 
 impl Healing {
-    /// Keeps rows of one shard that a replica has missed, for a write that some other replica holds.
+    /// Stores hints for rows of one shard that the replica `node` has missed. At least one other replica must hold the
+    /// write. If a hint cannot be stored, its slice is marked as dirty instead.
     pub(crate) fn owe(
         &mut self,
         shards: &Shards,
@@ -182,8 +197,9 @@ impl Healing {
             let entry = row.entry.as_entry();
             let slice = Slice::of(KeyHash::of(&row.key).token());
             let bytes = hint_bytes(&row.key, &entry);
-            // A member that disagrees may have lost its data, and may stay away for long, so what it lacks is not kept
-            // row by row. It is kept, though, where this node holds no copy: there a pass would find nothing.
+            // A member with a mismatch may have lost its data and may stay away for long, so its slices are marked as
+            // dirty instead of keeping a hint for each row. If this node is not a replica of the slice, the hint is
+            // kept anyway, because a pass would find nothing to send.
             let held = layout.keeps(slice, me);
             let refused = mismatched && held;
             let kept = !refused && owed.machine.offer(now, slice, bytes, held) == Verdict::Keep;
@@ -199,7 +215,8 @@ impl Healing {
         }
     }
 
-    /// Looks at all members: which are back, which are gone, and what is due.
+    /// Does the periodic work for each shard and member: saves changed dirty slices, and notifies the state machine of
+    /// members that went up or down, of timeouts, and of timers that are due.
     pub(crate) fn look_at_handoffs(&mut self, shards: &Shards, members: &Membership) {
         let now = shards.rt.now();
         for at in 0..self.hints.len() {
@@ -224,7 +241,8 @@ impl Healing {
         }
     }
 
-    /// Marks the slices of hints that the log could not keep after all.
+    /// Marks the slices of hints that the log had accepted but could not make durable. It also reports a failure of the
+    /// log itself.
     fn take_lost(&mut self, shards: &Shards, members: &Membership, at: usize) {
         let mut lost: Vec<Lost> = Vec::new();
         let hints = &mut self.hints[at];
@@ -238,6 +256,8 @@ impl Healing {
         shards.counters.add(Metric::HintsDropped, lost.len() as u64);
     }
 
+    /// Starts a background write of the dirty slices for one member, if they have changed and no write is running or
+    /// backing off.
     fn save_marks(&mut self, rt: &Rt, (at, node): (usize, NodeId)) {
         let hints = &mut self.hints[at];
         let owed = &mut hints.owed[node.index()];
@@ -255,8 +275,8 @@ impl Healing {
         });
     }
 
-    /// Writes the marks that have changed; true once all are on disk, or can never be. For the end of this core, which
-    /// waits for it.
+    /// Starts to write all dirty slices that have changed. Returns true once all are durable, or can never be because
+    /// their log has failed. A core that shuts down waits for this.
     pub(crate) fn save_all_marks(&mut self, shards: &Shards, members: &Membership) -> bool {
         let mut saved = true;
         for at in 0..self.hints.len() {
@@ -271,7 +291,7 @@ impl Healing {
         saved
     }
 
-    /// Passes an event to the machine, and does what it asks for.
+    /// Passes an event to the state machine of one shard and member, and executes the step that it returns.
     fn hand_off(&mut self, shards: &Shards, (at, node): (usize, NodeId), event: Event) {
         let now = shards.rt.now();
         let hints = &mut self.hints[at];
@@ -288,7 +308,7 @@ impl Healing {
             }
             Step::Page { bytes_max } => {
                 let Some(store) = shards.store_at(at).map(Rc::clone) else {
-                    // Closed because of damage: later, perhaps.
+                    // The shard is closed because of corruption. It may be open again at the next attempt.
                     return self.hand_off(shards, (at, node), Event::Failed);
                 };
                 let rest = owed.rest.take();
@@ -317,7 +337,7 @@ impl Healing {
         }
     }
 
-    /// Takes in the outcome of a task.
+    /// Handles the result of a background task for one shard and member.
     pub(super) fn on_news(
         &mut self,
         shards: &mut Shards,
@@ -336,7 +356,7 @@ impl Healing {
             }
             News::Batch(Ok(hints)) => self.on_batch(shards, members, of, hints),
             News::Page(mut rest, Err(upto)) => {
-                // Without progress the pass would never end.
+                // If the error does not lead past the current position, end the pass. Otherwise it would never end.
                 let upto = upto.filter(|upto| Some(upto) > rest.after.as_ref());
                 let last = upto.is_none();
                 if !last {
@@ -368,7 +388,8 @@ impl Healing {
         }
     }
 
-    /// Sends hints, or leaves out those that are too old.
+    /// Handles a batch that was read from the log. Hints that are too old are dropped, hints for slices that the member
+    /// no longer replicates are redirected, and otherwise the batch is sent.
     fn on_batch(
         &mut self,
         shards: &mut Shards,
@@ -376,7 +397,7 @@ impl Healing {
         of: (usize, NodeId),
         mut hints: Vec<Hint>,
     ) {
-        // The oldest come first.
+        // The hints are sorted by version, with the oldest first.
         let from = oldest_hint(shards, members);
         let outdated = hints.partition_point(|hint| hint.entry.version < from);
         if outdated > 0 {
@@ -400,7 +421,8 @@ impl Healing {
         self.fly(shards, of, sent, Flight::Batch { hints, since });
     }
 
-    /// Takes in whether the marks are on disk.
+    /// Handles the result of writing the dirty slices. Expired hints that waited for this write are now removed from
+    /// the log.
     fn on_saved(&mut self, rt: &Rt, of: (usize, NodeId), saved: bool) {
         let owed = self.owed(of);
         owed.saving = false;
@@ -417,6 +439,8 @@ impl Healing {
         }
     }
 
+    /// Sends a batch or page to the member, or applies it locally if the member is this node. Returns false if that
+    /// could not be started.
     fn send_rows(
         &mut self,
         shards: &mut Shards,
@@ -441,7 +465,7 @@ impl Healing {
         sent.is_ok()
     }
 
-    /// Takes in whether this node's own store has applied batch number `sent`.
+    /// Handles the result of applying the batch with the number `sent` to the local store.
     pub(crate) fn on_own_hints(
         &mut self,
         shards: &Shards,
@@ -457,6 +481,7 @@ impl Healing {
         &mut self.hints[at].owed[node.index()]
     }
 
+    /// Records a batch or page as in flight or, if it could not be sent, reports the failure to the state machine.
     fn fly(&mut self, shards: &Shards, of: (usize, NodeId), sent: bool, flight: Flight) {
         let owed = self.owed(of);
         owed.flight = flight;
@@ -466,6 +491,7 @@ impl Healing {
         }
     }
 
+    /// Ends the step in progress, and passes its result to the state machine.
     fn end_flight(&mut self, shards: &Shards, of: (usize, NodeId), event: Event) {
         let owed = self.owed(of);
         owed.flight = Flight::Nothing;
@@ -473,7 +499,7 @@ impl Healing {
         self.hand_off(shards, of, event);
     }
 
-    /// Takes in a member's answer to batch or page number `sent`.
+    /// Handles a member's response to the batch or page with the number `sent`.
     pub(crate) fn on_handoff(
         &mut self,
         shards: &Shards,
@@ -483,7 +509,7 @@ impl Healing {
     ) {
         let owed = self.owed(of);
         if sent != owed.sent || !owed.flight.is_away() {
-            // The answer is late: it says nothing about what is in flight now.
+            // This response is late, and says nothing about what is in flight now.
             return;
         }
         let is_batch = matches!(owed.flight, Flight::Batch { .. });
@@ -512,7 +538,7 @@ impl Healing {
         }
     }
 
-    /// Takes hints out of the log.
+    /// Removes hints from the log in a background task.
     fn forget(&mut self, rt: &Rt, (at, node): (usize, NodeId), hints: Vec<Hint>) {
         let log = Rc::clone(&self.hints[at].log);
         self.owed((at, node)).flight = Flight::Forgetting;
@@ -523,7 +549,7 @@ impl Healing {
         });
     }
 
-    /// Runs a task and delivers its outcome to the loop.
+    /// Runs a background task, and delivers its result to the event loop.
     fn spawn(&self, rt: &Rt, of: (usize, NodeId), task: impl Future<Output = News> + 'static) {
         let mailbox = Rc::clone(&self.mailbox);
         rt.spawn(async move {
@@ -534,8 +560,9 @@ impl Healing {
 }
 
 impl Owed {
-    /// Marks a slice in which the member has missed rows that no log holds. `own`: the member is this node, which no
-    /// pass can help.
+    /// Marks a slice as dirty, because the member has missed rows in it that the hint log does not hold. It does
+    /// nothing if the slice is not shared with the member, or if `own` says that the member is this node, which a pass
+    /// cannot help.
     fn mark(&mut self, slice: Slice, own: bool) {
         if !own
             && self
@@ -545,12 +572,12 @@ impl Owed {
         {
             self.machine.mark(slice);
             self.unsaved = true;
-            // An idle machine would look again only when the member comes back.
+            // Schedule a tick now. An idle state machine would otherwise act only when the member next comes back.
             self.due = Some(Instant::default());
         }
     }
 
-    /// Gives up on what is in flight; the rows of a page are still to be sent.
+    /// Abandons the batch or page in flight. The rows of a page remain to be sent by the pass.
     fn fail(&mut self) {
         if let Flight::Page { rest, .. } = std::mem::replace(&mut self.flight, Flight::Nothing) {
             self.rest = Some(rest);
@@ -559,7 +586,7 @@ impl Owed {
 }
 
 impl Flight {
-    /// Whether a batch or page has been sent and not answered yet.
+    /// True if a batch or page has been sent and has no response yet.
     fn is_away(&self) -> bool {
         matches!(self, Flight::Batch { .. } | Flight::Page { .. })
     }

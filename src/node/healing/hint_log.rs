@@ -1,23 +1,22 @@
-//! The durable hints of one shard: writes that a replica missed, kept until it has them.
+//! The durable hints of one shard: the writes that replicas have missed, kept until they have received them.
 //!
-//! ```text
-//!  add ──▶ a store in <data>/hints ──▶ batch: oldest version first ──▶ the target ──▶ forget
-//!            │ the disk refused it
-//!            └──▶ lost: the slice is dirty
-//! ```
+//! Hints are added to a store in `<data>/hints`, read in batches with the oldest version first, and removed once their
+//! target has acknowledged them. A hint that cannot be written is reported as lost, so that its slice is marked as
+//! dirty.
 //!
-//! The log is a second LSM tree, which already has group commit, recovery, checksums and space reclamation. Rejected: a
-//! format of its own, which would need all of them again. Its rows are described in `hint_row`.
+//! The log is a second LSM tree, which already provides group commit, recovery, checksums and space reclamation. A
+//! format of its own would have needed all of these again. The rows are described in `hint_row`.
 //!
-//! Invariants
-//! * Nobody waits for a hint to become durable, because it does not count towards a quorum. One that does not become
-//!   durable is reported by [`HintLog::take_lost`], unless the process dies first.
-//! * A hint keeps the version of its write; the row that holds it is stamped by this log's own clock.
-//! * A batch sees every hint that was added before it began: an empty batch means that none is left.
-//! * Nothing is on disk before the first hint, which creates the store. Hints that come meanwhile wait in memory.
+//! Invariants:
+//! * No request waits for a hint to become durable, because a hint does not count towards a quorum. A hint that does
+//!   not become durable is reported by [`HintLog::take_lost`], unless the process dies first.
+//! * A hint keeps the version of its write. The row that holds it gets a version from this log's own clock.
+//! * A batch sees every hint that was added before the batch began, so an empty batch means that no hint is left.
+//! * Nothing is on disk until the first hint creates the store. Hints that arrive during the creation wait in memory.
 //!
-//! What it does not do: decide what is kept and when it is sent (`cluster::hints`), send, or clean up the hints for
-//! names that are no longer members: they stay until such a member is back.
+//! `cluster::hints` decides which hints are kept and when they are sent, and `handoff` sends them. The log itself does
+//! not remove the hints for names that are no longer members. They stay until such a member returns or, after a voted
+//! membership change, until `handoff` redirects them to the current replicas.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,56 +44,62 @@ use crate::store::{OpenError, Page, ReadError, Refused, ScanRange, Store};
 
 mod opening;
 
-/// The most rows in one page of a scan: bounds it where the bytes do not.
+/// The maximum number of rows in one page of a scan. It bounds a page of small rows, which the byte limit would not.
 const BATCH_ROWS_MAX: usize = 4096;
-/// Added to the bytes of a hint that waits for its store, so that all of them fit into the store's queue.
+/// The overhead that is counted for each row that waits for the store to be created, so that all waiting rows fit into
+/// the store's queue.
 const WAITING_OVERHEAD_BYTES: usize = 64;
-/// How often a call that waits for an outcome looks for it: about as long as a device takes to sync. It polls because
-/// the mailbox can wake only one task, and several targets may wait.
+/// How often a caller that waits for the outcome of a write checks for it. This is about the time that a device takes
+/// to sync. Callers poll because the completion queue can wake only one task, and tasks for several targets may be
+/// waiting.
 const OUTCOME_POLL: Duration = Duration::from_millis(1);
-/// How often the room for hints is looked for.
+/// How often the free disk space for hints is checked.
 const ROOM_PAUSE: Duration = Duration::from_secs(1);
-/// Pause after the store could not be created: a full disk is not tried again for each hint.
+/// The delay after a failure to create the store, so that a full disk is not tried again for each hint.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The hints of one shard for all targets. Never leaves its core. At most one `batch` per target at a time.
+/// The hints of one shard for all targets. It is used only on the shard's core. For each target, at most one call of
+/// `batch` may run at a time.
 pub struct HintLog {
     rt: Rt,
     options: Options,
+    /// Writes a line to the operator's log.
     log: Rc<dyn Fn(&str)>,
-    /// Shards of this node: each may keep hints on the same disk.
+    /// The number of shards of this node, each of which may keep hints on the same disk.
     parts: Cell<u16>,
-    /// Whether there is room for hints, and when that was found out.
+    /// When the disk space was last checked, and whether there was enough for more hints.
     room: Cell<(Instant, bool)>,
-    /// For this store alone: its outcomes must not reach the mailbox of the shards.
+    /// The shared state for this store alone, because its completions must not reach the completion queue of the
+    /// shards.
     shared: Rc<Shared>,
     inner: RefCell<Inner>,
 }
 
-/// Changed only in steps that cannot suspend.
+/// The mutable state of the log. It is changed only in steps that cannot suspend.
 struct Inner {
     place: Place,
-    /// The number of stores that were given up because they were damaged.
+    /// The number of the directory in use, which is the number of stores that were abandoned because they were corrupt.
     folder: u32,
-    /// Stamps the rows.
+    /// Assigns the versions of the log's own rows.
     clock: Clock,
     last_ticket: u64,
-    /// Accepted records that have no outcome yet.
+    /// The accepted writes that have no outcome yet, by ticket.
     in_flight: BTreeMap<u64, Asked>,
-    /// Outcomes that a caller waits for.
+    /// The outcomes that a caller waits for, by ticket.
     settled: BTreeMap<u64, Result<(), Refused>>,
-    /// By [`NodeId`].
+    /// The read position of each target, indexed by [`NodeId`].
     targets: Vec<Target>,
+    /// The hints that could not be made durable, until [`HintLog::take_lost`] collects them.
     lost: Vec<Lost>,
 }
 
-/// Where rows go.
+/// The state of the store that holds the hints.
 enum Place {
-    /// There is no store, and none is created before this time.
+    /// There is no store, and none is created before the given time.
     Absent {
         not_before: Instant,
     },
-    /// The store is being created.
+    /// The store is being created, and writes wait in memory.
     Opening {
         waiting: Vec<Waiting>,
         bytes: usize,
@@ -103,27 +108,31 @@ enum Place {
     Closed,
 }
 
-/// One record that waits for the store to be created.
+/// One write that waits for the store to be created.
 struct Waiting {
     ticket: u64,
     rows: Vec<(Vec<u8>, OwnedEntry)>,
 }
 
+/// The tag and the read position of one target.
 struct Target {
     tag: u64,
-    /// No hint is before this row: a batch need not walk over the tombstones of all that were removed.
+    /// The key at which the next batch begins. No hint precedes it, so a batch need not scan the tombstones of removed
+    /// hints.
     from: Vec<u8>,
-    /// The smallest row that became visible since the last batch began, which may have missed it.
+    /// The lowest key that has become visible since the last batch began. That batch may have missed it.
     added: Option<Vec<u8>>,
 }
 
-/// What a record is for.
+/// The purpose of a write to the store.
 enum Asked {
+    /// A hint with this row key. If the write fails, the hint is reported as lost.
     Hint { target: NodeId, row: Vec<u8> },
+    /// A write whose caller waits for the outcome.
     Awaited,
 }
 
-/// A hint that was accepted but has not reached the disk: the target's slice is dirty now.
+/// A hint that was accepted but could not be made durable. The slice must be marked as dirty for the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
     pub target: NodeId,
@@ -131,7 +140,8 @@ pub struct Lost {
 }
 
 impl HintLog {
-    /// Keeps a write that `target` missed, in the background. `Err`: nothing was kept.
+    /// Adds a write that `target` has missed. The hint becomes durable in the background. After an error, nothing has
+    /// been stored.
     pub fn add(
         self: &Rc<Self>,
         target: NodeId,
@@ -150,17 +160,18 @@ impl HintLog {
             .map(drop)
     }
 
-    /// Adds a target behind those that there are.
+    /// Adds a target, which gets the next [`NodeId`].
     pub fn add_target(&self, name: &str) {
         self.inner.borrow_mut().targets.push(Target::new(name));
     }
 
-    /// Says how many shards of this node may keep hints. One at first.
+    /// Sets the number of shards of this node that share the disk space for hints. The default is one.
     pub fn divide_disk(&self, parts: u16) {
         self.parts.set(parts);
     }
 
-    /// Whether hints take less than a quarter of the space that they and nobody else use: data comes first.
+    /// True if the hints take at most a quarter of the space that is available to them: their own size plus this
+    /// shard's share of the free space. The rest is left for data.
     fn has_room(&self) -> bool {
         let (looked, had) = self.room.get();
         let now = self.rt.now();
@@ -178,7 +189,7 @@ impl HintLog {
         has
     }
 
-    /// The oldest hints for `target`: at most `bytes_max` bytes, but at least one hint if there is any.
+    /// Returns the oldest hints for `target`: at most `bytes_max` bytes, but at least one hint if there is any.
     pub async fn batch(&self, target: NodeId, bytes_max: u32) -> Result<Vec<Hint>, Damaged> {
         let last = self.inner.borrow().last_ticket;
         self.settle();
@@ -202,7 +213,8 @@ impl HintLog {
         Ok(hints)
     }
 
-    /// Removes hints (one at least) that the target has, for good. After an error some may come again.
+    /// Durably removes hints that the target has received. `hints` must not be empty. After an error, later batches may
+    /// return some of them again.
     pub async fn forget(self: &Rc<Self>, target: NodeId, hints: &[Hint]) -> Result<(), Refused> {
         let tag = self.tag(target);
         let rows: Vec<Vec<u8>> = hints.iter().map(|hint| hint.row(tag)).collect();
@@ -210,7 +222,8 @@ impl HintLog {
         self.put_durably(&graves.collect::<Vec<_>>()).await
     }
 
-    /// Records the slices in which `target` lacks something that is not in the log; durable once this returns.
+    /// Records the slices in which `target` lacks rows that are not in the log. The record is durable when this
+    /// returns.
     pub async fn save_dirty(
         self: &Rc<Self>,
         target: NodeId,
@@ -224,18 +237,19 @@ impl HintLog {
         self.put_durably(&[unstamped(&row, state)]).await
     }
 
-    /// Moves what was lost since the last call to the end of `into`. Must be polled: nothing wakes the caller.
+    /// Appends the hints that were lost since the last call to `into`. The caller must poll this, because nothing wakes
+    /// it.
     pub fn take_lost(&self, into: &mut Vec<Lost>) {
         self.settle();
         into.append(&mut self.inner.borrow_mut().lost);
     }
 
-    /// Why the log cannot go on, if it cannot: to be treated like the failure of a shard.
+    /// Returns why the log has failed permanently, if it has. This must be treated like the failure of a shard.
     pub fn failure(&self) -> Option<String> {
         self.shared.completions().failure()
     }
 
-    /// Finishes what was accepted and seals the log. Idempotent.
+    /// Completes the accepted writes and seals the log. It may be called more than once.
     pub async fn close(&self) {
         while matches!(self.inner.borrow().place, Place::Opening { .. }) {
             self.rt.sleep(OUTCOME_POLL).await;
@@ -258,7 +272,8 @@ impl HintLog {
         }
     }
 
-    /// Hands over one record; returns its ticket, to wait for or not. Its ops get their versions when it is written.
+    /// Submits one write and returns its ticket, for which the caller may wait. The rows get their versions when they
+    /// are passed to the store.
     fn put(self: &Rc<Self>, ops: &[Row<'_>], asked: Asked) -> Result<u64, Refused> {
         self.settle();
         let mut inner = self.inner.borrow_mut();
@@ -283,12 +298,14 @@ impl HintLog {
         inner.in_flight.insert(ticket, asked);
         drop(inner);
         if is_first {
-            // Only now: a task runs at once until it first waits, and this one looks into `inner`.
+            // Spawn only after the borrow has ended: a task runs at once until it first waits, and this one borrows
+            // `inner`.
             self.rt.spawn(Rc::clone(self).make_store());
         }
         Ok(ticket)
     }
 
+    /// Submits one write, and waits for its outcome.
     async fn put_durably(self: &Rc<Self>, ops: &[Row<'_>]) -> Result<(), Refused> {
         let ticket = self.put(ops, Asked::Awaited)?;
         loop {
@@ -300,7 +317,7 @@ impl HintLog {
         }
     }
 
-    /// Takes the outcomes that have come.
+    /// Processes the outcomes of the writes that have completed.
     fn settle(&self) {
         let mut done: Vec<Done> = Vec::new();
         let mut inner = self.inner.borrow_mut();
@@ -314,7 +331,8 @@ impl HintLog {
         }
     }
 
-    /// Creates the folder if need be. One without a CURRENT holds no hints: a crash came before the first was durable.
+    /// Creates the store's directory and its `CURRENT` file if they are missing. A directory without `CURRENT` holds no
+    /// hints, because a crash came before the first hint was durable.
     async fn begin(&self, options: &Options) -> std::io::Result<()> {
         let (current, bytes) = newborn(options.shard);
         let current = options.dir.join(current);
@@ -332,6 +350,7 @@ impl HintLog {
         Ok(())
     }
 
+    /// Opens the store, creating it if necessary, and passes it the writes that have been waiting.
     async fn open_store(&self) -> Result<(), OpenError> {
         let options = Options {
             dir: opening::store_dir(&self.options.dir, self.inner.borrow().folder),
@@ -358,7 +377,7 @@ impl HintLog {
         Ok(())
     }
 
-    /// Creates the store, for the first hint.
+    /// Creates the store when a write needs it. If that fails, all waiting writes fail.
     async fn make_store(self: Rc<Self>) {
         let Err(error) = self.open_store().await else {
             return;
@@ -374,7 +393,8 @@ impl HintLog {
         }
     }
 
-    /// The first hints from row `from` on.
+    /// Reads the first hints for `target`, beginning at the row key `from`: at most `bytes_max` bytes, but at least one
+    /// hint if there is any.
     async fn first_hints(
         &self,
         from: Vec<u8>,
@@ -410,7 +430,7 @@ impl HintLog {
         Ok(hints)
     }
 
-    /// `None`: there is no store.
+    /// Reads one page of `range`. Returns `None` if there is no store.
     async fn page(&self, range: &ScanRange, bytes_max: usize) -> Result<Option<Page>, ReadError> {
         match self.store() {
             Some(store) => store.scan(range, BATCH_ROWS_MAX, bytes_max).await.map(Some),
@@ -422,6 +442,7 @@ impl HintLog {
         Hint::of(row).ok_or_else(|| self.foreign(row.key))
     }
 
+    /// Returns the error for a row that no hint log could have written.
     fn foreign(&self, row: &[u8]) -> ReadError {
         let dir = folder_of(&self.options, self.inner.borrow().folder);
         ReadError {
@@ -437,6 +458,7 @@ fn cannot_open(error: &io::Error) -> OpenError {
 }
 
 impl Inner {
+    /// Assigns versions to the rows, and passes them to the open store.
     fn write(&mut self, ops: &[Row<'_>], ticket: u64, wall_ms: u64) -> Result<(), Refused> {
         let Place::Open(store) = &self.place else {
             return Err(Refused::Busy);
@@ -452,7 +474,8 @@ impl Inner {
         store.write_as(&stamped.collect::<Vec<_>>(), ticket, has_fields)
     }
 
-    /// Keeps a record until the store is open: no more than `bytes_max`, which its queue will take.
+    /// Keeps a write in memory until the store is open. The waiting writes may total at most `bytes_max`, which is what
+    /// the store's queue accepts.
     fn wait(&mut self, ops: &[Row<'_>], ticket: u64, bytes_max: usize) -> Result<(), Refused> {
         let Place::Opening { waiting, bytes } = &mut self.place else {
             return Err(Refused::Busy);
@@ -472,7 +495,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes in the outcome of a record.
+    /// Handles the outcome of a write.
     fn answer(&mut self, ticket: u64, outcome: Result<(), Refused>) {
         match (self.in_flight.remove(&ticket), outcome) {
             (Some(Asked::Hint { target, row }), Ok(())) => {
@@ -489,14 +512,14 @@ impl Inner {
         }
     }
 
-    /// Whether a hint for `target`, with a ticket up to `last`, has no outcome yet.
+    /// True if a hint for `target` with a ticket up to `last` has no outcome yet.
     fn awaits_hint(&self, target: NodeId, last: u64) -> bool {
         let to_it =
             |asked: &Asked| matches!(asked, Asked::Hint { target: to, .. } if *to == target);
         self.in_flight.range(..=last).any(|(_, asked)| to_it(asked))
     }
 
-    /// The row a batch starts at.
+    /// Begins a batch for `target`, and returns the row key at which it starts.
     fn begin_batch(&mut self, target: NodeId) -> Vec<u8> {
         let target = &mut self.targets[target.index()];
         target.added = None;
@@ -514,7 +537,7 @@ impl Target {
         }
     }
 
-    /// Takes in a hint that has become visible.
+    /// Records that a hint has become visible, and moves the read position back to it if necessary.
     fn lower(&mut self, row: Vec<u8>) {
         if self.added.as_ref().is_none_or(|added| row < *added) {
             self.added = Some(row.clone());
@@ -524,7 +547,8 @@ impl Target {
         }
     }
 
-    /// The next batch begins at `row`, because this one found nothing before it; or earlier, at a hint it has missed.
+    /// Moves the read position to `row`, because the last batch found nothing before it. If a lower hint has become
+    /// visible since that batch began, the position moves to that hint instead.
     fn advance(&mut self, row: Vec<u8>) {
         self.from = match self.added.take() {
             Some(added) if added < row => added,
@@ -533,6 +557,7 @@ impl Target {
     }
 }
 
+/// Builds a row whose version is assigned later.
 fn unstamped<'a>(row: &'a [u8], state: State<'a>) -> Row<'a> {
     let version = Version::ZERO;
     Row {

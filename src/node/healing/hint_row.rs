@@ -1,16 +1,18 @@
-//! Pure. A hint as a row of the store that `hint_log` keeps.
+//! Pure. The on-disk encoding of hints as rows of the store that `hint_log` keeps.
+//!
+//! Keys are big endian, so that rows are sorted by target and then by version. Each target has two kinds of rows:
 //!
 //! ```text
-//!  key (big endian, so that its order is that of targets and versions)      value
-//!  tag u64 | 0                                                  slices the target lacks something in, 512 bytes
-//!  tag u64 | 1 | hlc u64 | origin u32 | kind u8 | client's key  the client's value; kind 0: none, a deletion
-//!
-//!  tag = xxh3_64(ring name): indexes of members change with the member list
+//!  key                                                          value
+//!  tag u64 | 0                                                  the target's dirty slices, a bitmap of 512 bytes
+//!  tag u64 | 1 | hlc u64 | origin u32 | kind u8 | client's key  the client's value; empty for kind 0, a deletion
 //! ```
 //!
-//! The hint of a deletion is a row with an empty value, because a tombstone in that store means that there is no hint.
-//! The kind is in the key because a value may already be as long as a store allows; the flag for text is that of the
-//! row itself. These bytes are on disks.
+//! The tag is the `xxh3_64` hash of the target's ring name, because the indexes of members change with the member list.
+//!
+//! The hint for a deletion is a row with an empty value, because a tombstone in this store means that there is no hint.
+//! The kind is part of the key because a value may already have the maximum length that a store allows. The text flag
+//! of the value is stored as that of the row itself. This format is on disks, and must not change.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,38 +21,40 @@ use crate::base::record::Row;
 use crate::base::record::{Entry, OwnedEntry, OwnedState, State};
 use crate::base::version::Version;
 
-/// Bytes before the client's key.
+/// The number of bytes that precede the client's key in the key of a hint row.
 const HEAD_BYTES: usize = 8 + 1 + 8 + 4 + 1;
 const _: () = assert!(HEAD_BYTES + KEY_BYTES_MAX <= STORED_KEY_BYTES_MAX);
-/// Sections of a target's rows: its dirty slices, its hints, and where they end.
+/// The section of a target's rows that holds its dirty slices.
 pub(crate) const DIRTY: u8 = 0;
+/// The section of a target's rows that holds its hints.
 pub(crate) const HINTS: u8 = 1;
+/// The section number that marks the end of a target's rows.
 pub(crate) const END: u8 = 2;
-/// Kinds of a hint.
+/// The values of the kind byte: the hint is for a deletion, or for a live value.
 const DELETED: u8 = 0;
 const LIVE: u8 = 1;
 
-/// A write that a target missed.
+/// A write that a replica has missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hint {
     pub key: Box<[u8]>,
     pub entry: OwnedEntry,
 }
 
-/// Bytes a hint takes in the log, for `cluster::hints`.
+/// Returns the number of bytes that a hint takes in the log, for the accounting in `cluster::hints`.
 #[must_use]
 pub fn hint_bytes(key: &[u8], entry: &Entry<'_>) -> u64 {
     (HEAD_BYTES + key.len() + entry.value().map_or(0, <[u8]>::len)) as u64
 }
 
 impl Hint {
-    /// Bytes it takes in the log.
+    /// Returns the number of bytes that this hint takes in the log.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         hint_bytes(&self.key, &self.entry.as_entry())
     }
 
-    /// Reads a row of the store; `None`: it is not a hint.
+    /// Decodes a row of the store. Returns `None` if the row is not a hint.
     pub(crate) fn of(row: Row<'_>) -> Option<Hint> {
         let (version, rest) = parts(row.key)?;
         let (kind, key) = rest.split_first()?;
@@ -66,25 +70,25 @@ impl Hint {
         })
     }
 
-    /// The key of its row.
+    /// Returns the key of this hint's row for the target with this tag.
     pub(crate) fn row(&self, tag: u64) -> Vec<u8> {
         hint_row(tag, &self.key, &self.entry.as_entry())
     }
 }
 
-/// The tag that identifies a target in its rows.
+/// Returns the tag that identifies a target in the keys of its rows.
 pub(crate) fn tag_of(ring_name: &str) -> u64 {
     xxh3_64(ring_name.as_bytes())
 }
 
-/// Where a section of a target's rows begins.
+/// Returns the key at which a section of a target's rows begins.
 pub(crate) fn section(tag: u64, section: u8) -> Vec<u8> {
     let mut row = tag.to_be_bytes().to_vec();
     row.push(section);
     row
 }
 
-/// The key of the row of a hint.
+/// Returns the key of the row that stores a hint.
 pub(crate) fn hint_row(tag: u64, key: &[u8], entry: &Entry<'_>) -> Vec<u8> {
     let mut row = Vec::with_capacity(HEAD_BYTES + key.len());
     row.extend_from_slice(&tag.to_be_bytes());
@@ -99,12 +103,12 @@ pub(crate) fn hint_row(tag: u64, key: &[u8], entry: &Entry<'_>) -> Vec<u8> {
     row
 }
 
-/// Whether this row is the hint of a value with fields.
+/// True if the row with this key is a hint for a value with row metadata.
 pub(crate) fn has_fields(row: &[u8]) -> bool {
     parts(row).is_some_and(|(version, _)| version.has_fields())
 }
 
-/// The version in the row of a hint, and what follows it.
+/// Splits the key of a hint row into the version and the bytes that follow it.
 fn parts(row: &[u8]) -> Option<(Version, &[u8])> {
     let (_tag_and_section, rest) = row.split_at_checked(9)?;
     let (hlc, rest) = rest.split_first_chunk()?;
@@ -116,12 +120,12 @@ fn parts(row: &[u8]) -> Option<(Version, &[u8])> {
     Some((version, rest))
 }
 
-/// The client's key in the row of a hint.
+/// Returns the client's key from the key of a hint row.
 pub(crate) fn client_key(row: &[u8]) -> &[u8] {
     row.get(HEAD_BYTES..).unwrap_or_default()
 }
 
-/// How the state of the client's key is stored in the row of its hint.
+/// Returns the state with which a hint row stores the client's state. A deletion becomes an empty live value.
 pub(crate) fn row_state<'a>(state: &State<'a>) -> State<'a> {
     match *state {
         State::Deleted => State::Live {
@@ -137,7 +141,7 @@ mod tests {
     use super::*;
     use crate::base::record::OwnedRow;
 
-    /// The row a store would give back.
+    /// Returns the row that a store would return for this hint.
     fn stored(tag: u64, key: &[u8], entry: &Entry<'_>) -> OwnedRow {
         let state = row_state(&entry.state);
         let version = Version { hlc: 99, origin: 0 };

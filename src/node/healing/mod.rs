@@ -1,17 +1,20 @@
-//! Makes replicas equal in the background: each node sends the others what they lack.
+//! Makes the replicas converge in the background. There are four mechanisms:
 //!
-//! ```text
-//!  a write that a replica missed ──▶ handoff ─▶ hint_log (rows: hint_row) ─▶ sent when that member is back
-//!  a difference nobody knows of ───▶ repair: our rows against theirs, page by page ─▶ sent where they lack some
-//!  what damage has left of a table ─▶ refill: all that the others have for its keys ─▶ our own log
-//!  a shard that does not open ──────▶ renewal: an empty one, once all others are whole ─▶ refill
-//! ```
+//! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, in the format of `hint_row`,
+//!   and sends them when that member is back.
+//! - Anti-entropy (`healing::repair`) compares the local rows with those of each other replica, page by page, to find
+//!   differences that no node knows of. It sends the rows that the other replica lacks.
+//! - Range repair (`healing::refill`) fetches the key ranges that a local shard has lost to corruption from all other
+//!   replicas, and writes the rows to the local log.
+//! - Shard rebuild (`healing::renewal`) replaces a shard that cannot be opened with an empty one, once all other
+//!   replicas are intact. Range repair then fills it.
 //!
-//! Rows keep the versions of their writes, so nothing that is sent here undoes a newer write; and nothing here counts
-//! towards a quorum. What this node lacks, the others send it in the same two ways.
+//! Rows keep the versions of their writes, so nothing that is sent here undoes a newer write. Nothing here counts
+//! towards a quorum. Writes that this node has missed reach it through the hinted handoff and anti-entropy of the other
+//! members.
 //!
-//! Absent: the other end. Rows arrive there like any write of a member, and a comparison is answered there too
-//! (`replica`). Differences that a read finds are repaired by that read (`router`).
+//! The receiving side is in `node::replica`, which applies these rows like any other write from a peer and answers the
+//! comparisons. Read repair is part of a read, in `node::router`.
 
 pub(super) mod handoff;
 pub mod hint_log;
@@ -39,29 +42,30 @@ use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::store::Page;
 
-/// What one core does for the other replicas of its shards. It is lent the shards and the members at each call.
+/// The background repair of one core's shards. The event loop lends it the shards and the membership for each call.
 pub(crate) struct Healing {
-    /// What each shard of this core owes to other members, in order of shards.
+    /// The hints and dirty slices of each shard of this core, in the order of the shards.
     pub hints: Vec<ShardHints>,
-    /// Comparison of this core's shards with other replicas; `None`: it is switched off.
+    /// The anti-entropy of this core's shards, or `None` if it is disabled.
     repairing: Option<Repairing>,
     /// Decides from complete anti-entropy passes which tombstones may be purged. Only core 0 has it.
     pub purging: Option<Box<Purging>>,
     refilling: Refilling,
     renewal: Renewal,
+    /// Receives the results of background tasks.
     mailbox: Rc<Mailbox<Arrival>>,
 }
 
-/// The outcome of a task.
+/// The result of a background task.
 enum Arrival {
-    /// Of the handoff from shard number `.0` of this core to a member.
+    /// The result of a task for the hinted handoff from the shard with this index on this core to this member.
     Handoff((usize, NodeId), News),
-    /// A page of this core's own rows, to be compared with a peer's. The error is the key up to which they cannot be
-    /// read, if that is known.
+    /// A page of local rows that anti-entropy is to compare with a peer's. An error holds the key up to which the rows
+    /// are unreadable, if that is known.
     OwnPage(Result<Page, Option<Box<[u8]>>>),
-    /// Whether a gap could be closed, after request number `asked`.
+    /// Whether a gap could be closed. `asked` is the number of the range repair request.
     GapClosed { asked: u64, closed: bool },
-    /// Of an attempt to open the shard at this place.
+    /// The result of an attempt to open the shard with index `at` on this core.
     Looked { at: usize, looked: Looked },
 }
 
@@ -78,24 +82,24 @@ impl Healing {
         }
     }
 
-    /// When [`Healing::look_at_repair`], [`Healing::look_at_gaps`] or [`Healing::look_at_closed`] has something to do.
+    /// Returns when [`Healing::look_at_repair`], [`Healing::look_at_gaps`] or [`Healing::look_at_closed`] is next due.
     pub(crate) fn wake_at(&self) -> Instant {
         let refill = self.refilling.due().min(self.renewal.due());
         let repair = self.repairing.as_ref().map(Repairing::due);
         repair.map_or(refill, |due| due.min(refill))
     }
 
-    /// Ready when a task has ended.
+    /// Is ready when a background task has finished.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.mailbox.poll_any(cx)
     }
 
-    /// The number of tasks that have ended.
+    /// Returns the number of task results that wait to be handled.
     pub(crate) fn arrived(&self) -> usize {
         self.mailbox.len()
     }
 
-    /// Takes in the outcome of the task that ended first; false if there is none.
+    /// Handles the oldest task result. Returns false if there is none.
     pub(crate) fn take_arrival(&mut self, shards: &mut Shards, members: &mut Membership) -> bool {
         match self.mailbox.pop() {
             Some(Arrival::Handoff(of, news)) => self.on_news(shards, members, of, news),
@@ -123,7 +127,7 @@ impl Healing {
         }
     }
 
-    /// Takes in what another core says about the purging of tombstones.
+    /// Handles a message from another core about the purging of tombstones.
     pub(crate) fn on_purge_message(
         &mut self,
         members: &mut Membership,
@@ -137,21 +141,22 @@ impl Healing {
         }
     }
 
-    /// By [`NodeId`], whether this core's shards have marked slices to send to that member.
+    /// Returns for each [`NodeId`] whether this core's shards have dirty slices to send to that member.
     pub(crate) fn owing(&self, members: &Membership) -> Vec<bool> {
         let nodes = members.peers.roster.nodes();
         let owes = |node| self.hints.iter().any(|hints| hints.owes(node));
         nodes.map(owes).collect()
     }
 
-    /// Makes room for members that have come.
+    /// Adds the members of a new epoch as targets for hints.
     pub(crate) fn enlist(&mut self, shards: &Shards, members: &Membership) {
         for hints in &mut self.hints {
             hints.enlist(members.peers.roster.names(), shards.owners.shards());
         }
     }
 
-    /// Follows a new layout: other members share other slices with this node.
+    /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
+    /// slices and restarts range repair.
     pub(crate) fn regroup(&mut self, members: &Membership) {
         self.hints
             .iter_mut()
@@ -159,7 +164,7 @@ impl Healing {
         self.refilling.begin_anew();
     }
 
-    /// Adds what waits to be sent to a core's counters.
+    /// Adds the bytes of pending hints and the number of dirty slices to a core's metrics.
     pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
         for hints in &self.hints {
             snapshot.add(Metric::HintBytes, hints.pending());

@@ -1,16 +1,16 @@
-//! Fills the gaps that damaged blocks have left in this core's shards, from the other replicas.
+//! Repairs the gaps in this core's shards, which are key ranges lost to corrupt blocks, with rows from the other
+//! replicas.
 //!
-//! ```text
-//!  gap ─▶ every shard of every other member that has keys of it: Scan ─▶ Page ─▶ our log ─▶ next page ..
-//!                                                                    └─ all have sent all they have ─▶ close the gap
-//! ```
+//! For each gap, it scans the range page by page on every shard of every other member that may hold such keys, and
+//! writes the rows to the local log. When all of them have sent their rows, it closes the gap.
 //!
-//! *All* must have sent theirs, because each may hold what no other does; until then reads of these keys go to other
-//! replicas, as if the block were still there. What only the damaged bytes held is lost. A member with a gap of its own
-//! sends what is left: it may be this filling that has found its damage, and then both wait for each other's rows.
+//! *All* replicas must have sent their rows, because each may hold rows that no other has. Until then, reads of these
+//! keys go to other replicas, as they did while the corrupt block was there. Rows that only the corrupt block held are
+//! lost. A member that has a gap of its own sends the rows that it has left. This very repair may have revealed its
+//! corruption, and each of the two then needs the other's rows.
 //!
-//! Nothing is kept over a restart: the gap is in the manifest, and is begun anew. Rows come with their versions, so
-//! what arrives twice changes nothing. Where no other member keeps the keys, the gap stays.
+//! No progress is kept across a restart: the gap is in the manifest, and its repair starts again. Rows keep their
+//! versions, so receiving a row twice changes nothing. If no other member replicates the keys, the gap remains.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -32,33 +32,35 @@ use crate::node::shards::{Shards, Then};
 use crate::store::format::edit::TableMeta;
 use crate::wire::message::{Message, Scan};
 
-/// How often a core looks for gaps: an allocation or two.
+/// How often a core checks its shards for gaps. A check costs only an allocation or two.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A gap that could not be filled is tried again after this time, doubled up to the maximum.
+/// The delay before a failed repair is retried. It doubles with each failure, up to `RETRY_MAX`.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(300);
-/// A page that is not there within this time counts as failed.
+/// A request for a page fails if it has no response within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The filling of one core's gaps, one after the other.
+/// The repair of one core's gaps, one gap at a time.
 pub(crate) struct Refilling {
+    /// When the next check is due or, while a job is running, when its request times out.
     due: Instant,
+    /// The number of failures since a gap was last closed.
     failures: u32,
-    /// Number of the last request.
+    /// The number of the latest request. Responses to earlier requests are ignored.
     asked: u64,
     job: Option<Job>,
-    /// Jobs that wait for another attempt, with what they have got.
+    /// Failed jobs that wait for another attempt, with their progress.
     halted: Vec<Job>,
 }
 
-/// A gap that is being filled.
+/// The repair of one gap.
 struct Job {
-    /// Index of its shard among those of this core.
+    /// The index of the gap's shard on this core.
     at: usize,
     gap: TableMeta,
-    /// Members, and shards of theirs, that have still to send rows. The first one is being asked.
+    /// The members, and their shards, that still have to send rows. The first entry is being scanned.
     from: VecDeque<(NodeId, u16)>,
-    /// The key after which its next page begins.
+    /// The key after which the next page of the first source begins.
     after: Option<Box<[u8]>>,
 }
 
@@ -73,17 +75,18 @@ impl Refilling {
         }
     }
 
-    /// When [`Healing::look_at_gaps`] has something to do.
+    /// Returns when [`Healing::look_at_gaps`] is next due.
     pub(crate) fn due(&self) -> Instant {
         self.due
     }
 
-    /// Begins with a gap, or goes on with it. `from`: who is to send rows.
+    /// Starts the repair of a gap, or resumes a failed one. `from` lists all members and shards that must send rows.
     fn begin(&mut self, at: usize, gap: TableMeta, from: VecDeque<(NodeId, u16)>) {
         let mut halted = self.halted.iter();
         let known = halted.position(|job| job.at == at && job.gap.id == gap.id);
         let known = known.map(|known| self.halted.remove(known));
-        // Whoever has come with another number of shards since then is asked anew, and so are all others.
+        // Resume only if the remaining sources are still the end of the list. If a member now has another number of
+        // shards, all sources are scanned again.
         let goes_on = |job: &Job| {
             let sent = from.len().checked_sub(job.from.len());
             sent.is_some_and(|sent| from.iter().skip(sent).eq(&job.from))
@@ -96,14 +99,14 @@ impl Refilling {
         }));
     }
 
-    /// Forgets who has sent what.
+    /// Discards all progress, so that every repair starts from the beginning.
     pub(super) fn begin_anew(&mut self) {
         self.asked += 1;
         self.job = None;
         self.halted.clear();
     }
 
-    /// Gives up for now.
+    /// Suspends the current job after a failure, and schedules a retry with exponential backoff.
     fn fail(&mut self, now: Instant) {
         self.halted.extend(self.job.take());
         let pause = RETRY_AFTER * (1 << self.failures.min(5));
@@ -113,7 +116,7 @@ impl Refilling {
 }
 
 impl Healing {
-    /// Begins with the next gap, or gives up one whose rows do not come.
+    /// Starts the repair of the next gap if that is due, or suspends a repair whose request has timed out.
     pub(crate) fn look_at_gaps(&mut self, shards: &Shards, members: &mut Membership) {
         let now = shards.rt.now();
         if self.refilling.due > now {
@@ -128,7 +131,7 @@ impl Healing {
             gaps.map(move |gap| (at, gap))
         });
         let gaps: Vec<(usize, TableMeta)> = gaps.collect();
-        // Another one each time, so that one which cannot be filled holds up no other.
+        // Choose another gap after each failure, so that a gap that cannot be repaired does not block the others.
         let turn = self.refilling.failures as usize;
         let Some((at, gap)) = gaps.get(turn % gaps.len().max(1)).cloned() else {
             return;
@@ -141,7 +144,7 @@ impl Healing {
         self.ask_for_rows(shards, members);
     }
 
-    /// Asks for the next page; closes the gap if there is none.
+    /// Requests the next page, or closes the gap if all sources have sent their rows.
     fn ask_for_rows(&mut self, shards: &Shards, members: &mut Membership) {
         let now = shards.rt.now();
         let refilling = &mut self.refilling;
@@ -176,7 +179,8 @@ impl Healing {
         }
     }
 
-    /// Takes in a member's answer to request number `asked`.
+    /// Handles a member's response to the request with the number `asked`, and writes the rows that belong to the local
+    /// shard.
     pub(crate) fn on_refill(
         &mut self,
         shards: &mut Shards,
@@ -212,7 +216,7 @@ impl Healing {
         }
     }
 
-    /// Takes in whether the rows of that page are on the disk.
+    /// Handles the result of writing a fetched page. `done` says whether its rows are durable.
     pub(crate) fn on_refilled(
         &mut self,
         shards: &Shards,
@@ -229,7 +233,7 @@ impl Healing {
         }
     }
 
-    /// Takes in whether a gap could be closed.
+    /// Handles the result of closing a gap.
     pub(super) fn on_gap_closed(&mut self, shards: &Shards, asked: u64, closed: bool) {
         let now = shards.rt.now();
         if self.refilling.asked != asked || !closed {
@@ -248,7 +252,8 @@ impl Healing {
     }
 }
 
-/// Which shards of which members may have rows of a shard of ours; `None`: some cannot be asked now, or there are none.
+/// Returns the members, and their shards, that may have rows of the local shard with index `at`. Returns `None` if
+/// there are none, if one of them is not up, or if this node is not serving.
 pub(super) fn sources(
     shards: &Shards,
     members: &Membership,

@@ -1,18 +1,18 @@
-//! Brings back the shards of this core that could not be opened because a file is damaged.
+//! Recovers the shards of this core that could not be opened because a file is corrupt.
 //!
-//! ```text
-//!  closed ─▶ try again ─┬─ it opens ──────────────────────────────────────────────────▶ open
-//!             ▲         ├─ other bytes than last time: a cable or the memory is at fault ─▶ later
-//!             └─ rest ──┴─ the same bytes, LOOKS times ─▶ every other replica: is yours whole?
-//!                                                           └─ all are ─▶ an empty shard in its place ─▶ refill
-//! ```
+//! 1. The core tries to open a closed shard again at intervals. If that succeeds, the shard is back.
+//! 2. If the wrong bytes differ from the last attempt, the fault may lie in a cable or the memory, and the attempts go
+//!    on.
+//! 3. If the same wrong bytes are found `LOOKS` times in a row, the core asks every other replica whether it is intact.
+//! 4. If all are intact, the shard is replaced with an empty one, which range repair then fills.
 //!
-//! A fault that hits all replicas must not empty them all. So a member that has a gap or a closed shard itself does not
-//! call it whole, and then nothing is given up: somebody has to decide what is left where. A gap is no dead end, though:
-//! once the rows here count as lost, that member need not wait for them to close it. Until a shard is back, it answers
-//! nothing and stores nothing: other replicas do, and keep hints for it.
+//! A fault that hits all replicas must not wipe them all. A member that has a gap or a closed shard itself therefore
+//! does not report itself as intact. In that case nothing is discarded, and an operator has to decide which data to
+//! keep. A gap on the other member does not cause a deadlock, though: once the rows here count as lost, that member can
+//! close its gap without waiting for them. Until a shard is back, it neither answers reads nor stores writes. The other
+//! replicas do that, and keep hints for it.
 //!
-//! Absent: the rows (`refill`), and the folders (`store/anew`).
+//! `healing::refill` fetches the rows, and `store::anew` replaces the directories.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -32,34 +32,36 @@ use crate::store::anew::{Closed, begin_anew};
 use crate::store::{Opened, Store};
 use crate::wire::message::{Message, Scan};
 
-/// Pause between two attempts to open a shard.
+/// The pause between two attempts to open a shard.
 const REST: Duration = Duration::from_secs(5);
-/// So often must a shard have been found with the same wrong bytes.
+/// The number of consecutive attempts that must find the same wrong bytes before a shard counts as lost.
 const LOOKS: u32 = 3;
-/// An answer that is not there within this time counts as a no.
+/// A replica that does not respond within this time counts as not intact.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What one core does about its closed shards, one after the other.
+/// The recovery of one core's closed shards, one shard at a time.
 pub(crate) struct Renewal {
     due: Instant,
-    /// The place of the shard that had its turn last.
+    /// The index of the shard that was handled last.
     at: usize,
-    /// By place: the sum of the wrong bytes, and how often in a row they were found.
+    /// For each shard index, the checksum of the wrong bytes and the number of consecutive attempts that have found
+    /// them.
     seen: Vec<(u32, u32)>,
-    /// Number of the last request.
+    /// The number of the latest request. Responses to earlier requests are ignored.
     asked: u64,
     state: State,
 }
 
 enum State {
+    /// Waiting for the next attempt.
     Resting,
-    /// A task tries to open the shard.
+    /// A background task is trying to open the shard.
     Opening,
-    /// Members, and shards of theirs, that have still to say that they are whole. The first one is being asked.
+    /// The members, and their shards, that still have to confirm that they are intact. The first entry is being asked.
     Asking(VecDeque<(NodeId, u16)>),
 }
 
-/// What came of an attempt to open a shard.
+/// The result of an attempt to open a shard.
 pub(super) type Looked = Result<(Rc<Store>, Opened), Closed>;
 
 impl Renewal {
@@ -73,7 +75,7 @@ impl Renewal {
         }
     }
 
-    /// When [`Healing::look_at_closed`] has something to do.
+    /// Returns when [`Healing::look_at_closed`] is next due.
     pub(crate) fn due(&self) -> Instant {
         self.due
     }
@@ -83,7 +85,8 @@ impl Renewal {
         self.due = now + REST;
     }
 
-    /// How often in a row the shard at this place was found with the same wrong bytes.
+    /// Returns the checksum of the wrong bytes of the shard with index `at`, and the number of consecutive attempts
+    /// that have found them.
     fn looks(&mut self, at: usize) -> &mut (u32, u32) {
         if self.seen.len() <= at {
             self.seen.resize(at + 1, (0, 0));
@@ -93,13 +96,13 @@ impl Renewal {
 }
 
 impl Healing {
-    /// Goes on with the next closed shard.
+    /// Takes the next step for the next closed shard, if one is due.
     pub(crate) fn look_at_closed(&mut self, shards: &Shards, members: &mut Membership) {
         let now = shards.rt.now();
         if self.renewal.due > now {
             return;
         }
-        // Whoever was asked is silent.
+        // If a request was outstanding, it has timed out.
         self.renewal.rest(now);
         if members.copies() == 1 || shards.rt.stop().is_raised() {
             return;
@@ -119,6 +122,7 @@ impl Healing {
         }
     }
 
+    /// Tries to open a closed shard in a background task.
     fn open_again(&mut self, shards: &Shards, at: usize, shut: &Shut) {
         let (rt, shared) = (shards.rt.clone(), Rc::clone(&shards.shared));
         let (options, mailbox) = (shut.options.clone(), Rc::clone(&self.mailbox));
@@ -130,7 +134,8 @@ impl Healing {
         });
     }
 
-    /// Asks the next replica whether all of its rows can be read; begins anew once all have said so.
+    /// Asks the next replica whether all its rows are readable. Once all replicas have confirmed that, it resets the
+    /// shard.
     fn ask_if_whole(&mut self, shards: &Shards, members: &mut Membership) {
         let now = shards.rt.now();
         let renewal = &mut self.renewal;
@@ -157,7 +162,7 @@ impl Healing {
         }
     }
 
-    /// Takes in a member's answer to request number `asked`.
+    /// Handles a member's response to the integrity check with the number `asked`.
     pub(crate) fn on_whole(
         &mut self,
         shards: &Shards,
@@ -179,6 +184,7 @@ impl Healing {
         self.ask_if_whole(shards, members);
     }
 
+    /// Moves the corrupt shard aside, and opens an empty one in its place, in a background task.
     fn begin_anew(&mut self, shards: &Shards) {
         let at = self.renewal.at;
         let Some((_, shut)) = shards.closed().find(|(place, _)| *place == at) else {
@@ -187,7 +193,8 @@ impl Healing {
         let (rt, shared) = (shards.rt.clone(), Rc::clone(&shards.shared));
         let (options, mailbox) = (shut.options.clone(), Rc::clone(&self.mailbox));
         let logger = shards.logger.clone();
-        // No member follows a clock that is further ahead.
+        // This is an upper bound for the versions of the lost rows, because no member follows a clock that is further
+        // ahead.
         let latest_ms = shards.wall_ms + 2 * CLOCK_SKEW_MAX.as_millis() as u64;
         let lost = shards.clock.reached().max(Version::at_ms(latest_ms));
         self.renewal.state = State::Opening;
@@ -196,7 +203,7 @@ impl Healing {
             let shard = options.shard;
             match begin_anew(&rt, &options, lost).await {
                 Ok(aside) => logger.warn(&format!(
-                    "shard {shard}: all other replicas are whole, and fill it again; what was here is kept as {}",
+                    "shard {shard}: all other replicas are intact, and fill it again; what was here is kept as {}",
                     aside.display()
                 )),
                 Err(error) => {
@@ -209,7 +216,7 @@ impl Healing {
         });
     }
 
-    /// Takes in what came of an attempt to open a shard.
+    /// Handles the result of an attempt to open a shard.
     pub(super) fn on_looked(&mut self, shards: &mut Shards, at: usize, looked: Looked) {
         self.renewal.rest(shards.rt.now());
         let seen = self.renewal.looks(at);
@@ -235,8 +242,8 @@ impl Healing {
     }
 }
 
-/// Whether a member has said that its copy is whole. Versions before 0.4.0 do not know the question and send a row:
-/// they have looked at no other.
+/// True if the response confirms that the member's replica is intact. Versions before 0.4.0 do not know this check and
+/// send a row instead, which says nothing about their other rows.
 fn vouches(heard: &Heard) -> bool {
     matches!(heard, Heard::Page { rows, resume: None } if rows.is_empty())
 }

@@ -1,22 +1,22 @@
-//! Drives anti-entropy: compares this core's shards with those of the other replicas, and sends what they lack.
+//! Drives anti-entropy, which compares this core's shards with those of the other replicas and sends the rows they
+//! lack.
 //!
-//! ```text
-//!  machine: Page ─▶ scan of our shard ─▶ Compare ─▶ peer ─┬─ Same ───────────────────────▶ Done
-//!                                                         └─ Heads ─▶ lacking ─▶ Write ─▶ Done
-//! ```
+//! For each page that the state machine (`cluster::repair`) asks for, the core scans its shard and sends the peer a
+//! checksum of the page. The peer responds that the range is equal, or with its key hashes and versions. In the second
+//! case the core writes the rows that the peer lacks.
 //!
-//! Each core compares one page at a time, which bounds the memory used. The rows of the page are kept until the answer
-//! has come, because they may have to be sent.
+//! Each core compares one page at a time, which bounds the memory used. The rows of the page are kept until the
+//! response arrives, because they may have to be sent.
 //!
-//! Invariant: while the machine waits for a page, `flight` is not `Nothing`. Code that takes the flight tells the
-//! machine.
+//! Invariant: while the state machine waits for the result of a page, `Repairing::flight` is not `Nothing`. Code that
+//! takes the value out of that field must notify the state machine.
 //!
 //! A pass that has compared everything is reported to `peer::purging`, which decides from such passes when tombstones
 //! may be purged.
 //!
-//! What it does not do: fill what damage has left of our shards (`refill`). Those keys are left out, and the pass goes
-//! on after them. If the other member cannot read its rows, it is sent nothing, because it may have had something newer
-//! (see `cluster::read`).
+//! Local key ranges that are lost to corruption are skipped, and the pass continues after them; `healing::refill`
+//! repairs them. If the other member cannot read its rows, it is sent nothing, because it may have had newer ones (see
+//! `cluster::read`).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -46,39 +46,42 @@ use crate::store::{Page, ScanRange};
 use crate::wire::compare::{Compare, Head, Sum, Window};
 use crate::wire::message::{Message, Why};
 
-/// A page that is not answered within this time counts as failed.
+/// A request fails if it has no response within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-// A page fits into a frame whatever its rows are: it ends with the row that fills it.
+// Any page fits into a frame, because a page ends with the row that reaches its byte limit.
 const _: () = assert!(
     COMPARE_BYTES_MAX + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * COMPARE_ROWS <= FRAME_BODY_BYTES_MAX
 );
 
-/// The comparison of one core's shards with those of other members.
+/// The anti-entropy state of one core.
 pub(crate) struct Repairing {
     machine: Repair,
     flight: Flight,
-    /// Number of the last request.
+    /// The number of the latest request. Responses to earlier requests are ignored.
     asked: u64,
-    /// Rows sent in this pass.
+    /// The number of rows that were sent in this pass.
     sent: u64,
-    /// What the pass under way shows about tombstones if it completes; `None` if it cannot show anything.
+    /// What the current pass will prove about tombstones if it completes, or `None` if it cannot prove anything.
     pass: Option<Pass>,
-    /// A complete pass of which core 0 has not been told yet.
+    /// A complete pass that has not been reported to core 0 yet.
     completed: Option<Pass>,
 }
 
-/// What is under way.
+/// The step that is in progress for the current page.
 enum Flight {
     Nothing,
+    /// The local page is being read.
     Reading {
         job: Job,
         range: Box<ScanRange>,
     },
+    /// The checksum of the page has been sent, and awaits the peer's response.
     Asked {
         page: Settled,
         since: Instant,
     },
+    /// The rows that the peer lacks have been sent. `upto` is the key after which the pass continues.
     Sent {
         rows: u64,
         upto: Option<Box<[u8]>>,
@@ -87,7 +90,7 @@ enum Flight {
 }
 
 impl Flight {
-    /// Since when a request to the other member has been unanswered.
+    /// Returns when the outstanding request to the peer was sent, or `None` if there is none.
     fn away_since(&self) -> Option<Instant> {
         match self {
             Flight::Asked { since, .. } | Flight::Sent { since, .. } => Some(*since),
@@ -96,20 +99,23 @@ impl Flight {
     }
 }
 
-/// A page of our own rows.
+/// A page of local rows that is being compared.
 struct Settled {
     job: Job,
-    /// The rows that are old enough, in order; and the last key of the page before.
+    /// The rows of the page that are old enough to compare and belong to the peer's shard, in key order.
     rows: Rows,
+    /// The last key of the previous page.
     after: Option<Box<[u8]>>,
     /// The key after which the next page begins.
     resume: Option<Box<[u8]>>,
+    /// The filter that selected the rows for the checksum.
     window: Window,
 }
 
 impl Repairing {
     pub(crate) fn new(rt: &Rt, every: Duration) -> Repairing {
-        // Random, or all cores of all members would begin at once after a start of the whole cluster.
+        // The first pass is delayed at random. Otherwise all cores of all members would begin at once after a start of
+        // the whole cluster.
         let late = every.min(FIRST_AFTER) / 4 * (rt.entropy() % 256) as u32 / 256;
         Repairing {
             machine: Repair::new(rt.now() + late, every),
@@ -121,12 +127,12 @@ impl Repairing {
         }
     }
 
-    /// Returns the latest complete pass, once.
+    /// Takes the latest complete pass that has not been reported yet.
     pub(super) fn take_pass(&mut self) -> Option<Pass> {
         self.completed.take()
     }
 
-    /// When [`Healing::look_at_repair`] has something to do.
+    /// Returns when [`Healing::look_at_repair`] is next due.
     pub(crate) fn due(&self) -> Instant {
         let overdue = self.flight.away_since().map(|since| since + PATIENCE);
         let due = overdue.or(self.machine.due());
@@ -135,7 +141,7 @@ impl Repairing {
 }
 
 impl Healing {
-    /// Goes on with the comparison if something is due.
+    /// Advances anti-entropy if a timer is due or a request has timed out.
     pub(crate) fn look_at_repair(&mut self, shards: &Shards, members: &mut Membership) {
         let now = shards.rt.now();
         let due = self.repairing.as_ref().filter(|of| of.due() <= now);
@@ -147,7 +153,7 @@ impl Healing {
         self.repair_goes_on(shards, members, event);
     }
 
-    /// Passes an event to the machine, and does what it asks for.
+    /// Passes an event to the state machine, and executes the step that it returns.
     fn repair_goes_on(&mut self, shards: &Shards, members: &mut Membership, event: Event) {
         let now = shards.rt.now();
         let Some(repairing) = &mut self.repairing else {
@@ -157,7 +163,8 @@ impl Healing {
         let mut step = repairing.machine.on(now, event);
         if step == Step::Plan {
             let (jobs, whole) = jobs(shards, members);
-            // After a change of `-peers`, this node may hold rows for others that no comparison looks at.
+            // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
+            // then proves nothing about tombstones.
             let is_moving = self.hints.iter().any(|it| it.owes_unshared(members));
             repairing.pass = pass_from_now(shards, members).filter(|_| whole && !is_moving);
             if jobs.is_empty() {
@@ -173,6 +180,7 @@ impl Healing {
         }
     }
 
+    /// Reads the next local page of `job` in a background task.
     fn read_page(
         &mut self,
         shards: &Shards,
@@ -205,7 +213,8 @@ impl Healing {
         });
     }
 
-    /// Takes in a page of our own rows; the error is the key up to which they cannot be read.
+    /// Handles a page of local rows by sending its checksum to the peer. An error holds the key up to which the rows
+    /// are unreadable, if that is known.
     pub(super) fn on_own_page(
         &mut self,
         shards: &Shards,
@@ -266,7 +275,7 @@ impl Healing {
         repairing.flight = Flight::Asked { page, since };
     }
 
-    /// Takes in a member's answer to request number `asked`.
+    /// Handles a member's response to the request with the number `asked`.
     pub(crate) fn on_compared(
         &mut self,
         shards: &Shards,
@@ -278,7 +287,7 @@ impl Healing {
         let Some(repairing) =
             asking.filter(|of| of.asked == asked && of.flight.away_since().is_some())
         else {
-            // The answer is late: it says nothing about what is under way now.
+            // This response is late, and says nothing about what is in flight now.
             return;
         };
         let event = match (
@@ -307,7 +316,8 @@ impl Healing {
         self.repair_goes_on(shards, members, event);
     }
 
-    /// Sends what the member lacks. `heads`: what it has, up to `told` or, without that, to the end of the page.
+    /// Sends the rows of the page that the member lacks. `heads` lists the member's key hashes and versions up to the
+    /// key `told` or, if that is `None`, to the end of the page.
     fn send_lacking(
         &mut self,
         shards: &Shards,
@@ -325,7 +335,8 @@ impl Healing {
         if let Some(told) = &told
             && (Some(told) <= after.as_ref() || rows.last().is_none_or(|row| row.key < &told[..]))
         {
-            // An invalid answer: the pass would never end, or rows would be left out.
+            // The response is invalid, because its end key lies outside the page. The pass would never end, or would
+            // skip rows.
             return self.repair_goes_on(shards, members, Event::Failed);
         }
         let known = |row: &Row<'_>| told.as_ref().is_none_or(|told| row.key <= &told[..]);
@@ -358,7 +369,8 @@ impl Healing {
 }
 
 impl Repairing {
-    /// Lowers what the pass shows if the clock has gone back, and disqualifies the pass if the replicas have changed.
+    /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
+    /// or the clock is no longer confirmed.
     fn check_pass(&mut self, shards: &Shards, members: &Membership) {
         let both = self.pass.zip(pass_from_now(shards, members));
         let both = both.filter(|(pass, now)| pass.epoch == now.epoch);
@@ -368,6 +380,7 @@ impl Repairing {
         });
     }
 
+    /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
     fn end_pass(&mut self, shards: &Shards, members: &Membership, whole: bool) {
         self.check_pass(shards, members);
         let counts = whole || planted::is_purge_bug(PurgeBug::PartialPassCounts);
@@ -387,7 +400,7 @@ impl Repairing {
         }
     }
 
-    /// Sends a request to the other member; false if that was not possible.
+    /// Sends a request to the other member. Returns false if it could not be sent.
     fn ask(
         &mut self,
         members: &mut Membership,
@@ -402,10 +415,11 @@ impl Repairing {
     }
 }
 
-/// Pairs our shards with those of each other replica that is up, beginning with the member after this one. Also returns
-/// whether all replicas are up.
+/// Plans a pass: pairs this core's shards with the overlapping shards of each other replica that is up, beginning with
+/// the member after this one. Also returns whether all replicas are up.
 fn jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
-    // The data here may be that of another member; and those who come would be sent everything twice.
+    // A node that does not serve may hold the data of another member. In a joint epoch, joining members would be sent
+    // every row twice.
     if members.may_serve(false).is_err() || members.layout.next.is_some() {
         return (Vec::new(), false);
     }
@@ -429,8 +443,8 @@ fn jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
     (jobs, away.is_empty())
 }
 
-/// What a complete pass that begins now would show. It shows nothing while the members change, or
-/// while the clock, which tells the age of rows, is in doubt.
+/// Returns what a complete pass would prove if it began now. It proves nothing during a membership change, or while the
+/// clock, which determines the age of rows, is not confirmed.
 fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
     let is_stable = members.layout.next.is_none();
     let settle_ms = millis(members.config.settle_time());
@@ -441,8 +455,9 @@ fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
     })
 }
 
-/// The rows that are compared: none so young that it may still be in flight, and no tombstone that may be purged. Any
-/// other tombstone is sent even to a replica that has no row for its key, because an old value may still reach it.
+/// Returns the filter for the rows to compare. It excludes rows so recent that they may still be in flight, and
+/// tombstones that may be purged. Any other tombstone is sent even to a replica that has no row for its key, because an
+/// old value may still reach that replica.
 fn window(shards: &Shards, members: &Membership) -> Window {
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
     let replicated = Version::at_ms(members.peers.purge.limit_ms).hlc;
@@ -453,7 +468,7 @@ fn window(shards: &Shards, members: &Membership) -> Window {
     }
 }
 
-/// The keys of the other member's shard.
+/// Returns the part of the hash range that the other member's shard in `job` holds.
 fn part_of(members: &Membership, job: Job) -> Part {
     Part {
         of: members.peers.shards(job.node).max(1),
@@ -461,8 +476,8 @@ fn part_of(members: &Membership, job: Job) -> Part {
     }
 }
 
-/// Which of the other member's `theirs` shards share keys with shard `ours` of `of`. Both sides divide the same range
-/// of hashes evenly.
+/// Returns the shards of another member that share keys with the local shard `ours`. This node has `of` shards, and the
+/// other member has `theirs`. Both divide the same range of hashes evenly.
 pub(crate) fn overlapping(ours: u16, of: u16, theirs: u16) -> std::ops::Range<u16> {
     let (ours, of, theirs) = (u32::from(ours), u32::from(of), u32::from(theirs));
     let first = ours * theirs / of;

@@ -1,16 +1,19 @@
-//! Drives `cluster::catchup`: a copy whose rows are still on their way to it does not count towards the R of a read.
+//! Tracks bootstrapping replicas, by driving `cluster::catchup`. A replica that is still being sent its rows does not
+//! count towards the R of a read.
 //!
-//! ```text
-//!  here: marks of what this node has to send ─▶ View, to all cores ─▶ Pong: owes ─▶ there: CatchUp ─▶ MEMBERS
-//!  there: what its copy lacks ─▶ Pong: lacks ─▶ here: not asked for that        ─▶ reads go to other replicas
-//! ```
+//! The response to each ping carries two reports:
 //!
-//! Nothing depends on one message that must arrive: each answer to a ping says how things stand, so either side may
-//! stop and start again at any time. The sender's marks are on its disk until everything is acknowledged, and what this
-//! node waits for is in `MEMBERS` (`members_file`) before the members it waits for count as met.
+//! - Whether any core of the responding node has dirty slices to send to the pinging node. From these reports the
+//!   pinging node concludes when it is complete, and it stores that state in `MEMBERS`.
+//! - Which slices the responding node is still missing. The pinging node sends reads of these slices to other replicas.
 //!
-//! Writes count as always: what a copy lacks is old, and W promises that new rows are on W disks. A read asks R
-//! complete replicas, and these meet every write that any R replicas would meet (`cluster::read`).
+//! No single message has to arrive, because each response reports the current state. Either side may therefore restart
+//! at any time. The sender keeps its dirty slices on disk until all their rows are acknowledged. The receiver stores
+//! what it waits for in `MEMBERS` (`members_file`) before the members that it waits for count as met.
+//!
+//! A bootstrapping replica counts towards W as usual, because the rows that it lacks are old, and W only guarantees
+//! that new rows are on W disks. A read asks R complete replicas, which see every write that any R replicas would see
+//! (`cluster::read`).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,11 +31,13 @@ use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::sight::View;
 use crate::wire::message::Message;
 
-/// How long scans prefer other copies to one that is damaged. Then one of them finds out whether it still is.
+/// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
+/// remains.
 const SPARED_FOR: Duration = Duration::from_secs(30);
 
 impl Peers {
-    /// Takes in whether a member has something to send to this node; `None`: it does not know yet.
+    /// Handles a member's report of whether it has dirty slices to send to this node. `None` means that the member does
+    /// not know yet.
     pub(super) fn told(&mut self, node: NodeId, owes: Option<bool>) {
         let lacked = self.catch_up.lacking().is_some();
         if owes.is_some_and(|owes| self.catch_up.on(node, owes)) {
@@ -40,7 +45,7 @@ impl Peers {
         }
     }
 
-    /// Takes in that a member has accepted this node's data directory in place of another.
+    /// Handles a member's report that it has accepted this node's data directory as a replacement for another.
     pub(super) fn told_replaced(&mut self, node: NodeId) {
         let lacked = self.catch_up.lacking().is_some();
         if self.catch_up.on_replaced() {
@@ -48,7 +53,9 @@ impl Peers {
         }
     }
 
-    /// Passes on that a member's word has changed what this copy waits for. `lacked`: it was incomplete before.
+    /// Reacts to a report that has changed the bootstrap state: schedules a write of `MEMBERS`, logs the start or end
+    /// of bootstrapping, and updates the serving state. `lacked` says whether the local replica was incomplete before
+    /// the report.
     fn word_taken(&mut self, node: NodeId, lacked: bool) {
         self.debts_changed = true;
         let lacks = self.catch_up.lacking().is_some();
@@ -66,8 +73,9 @@ impl Peers {
         self.judge_standing();
     }
 
-    /// For a scan: by [`NodeId`], the state of each member and the slices that its copy lacks. One that is spared
-    /// counts as Suspect, also this node: its damage may lie elsewhere, or be mended by now.
+    /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
+    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
+    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
     pub(crate) fn readers(
         &self,
     ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
@@ -85,16 +93,16 @@ impl Peers {
         })
     }
 
-    /// Leaves this member, or this node itself, out of the scans that can do without it, for a while: its copy is damaged
-    /// somewhere.
+    /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be
+    /// this node.
     pub(crate) fn spare_scans(&mut self, node: NodeId) {
         self.peers[node.index()].spared_until = self.rt.now() + SPARED_FOR;
     }
 }
 
 impl Membership {
-    /// For a scan: who reads which slices, so that each is read often enough by each list. `is_barred`: who is not
-    /// asked.
+    /// Plans a scan: chooses which members read which slices, so that each slice is read from enough replicas in each
+    /// configuration. Members for which `is_barred` returns true are not used.
     pub(crate) fn cover(
         &mut self,
         need: Need,
@@ -132,7 +140,7 @@ impl Membership {
         Ok(all)
     }
 
-    /// Whether a member's copy of a slice, or this node's own, is incomplete.
+    /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
     pub(crate) fn is_partial(&self, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {
             return self.peers.catch_up.lacks(slice) || self.is_untold();
@@ -141,14 +149,15 @@ impl Membership {
         lacks.as_ref().is_some_and(|lacks| lacks.contains(slice))
     }
 
-    /// Whether this node cannot know yet what its copy lacks: its data directory is new, and some member refuses it or
-    /// has not been heard. One that has accepted it and owes it nothing cannot tell what others have for it.
+    /// True if this node cannot know yet which slices it is missing: its data directory is new, and some member rejects
+    /// it or has not reported. A member that has accepted the directory and has nothing to send cannot tell what other
+    /// members have.
     fn is_untold(&self) -> bool {
         self.peers.standing != Standing::Good && self.peers.catch_up.is_fresh()
     }
 
-    /// As [`Membership::targets`], for a read: other members whose copy is incomplete count as Down. Also returns whether
-    /// this node's own copy is incomplete.
+    /// Fills `out` with the replicas for a read, like [`Membership::targets`], except that other members with an
+    /// incomplete replica count as `Down`. Returns their number, and whether the local replica is incomplete.
     pub(crate) fn readers(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> (usize, bool) {
         let count = self.targets(slice, out);
         let mut own = false;
@@ -163,8 +172,8 @@ impl Membership {
         (count, own)
     }
 
-    /// Whether shards of this node have marked slices to send to that member; `None`: no core is known to have any, but
-    /// some core has not said yet.
+    /// Returns whether any shard of this node has dirty slices to send to the member. The result is `None` if no core
+    /// is known to have any, but some core has not reported yet.
     fn owes(&self, node: NodeId) -> Option<bool> {
         let told = |view: &View| view.owing.get(node.index()).copied();
         match self.views.iter().any(|view| told(view) == Some(true)) {
@@ -177,7 +186,8 @@ impl Membership {
         }
     }
 
-    /// The answer to a ping of this member. `wall_ms`: the wall clock of this turn.
+    /// Builds the response to a ping from the member called `name`. `wall_ms` is the wall clock of this iteration of
+    /// the event loop.
     pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
         let asks = self.peers.roster.find(name);
         let lacking = self.peers.catch_up.lacking();
@@ -188,13 +198,14 @@ impl Membership {
         }
     }
 
-    /// Whether reads of this member may be answered: only once it has said whether it owes this node anything.
+    /// True if this node may answer reads from the member called `name`. It may once that member has reported whether
+    /// it has rows to send to this node.
     pub(crate) fn may_answer(&self, name: &str) -> bool {
         let asks = self.peers.roster.find(name);
         asks.is_none_or(|node| self.peers.catch_up.debt(node) != Debt::Unheard)
     }
 
-    /// Whether this node's own copy of any of these slices is incomplete, so that a peer must ask another replica.
+    /// True if the local replica of any of these slices is incomplete, so that a peer must ask another replica.
     pub(crate) fn is_partial_in(&self, slices: &Slices) -> bool {
         let lacking = self.peers.catch_up.lacking();
         lacking.is_some_and(|lacking| lacking.meets(slices)) || self.is_untold()

@@ -1,30 +1,35 @@
-//! An upper bound for the time of every version that this node has stamped, kept in `CLOCK`.
+//! The clock bound: an upper bound for the time of every version that this node has assigned, stored in the file
+//! `CLOCK`.
 //!
 //! ```text
 //! {"format":1,"ceiling_ms":1764000005500}\n
-//! crc32:1a2b3c4d\n                            see base/sealed.rs
-//!
-//!  wall ─────────▶     stamps stay below ▶│ceiling         raised before the wall clock comes near
-//!                                         └─ every clock of the next start begins here
+//! crc32:1a2b3c4d\n
 //! ```
 //!
-//! A node that coordinates a write without being a replica has nothing on disk that records the version it stamped.
-//! After a restart with the wall clock set back it would stamp lower versions than before, and acknowledged writes
-//! would lose against older ones; it could even give the same version to two writes.
+//! The checksum line is described in `base::sealed`. The bound is raised before the wall clock comes near it, and after
+//! the next start every hybrid logical clock of the node begins at the bound.
 //!
-//! Invariants: the first ceiling is written before any core coordinates a write. A clock is ahead of the wall clock
-//! either because it follows others, by at most `CLOCK_SKEW_MAX`, or because it began ahead; then it gains one
-//! millisecond per 65536 stamps. Each renewal allows for both. A wall clock that other members have found wrong counts
-//! for nothing, as it stamps nothing. Not covered: a wall clock that leaps ahead and a crash within the same turn, and a
-//! disk that refuses the file while the clocks follow the wall clock: a full disk must still take deletions. Clocks that
-//! began ahead stamp nothing before their first ceiling is written, because the next start would begin at the same place.
+//! A node that coordinates a write without being a replica has nothing else on disk that records the version it
+//! assigned. After a restart with the wall clock set back, it would assign lower versions than before, so acknowledged
+//! writes would lose against older ones. It could even give the same version to two writes.
 //!
-//! An orderly stop lowers the ceiling to what was really reached: the wall clock may have been hours ahead for a
-//! moment, without a single write. After a crash the next start waits until the wall clock has reached the ceiling:
-//! clocks that began ahead of it would stamp versions that beat later writes of other members. Only if the wall clock
-//! was set back, so that the wait would be long, do clocks begin ahead of it.
+//! The first bound is written before any core coordinates a write. A clock can be ahead of the wall clock for two
+//! reasons, and each renewal of the bound allows for both. It may follow other clocks, by at most `CLOCK_SKEW_MAX`. Or
+//! it may have started ahead, and then it gains one millisecond for every 65,536 versions. A wall clock that is wrong
+//! according to the other members is ignored, because no versions are assigned from it.
 //!
-//! The node's `pulse` is kept in the same file, because that is written every second anyway.
+//! Two cases are not covered. One is a jump of the wall clock that is followed by a crash within the same iteration of
+//! the event loop. The other is a failure to write the file while the clocks follow the wall clock, because a node with
+//! a full disk must still accept deletions. Clocks that started ahead assign no versions until their first bound is
+//! written, because the next start would begin at the same time again.
+//!
+//! A graceful shutdown lowers the bound to what the clocks have really reached, because the wall clock may have been
+//! hours ahead for a moment without a single write. After a crash, the next start waits until the wall clock has
+//! reached the bound. Clocks that started ahead of the wall clock would assign versions that win over later writes of
+//! other members. They start ahead only if the wall clock was set back so far that the wait would be long.
+//!
+//! The generation counter of `peer::pulse` is stored in the same file, because that file is written every second
+//! anyway.
 
 use std::path::Path;
 use std::time::Duration;
@@ -44,33 +49,36 @@ use crate::rt::Rt;
 pub(super) const FILE: &str = "CLOCK";
 /// The newest format of the file.
 const FORMAT: u32 = 1;
-/// How far ahead of the wall clock a ceiling is set. Plus `CLOCK_SKEW_MAX`, this is the longest that a start after a
-/// crash normally waits.
+/// How far the bound is set ahead of what the clocks can have reached. This plus `CLOCK_SKEW_MAX` is the longest that a
+/// start after a crash normally waits.
 const AHEAD: Duration = Duration::from_secs(2);
-/// The ceiling is raised this often, and whenever it is less than `AHEAD - RENEWAL` above the clocks.
+/// The bound is raised at this interval, and whenever it is less than `AHEAD` minus `RENEWAL` above the clocks.
 const RENEWAL: Duration = Duration::from_secs(1);
-/// The most that a clock ahead of the wall clock may gain between two renewals: six million stamps a second.
+/// The most that a clock ahead of the wall clock may gain between two renewals. It allows for six million versions per
+/// second.
 const GAIN: Duration = Duration::from_millis(100);
 
-/// If the wall clock is further behind the ceiling than this, it was set back, and is not waited for.
+/// The longest time that a start waits for the wall clock to reach the bound. A wall clock that is further behind has
+/// been set back, and the node does not wait for it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 const _: () = assert!(
     AHEAD.as_millis() + CLOCK_SKEW_MAX.as_millis() + GAIN.as_millis() < WAIT_MAX.as_millis()
 );
 
-/// The ceiling as core 0 keeps it.
+/// The state from which core 0 computes the clock bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ceiling {
+    /// The latest bound, in milliseconds since 1970.
     ms: u64,
-    /// Clocks that follow the wall clock and other members are below this.
+    /// An upper bound for the clocks that follow the wall clock or the clocks of other members.
     wall_ms: u64,
-    /// Clocks that began ahead of the wall clock are below this until the next renewal.
+    /// An upper bound, valid until the next renewal, for the clocks that started ahead of the wall clock.
     begun_ms: u64,
     renew_at: Instant,
 }
 
-/// The content of the file.
+/// The content of the file `CLOCK`.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Line {
     format: u32,
@@ -80,7 +88,7 @@ pub(crate) struct Line {
 }
 
 impl Ceiling {
-    /// For a start whose clocks begin no later than `newest_ms`.
+    /// Creates the state for a start at which no clock is later than `newest_ms`.
     fn new(newest_ms: u64) -> Ceiling {
         Ceiling {
             begun_ms: newest_ms,
@@ -88,18 +96,18 @@ impl Ceiling {
         }
     }
 
-    /// Takes in the time of the wall clock; true when a new ceiling is needed.
+    /// Records the current wall clock, and returns true if the bound must be raised.
     fn look(&mut self, now: Instant, wall_ms: u64) -> bool {
         self.wall_ms = self.wall_ms.max(wall_ms + millis(CLOCK_SKEW_MAX) + 1);
         now >= self.renew_at || self.ms < self.wall_ms + millis(AHEAD - RENEWAL)
     }
 
-    /// The lowest time that is known to be above all clocks.
+    /// Returns the lowest time that is known to be above all clocks of this node.
     fn least_ms(&self) -> u64 {
         self.wall_ms.max(self.begun_ms)
     }
 
-    /// Raises the ceiling; returns it.
+    /// Raises the bound, and returns its new value.
     fn raise(&mut self, now: Instant) -> u64 {
         self.begun_ms += millis(GAIN);
         self.ms = self.least_ms() + millis(AHEAD);
@@ -108,7 +116,7 @@ impl Ceiling {
     }
 }
 
-/// Reads what an earlier process left; the ceiling is 0 if there is none.
+/// Reads `CLOCK`. If the file does not exist, the bound is 0.
 pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<Line, BadFile> {
     small_file::read(rt, &dir.join(FILE), decode).await
 }
@@ -135,8 +143,9 @@ fn decode(bytes: &[u8]) -> Result<Line, Bad> {
 }
 
 impl Membership {
-    /// Writes the first ceiling, on core 0 before anybody may write. No clock of this node is ahead of `newest`. The other
-    /// members' clocks are known by now: a wall clock that is wrong must not raise where the next start begins.
+    /// Writes the first clock bound. Core 0 calls this before any core may coordinate a write. No clock of this node is
+    /// ahead of `newest`. The clocks of the other members are known by now, which matters because a wrong wall clock
+    /// must not raise the time at which the next start begins.
     pub(crate) async fn set_ceiling(&mut self, newest: Version) {
         let rt = self.rt.clone();
         let mut ceiling = Ceiling::new(newest.wall_ms() + 1);
@@ -153,7 +162,8 @@ impl Membership {
         }
     }
 
-    /// Keeps the ceiling above the clocks. `wall_ms`: the wall clock of this turn.
+    /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
+    /// the wall clock of this iteration of the event loop.
     pub(crate) fn keep_ceiling(&mut self, wall_ms: u64) {
         let (now, stamping_ms) = (self.rt.now(), self.stamping_ms(wall_ms));
         let Some(ceiling) = &mut self.ceiling else {
@@ -177,17 +187,18 @@ impl Membership {
         }
     }
 
-    /// The time that new versions begin with; 0 while this node stamps none because its clock is wrong. If it is wrong
-    /// by little, another core may think that it is right.
+    /// Returns the wall clock from which new versions are assigned, or 0 while this node assigns none because its clock
+    /// is wrong. A small offset does not count, because another core may still consider the clock correct.
     fn stamping_ms(&self, wall_ms: u64) -> u64 {
         let offset_ms = self.peers.clocks.fenced();
         let is_wrong = offset_ms.is_some_and(|offset_ms| offset_ms.unsigned_abs() > millis(AHEAD));
         if is_wrong { 0 } else { wall_ms }
     }
 
-    /// Lowers the ceiling to what was `reached`. All cores have said how far that is, unless one took too long to stop.
+    /// Lowers the bound at a graceful shutdown. `reached` is the highest version that the clocks have reached. All
+    /// cores have reported theirs, unless one took too long to stop.
     pub(crate) async fn lower_ceiling(&mut self, wall_ms: u64, reached: Version) {
-        // A drained core may still have stamped something for a client of a slower one.
+        // A core that has drained may still have assigned versions for the clients of a slower core.
         let reached_ms = reached.wall_ms() + millis(GAIN);
         let least_ms = reached_ms.max(self.stamping_ms(wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(ceiling) = &self.ceiling {
@@ -227,7 +238,8 @@ mod tests {
         assert!(ceiling.look(half(3), 900_000), "the wall clock has leapt");
         ceiling.raise(half(3));
         assert!(ceiling.ms >= 902_500);
-        // The wall clock is set back again: what was reached is not forgotten, and stamps go on above it.
+        // The wall clock is set back again. The bound does not go back, and new versions stay above the time that was
+        // reached.
         for second in [3, 5, 7] {
             let before = ceiling;
             assert!(ceiling.look(at(second), 20_000));
@@ -243,7 +255,7 @@ mod tests {
         assert!(ahead.ms >= 1_002_000);
         let before = ahead;
         ahead.raise(at(4));
-        assert!(ahead.ms > before.ms, "they gain on it with every stamp");
+        assert!(ahead.ms > before.ms, "such clocks advance with every version");
     }
 
     #[test]

@@ -1,11 +1,9 @@
-//! What every core knows about its cluster: settings, which never change after the start, and addresses, which may.
+//! The cluster settings that every core has. They never change after the start, except for the resolved addresses.
 //!
-//! ```text
-//! member   index (NodeId)   ring name, zone       from the topology: equal on all members, or they do not talk
-//!                           addresses             this node's own business: how it reaches the others
-//! ```
+//! The topology gives each member its index (`NodeId`), ring name and zone. It must be equal on all members, or they
+//! reject each other's handshakes. The addresses are local to this node, and only say how it reaches the others.
 //!
-//! A node that is alone has none of this: its requests take the path without replication.
+//! A node without a cluster has no such settings, and its requests take the path without replication.
 
 use std::time::Duration;
 
@@ -18,46 +16,53 @@ use crate::rt::resolve::Book;
 use crate::rt::tls::Binding;
 use crate::wire::proof::Secret;
 
-/// One per process; each core gets an equal copy.
+/// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Members, copies (N) and virtual nodes, by the flags. They count until the cluster has decided on others.
+    /// The members, the replication factor N and the number of virtual nodes, as given in the settings. They apply
+    /// until the cluster has decided on an epoch after 0.
     pub topology: Topology,
+    /// This node's index in the topology.
     pub me: NodeId,
-    /// The addresses at which each member is dialled, by [`NodeId`]; the first that answers is used. This is the only
-    /// field that may change: the thread that looks up names writes into it.
+    /// The addresses at which each member is reached, indexed by [`NodeId`]. The first address that answers is used.
+    /// This is the only field that can change, because the resolver thread updates it.
     pub addresses: Book,
-    /// Replicas that must hold a write before it is answered (W), 1..=N.
+    /// W: the number of replicas that must store a write before it is acknowledged, from 1 to N.
     pub write_quorum: u16,
-    /// Replicas that must have answered before a read is (R), 1..=N.
+    /// R: the number of replicas that must respond to a read before it is answered, from 1 to N.
     pub read_quorum: u16,
-    /// NETWORK_TIMEOUT: how long a request may take before its outcome is called unknown.
+    /// `NETWORK_TIMEOUT`: how long a request may take before its outcome is reported as unknown.
     pub timeout: Duration,
-    /// CLUSTER_SECRET: peers must prove that they know it.
+    /// `CLUSTER_SECRET`: the secret that peers must prove they know.
     pub secret: Option<Secret>,
+    /// The settings of anti-entropy.
     pub comparing: Comparing,
-    /// GC_GRACE: the least age at which a tombstone is purged.
+    /// `GC_GRACE`: the minimum age at which a tombstone is purged.
     pub gc_grace: Duration,
-    /// Members that are accepted, for this start, with any data directory they come with; they are sent everything they
+    /// The members that this start accepts with any data directory (`-accept-member`). They are sent all rows that they
     /// lack.
     pub accept: Vec<NodeId>,
+    /// The settings for membership changes.
     pub changes: Changes,
 }
 
-/// This node's part in changes of members.
+/// The settings that control this node's part in membership changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// N as it was set, which W and R belong to, if there are fewer members than that.
+    /// The replication factor as it was configured, to which W and R refer. It matters if there are fewer members than
+    /// that.
     pub copies: u16,
-    /// It is in no list yet, and the topology holds this node alone.
+    /// True if this node is not in any member list yet and waits to be added (`-join`). The topology then contains only
+    /// this node.
     pub waits: bool,
-    /// The members that it asks to take it in.
+    /// The members that this node asks to add it to the cluster.
     pub asks: Vec<String>,
-    /// The names of [`ClusterConfig::accept`], and of members that are not in the flags.
+    /// The names given with `-accept-member`: those of [`ClusterConfig::accept`], and those of members that are not in
+    /// the settings.
     pub accept: Vec<String>,
-    /// The flags count for this start, whatever was decided.
+    /// True if this start uses the member list from the settings and discards the decided epoch (`-reform`).
     pub reforms: bool,
-    /// MOVE_RATE: the most bytes a second that this node hands over.
+    /// `MOVE_RATE`: the maximum number of bytes per second that this node streams during a membership change.
     pub move_rate: u64,
 }
 
@@ -74,16 +79,16 @@ impl Default for Changes {
     }
 }
 
-/// How replicas are compared in the background.
+/// The settings of anti-entropy, the background comparison of replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct Comparing {
-    /// REPAIR_INTERVAL: pause between two comparisons with the other replicas; `None`: no comparisons.
+    /// `REPAIR_INTERVAL`: the pause between two passes, or `None` if anti-entropy is disabled.
     pub every: Option<Duration>,
     /// Rows younger than this are not compared.
     pub age_min: Duration,
-    /// The most rows in one page of ours.
+    /// The maximum number of local rows in one compared page.
     pub rows: usize,
-    /// An answer ends after this many versions.
+    /// The maximum number of key versions in one response.
     pub heads_max: usize,
 }
 
@@ -99,13 +104,13 @@ impl Default for Comparing {
 }
 
 impl ClusterConfig {
-    /// The secret to prove on a connection with this binding, or on one without TLS.
+    /// Returns the secret to prove on a connection, bound to its TLS session if there is a `binding`.
     pub(crate) fn secret_for(&self, binding: Option<Binding>) -> Option<Secret> {
         let secret = self.secret.as_ref()?;
         Some(binding.map_or_else(|| secret.clone(), |it| secret.bound_to(&it)))
     }
 
-    /// W and R for keys with so many copies.
+    /// Returns W and R for keys with the given number of replicas.
     pub(crate) fn quorums(&self, copies: u16) -> (u16, u16) {
         quorums(
             (self.write_quorum, self.read_quorum),
@@ -114,11 +119,13 @@ impl ClusterConfig {
         )
     }
 
+    /// Returns the configured replication factor, which may exceed the number of members.
     fn copies_set(&self) -> u16 {
         self.changes.copies.max(self.topology.copies() as u16)
     }
 
-    /// Epoch 0, by the flags. `salt`: see `epoch_file`; `node`: the identity of a member, if it was met.
+    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `epoch_file`). `node` returns the
+    /// identity of a member, if it has been met.
     pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
         Epoch::first(
             self.topology.digest() ^ salt,
@@ -128,7 +135,7 @@ impl ClusterConfig {
         )
     }
 
-    /// Ring name of this node.
+    /// Returns the ring name of this node.
     pub(crate) fn own_name(&self) -> &str {
         &self.topology.members()[self.me.index()].name
     }

@@ -1,10 +1,10 @@
-//! Opens links to other members: the dial, the handshake, and the position that the link takes.
+//! Opens outbound links to other members: connects, performs the handshake, and files the link under the peer's core.
 //!
-//! ```text
-//!  Idle ─ dial ─▶ Greeting ─ greeted ─┬─ 101, proofs and settings agree ─▶ open
-//!                                     ├─ 503 ─▶ lost: dialled again soon
-//!                                     └─ anything else ─▶ disagree: told once, dialled again later
-//! ```
+//! The handshake is an HTTP upgrade, and has three possible results:
+//!
+//! - Status 101, with matching settings and a valid proof of the secret: the link is open.
+//! - Status 503: the failure is transient, and the link reconnects soon.
+//! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
 
 use std::io;
 use std::time::Duration;
@@ -28,12 +28,14 @@ use crate::wire::frame;
 use crate::wire::hello::{Answer, BACKED, DIFFERS, is_replaced, put_dialler, put_speaks, speaks};
 use crate::wire::message::Message;
 
-/// How often the address book is asked for a peer whose address is not known.
+/// How often the address cache is checked for a peer whose name has not been resolved yet.
 const REDIAL_UNKNOWN: Duration = Duration::from_millis(200);
-/// How often a peer that disagrees is dialled: somebody may be correcting its settings.
+/// The delay before reconnecting to a peer after a mismatch. Attempts continue because an operator may correct the
+/// settings.
 const REDIAL_REFUSED: Duration = Duration::from_secs(5);
 
 impl Peers {
+    /// Starts to connect a link, and queues the handshake request.
     pub(super) fn dial(&mut self, net: &mut Net, spot: Spot, now: Instant) {
         let failures = self.link(spot).failures as usize;
         let Some(address) = self
@@ -41,7 +43,7 @@ impl Peers {
             .addresses
             .nth(self.peers[spot.node.index()].address, failures)
         else {
-            // The thread that looks up names logs this.
+            // The resolver thread logs the missing address.
             self.link(spot).phase = Phase::Idle(Some(now + REDIAL_UNKNOWN));
             return;
         };
@@ -79,14 +81,14 @@ impl Peers {
         self.by_token.insert(token, spot);
     }
 
-    /// Takes in that the member has refused the handshake.
+    /// Handles a handshake that the peer has rejected with this HTTP status and body.
     fn refused(&mut self, net: &mut Net, spot: Spot, status: u16, body: &[u8]) {
         let why = said_no(status, body);
         if self.roster.epoch.number > 0 || status != Status::Forbidden.code() {
             self.curious.push(self.roster.name(spot.node).to_owned());
         }
         if status == Status::ServiceUnavailable.code() {
-            // It has too many connections at the moment, and has not judged us.
+            // The peer has too many connections at the moment, and has not validated this node.
             return self.lose(net, spot, &why);
         }
         let peer = &mut self.peers[spot.node.index()];
@@ -96,7 +98,8 @@ impl Peers {
         self.disagree(net, spot, &why);
     }
 
-    /// Reads the answer to the handshake. Once it has been accepted, returns its length and the link's new position.
+    /// Processes the handshake response in `bytes`. If the handshake has succeeded, returns the length of the response
+    /// and the link's new id. Returns `None` if the response is incomplete or the link was closed.
     pub(super) fn greeted(
         &mut self,
         net: &mut Net,
@@ -109,7 +112,7 @@ impl Peers {
         let mut answers = Answers::new(HEAD_BYTES_MAX);
         let (head, consumed) = match answers.next(bytes, Method::Get) {
             Got::Answer { answer, consumed } => (answer, consumed),
-            // Who does not say how long its refusal is has said enough.
+            // A rejection without a content length is taken as complete with what has arrived.
             Got::NeedMore { consumed } => (answers.closed()?, consumed),
             Got::Interim { .. } | Got::Bad { .. } => {
                 self.disagree(net, spot, "it speaks something else");
@@ -155,7 +158,8 @@ impl Peers {
                     self.dirty.push(token);
                 }
                 self.mark_link(spot);
-                // The answer says what the peer owes this node, for which clients may be waiting, and what time it is.
+                // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall
+                // clock. Clients may be waiting for that.
                 self.ping(spot);
                 Some((consumed, spot))
             }
@@ -166,8 +170,8 @@ impl Peers {
         }
     }
 
-    /// Whether the answer of this peer, which has proven itself, shows that this node runs on an old copy of its
-    /// directory. If so, the node stops serving.
+    /// Returns true if the handshake response of an authenticated peer shows that this node's data directory was rolled
+    /// back. In that case the node stops serving.
     fn reveals_old_copy(&mut self, name: &str, fields: &[u8]) -> bool {
         let purged_ms = purged(fields::pairs(fields));
         let is_rolled_back = self.is_behind(heard(fields::pairs(fields)));
@@ -181,7 +185,8 @@ impl Peers {
         is_rolled_back || is_outdated
     }
 
-    /// Takes in what only later versions say in their answer.
+    /// Processes the handshake fields that only newer versions send: whether the peer has accepted this data directory
+    /// as a replacement, and its protocol version.
     fn take_in_remarks(&mut self, spot: Spot, fields: &[u8]) {
         if is_replaced(fields::pairs(fields)) {
             self.told_replaced(spot.node);
@@ -190,7 +195,8 @@ impl Peers {
         self.debts_changed |= self.peers[spot.node.index()].speaks.replace(speaks) != Some(speaks);
     }
 
-    /// Moves a link that has completed its handshake to its position among those of the peer.
+    /// Marks a link as open after its handshake, and moves it to the position of the peer's core that has answered.
+    /// Returns the link's new id.
     fn open(
         &mut self,
         net: &mut Net,
@@ -209,8 +215,8 @@ impl Peers {
         let (from, to) = (usize::from(spot.core), usize::from(core.min(cores - 1)));
         let mut gone = Vec::new();
         if peer.links.len() != usize::from(cores) {
-            // The peer's number of cores has changed since it was last seen, or it was never seen. Links to a process
-            // with another number of cores lead nowhere, so only this one stays.
+            // The peer is new, or its number of cores has changed. In the latter case the other links lead to a process
+            // that no longer exists, so only this link is kept.
             let spare = (0..cores).map(|_| Link::new(None)).collect();
             let mut before = std::mem::replace(&mut peer.links, spare);
             peer.links[to] = before.swap_remove(from);
@@ -242,7 +248,8 @@ impl Peers {
         }
     }
 
-    /// Ends a link that cannot be read. A bad certificate, or no TLS where it is required, does not pass by itself.
+    /// Closes a link after a read error. A TLS failure during the handshake, such as a bad certificate or missing TLS,
+    /// is treated as a mismatch because it does not go away by itself.
     pub(super) fn unreadable(&mut self, net: &mut Net, spot: Spot, error: &io::Error) {
         match is_tls_failure(error) && !self.link(spot).is_open() {
             true => self.disagree(net, spot, &error.to_string()),
@@ -250,7 +257,8 @@ impl Peers {
         }
     }
 
-    /// Ends a handshake that has failed for a reason that does not pass by itself.
+    /// Closes a link whose handshake has failed for a lasting reason, logs the reason unless it is a repetition, and
+    /// schedules a later attempt.
     fn disagree(&mut self, net: &mut Net, spot: Spot, why: &str) {
         let name = self.roster.name(spot.node);
         let peer = &mut self.peers[spot.node.index()];

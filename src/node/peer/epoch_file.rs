@@ -1,8 +1,9 @@
-//! `EPOCH` in the data directory: what the cluster has decided about its members, and this node's part in it.
+//! The file `EPOCH` in the data directory. It holds the latest decided epoch, this node's vote on the next one, and its
+//! progress in streaming and cleanup.
 //!
-//! One file, replaced whole, so that an epoch, a vote and the progress of a move cannot contradict each other after a
-//! crash. There is none before the first vote. With it `NODE` gets format 2: earlier programs then refuse the
-//! directory, and this one refuses it without `EPOCH`, which would mean forgotten votes.
+//! All of this is one file that is replaced as a whole, so the parts cannot contradict each other after a crash. The
+//! file does not exist before the first vote. When it is written, `NODE` is raised to format 2. Earlier versions then
+//! refuse the directory, and this version refuses it if `EPOCH` is missing, because votes would have been forgotten.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,31 +27,34 @@ pub(crate) const FILE: &str = "EPOCH";
 /// The newest format of the file.
 const FORMAT: u32 = 1;
 
+/// The identity file of the data directory and its backup, in the order in which their format is raised.
 const NODE_FILES: [&str; 2] = ["NODE.bak", "NODE"];
 
-/// The content of the file.
+/// The content of the file `EPOCH`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Kept {
     format: u32,
-    /// `None`: the flags count.
+    /// The latest decided epoch, or `None` in epoch 0, in which the member list in the settings applies.
     pub epoch: Option<Epoch>,
-    /// About the epoch after this one, and the era that it was cast in.
+    /// The id of the cluster in which this node last voted, and its Paxos acceptor state for the next epoch.
     pub vote: (u64, Acceptor<Epoch>),
-    /// Mixed into the era of the flags, so that it differs from those before a `-reform`.
+    /// Is mixed into the cluster id that is derived from the settings, so that the id differs from those before a
+    /// `-reform`.
     pub salt: u64,
-    /// The last start had `-reform`.
+    /// True if the last start had `-reform`.
     pub is_reformed: bool,
-    /// This directory is an old copy of a member's.
+    /// True if this data directory is a rolled-back copy of a member's directory.
     pub is_stale: bool,
-    /// Slices that this node has given up, and whose rows it has still to remove.
+    /// The slices that this node no longer replicates, and whose rows it still has to remove.
     pub unclean: Slices,
-    /// By shard, how far it has handed over in this epoch.
+    /// The progress of streaming in this epoch, by shard.
     pub handed: BTreeMap<u16, Progress>,
-    /// Who were members: hints for them may be left.
+    /// The names of former members. Hints for them may still exist.
     pub former: Vec<String>,
 }
 
 impl Kept {
+    /// Reads the file. A missing file yields the default content, unless the format of `NODE` shows that it must exist.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<Kept, BadFile> {
         let path = dir.join(FILE);
         if let Some(kept) =
@@ -78,6 +82,7 @@ impl Kept {
         Ok(kept)
     }
 
+    /// Replaces the file, and then raises the format of `NODE` and its backup if necessary.
     pub(crate) async fn write(&self, rt: &Rt, dir: &Path) -> io::Result<()> {
         let mut line = Kept {
             format: FORMAT,
@@ -97,7 +102,7 @@ impl Kept {
         Ok(())
     }
 
-    /// What is left after a `-reform` of this era.
+    /// Returns the content after a `-reform` has discarded the cluster with the id `era`.
     pub(crate) fn reformed(&self, era: u64) -> Kept {
         let salt = xxhash_rust::xxh3::xxh3_64(&era.to_le_bytes());
         Kept {
@@ -108,13 +113,15 @@ impl Kept {
         }
     }
 
+    /// Returns the number of the stored epoch, or 0 if there is none.
     #[must_use]
     pub(crate) fn number(&self) -> u64 {
         self.epoch.as_ref().map_or(0, |epoch| epoch.number)
     }
 }
 
-/// `None`: it is missing or damaged, which the next start mends from the other copy.
+/// Reads the JSON object in `NODE` or its backup. Returns `None` if the file is missing or corrupt, which the next
+/// start repairs from the other file.
 async fn node_line(rt: &Rt, path: &Path) -> io::Result<Option<Map<String, Value>>> {
     match rt.read_whole(path).await {
         Ok(bytes) => Ok(sealed::decode(&bytes, NODE_FORMAT).ok()),

@@ -1,4 +1,4 @@
-//! Admits members that dial this node.
+//! Validates the handshakes of inbound connections from other nodes, and builds the responses.
 
 use super::membership::Membership;
 use super::peers::Peers;
@@ -13,34 +13,39 @@ use crate::wire::epochs;
 use crate::wire::hello::{self, Field, Hello};
 use crate::wire::proof::Ends;
 
-/// The status for a member that dials with a data directory other than the one known. It is used for nothing else, so
-/// the dialler can tell.
+/// The HTTP status with which a node is rejected because its identity is not that of a member, usually because it has
+/// another data directory than the known one. The status is used for nothing else, so the connecting node can recognise
+/// the case.
 pub(crate) const STRANGER: Status = Status::Conflict;
 
-/// What this process says about itself in a handshake.
+/// What this process reports about itself in a handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
+    /// The identity of the data directory.
     pub node_uuid: u128,
     pub cores: u16,
     pub shards: u16,
 
+    /// The topology from the settings, as text (`Topology::fields`).
     pub fields: String,
 }
 
-/// Why a member that dials is turned away.
+/// The reason why an inbound handshake is rejected. Each variant holds the text for the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TurnedAway {
-    /// It does not belong to this cluster, or is set up in another way.
+    /// The connecting node does not belong to this cluster, or has different settings.
     NoPeer(String),
-    /// It comes with another data directory than the one known; the text says what to do.
+    /// The connecting node has another data directory than the known one, or is not a member in the current epoch. The
+    /// text says what to do.
     Stranger(String),
-    /// This node is no member, or has still to hear of the epoch in which the other is one.
+    /// This node cannot accept the link now: it is not a member, may be rolled back, or does not yet know the epoch in
+    /// which the connecting node is a member.
     Later(String),
 }
 
 impl Membership {
-    /// Judges the Upgrade request of a member by its header fields. Returns the core that its connection is for, and
-    /// what that core needs to know.
+    /// Validates the header fields of another node's upgrade request. Returns the core that is to serve the connection,
+    /// and the state that this core needs, which includes the handshake response.
     pub(crate) fn greet(
         &self,
         request_fields: &[u8],
@@ -70,7 +75,8 @@ impl Membership {
                 .map_err(|mismatch| self.turn_away(theirs.from, mismatch.to_string()))?;
         } else {
             self.admit(&mine, &theirs, epoch)?;
-            // The dialler has proven nothing yet, so this concerns its link alone.
+            // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
+            // node from serving.
             if self.peers.is_behind(heard) || self.peers.is_older_than(purged_ms) {
                 let why = "it may run on an old copy of its data directory";
                 return Err(TurnedAway::Later(why.to_owned()));
@@ -101,7 +107,7 @@ impl Membership {
         Ok((usize::from(core), guest))
     }
 
-    /// Whether the dialler, which is in this epoch, may have a link.
+    /// Checks whether the connecting node, which is in `epoch`, may open a link.
     fn admit(&self, mine: &Hello<'_>, theirs: &Hello<'_>, epoch: u64) -> Result<(), TurnedAway> {
         let roster = &self.peers.roster;
         let known = self.peers.judge(theirs.from, theirs.node, epoch);
@@ -114,7 +120,8 @@ impl Membership {
         if let Some(why) = roster.exclusion() {
             return Err(TurnedAway::Later(why));
         }
-        // A member that has lost its disk, and a setting as well, must hear of the disk, or it would serve.
+        // An identity error takes precedence over a topology mismatch. A member that has lost both its disk and a
+        // setting must learn about the disk, or it would serve.
         if let (Err(mismatch), Ok(())) = (agreed, &known) {
             let backed = if self.peers.is_confirmed {
                 hello::BACKED
@@ -143,6 +150,7 @@ impl Membership {
         Err(TurnedAway::Stranger(why))
     }
 
+    /// Logs the rejection of a handshake, at most once a minute, and returns it as a settings mismatch.
     fn turn_away(&self, name: &str, why: String) -> TurnedAway {
         let name: String = name.chars().take(64).collect();
         let line = format!("peer {name} was turned away: {why}");
@@ -152,7 +160,7 @@ impl Membership {
 }
 
 impl Peers {
-    /// What this node says about itself to another.
+    /// Builds this node's handshake message for core `core` of the node named `to`.
     pub(crate) fn hello<'a>(&'a self, to: &'a str, core: u16, nonce: u64) -> Hello<'a> {
         Hello {
             from: self.config.own_name(),
@@ -166,11 +174,13 @@ impl Peers {
         }
     }
 
-    /// The identity of this node's data directory.
+    /// Returns the identity of this node's data directory.
     pub(crate) fn node(&self) -> u128 {
         self.identity.node_uuid
     }
 
+    /// Returns this node's role in `epoch`. `is_stale` says that the epoch file records a rollback; a rollback that
+    /// this core has detected in another way counts too.
     pub(crate) fn role_in(&self, epoch: &Epoch, is_stale: bool) -> Role {
         Role::of(
             &self.config,

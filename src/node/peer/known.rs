@@ -1,23 +1,24 @@
-//! Who is who: the identity of each member's data directory, kept in `MEMBERS` (`members_file`).
+//! Checks the identity of each member's data directory. The identities are stored in `MEMBERS` (`members_file`).
 //!
-//! ```text
-//!  handshake ─▶ judge ─┬─ as known ──────▶ welcome
-//!                      ├─ never met ─────▶ welcome; core 0 tells the other cores and writes the file
-//!                      └─ another one ───▶ refused: it counts as down, /health says mismatch
-//! ```
+//! Each handshake carries the identity of the peer, which is checked against the one that is known for its name:
 //!
-//! A member whose disk was wiped, or that was started on a wrong directory, has everything of a member except its data.
-//! Counted as a replica, it would answer reads as if it had everything that was ever written, and what it lacks would
-//! be lost when other replicas fail. So it is treated as a stranger until an operator lets it take the old member's
-//! place, with `-accept-member name` at the start of each node that knows the old one. Such a start first records on
-//! disk that the new member lacks everything this node has (`node::start`); hinted handoff then sends it.
+//! - The same identity is accepted.
+//! - The identity of a member that was never met is accepted. Core 0 passes it to the other cores and writes the file.
+//! - Any other identity is rejected. The member counts as down, and `/health` reports a mismatch.
 //!
-//! An identity is learned only from a member that this node has dialled: a dialler proves later that it knows the
-//! secret, so anybody could dial under a member's name and lock the real one out.
+//! A member whose disk was wiped, or that was started on the wrong directory, has the name and settings of a member but
+//! not its data. If it counted as a replica, it would answer reads as if it had every write, and the rows that it lacks
+//! would be lost when other replicas fail. It is therefore rejected until an operator accepts it as the old member's
+//! replacement, by starting each node that knows the old one with `-accept-member name`. Such a start first records on
+//! disk that the new member lacks everything that this node has (`node::start`), and hinted handoff then sends those
+//! rows.
 //!
-//! Invariants: only core 0 writes the file. One identity has one name among the members; names that are no longer
-//! members stay in the file without their identities: a directory that has missed that time would bring deleted keys
-//! back. From epoch 1 on, the identities in the epoch count instead.
+//! An identity is learned only on outbound links. A connecting node proves only later that it knows the secret, so
+//! anybody could otherwise connect under a member's name and lock the real member out.
+//!
+//! Only core 0 writes the file. No two members may have the same identity. The names of former members stay in the file
+//! without their identities, because a directory that has missed deletions in the meantime would bring deleted keys
+//! back. From epoch 1 on, the identities in the epoch are used instead.
 
 use std::collections::BTreeMap;
 
@@ -29,15 +30,16 @@ use crate::cluster::ring::Topology;
 use crate::node::mesh::{Kind, Msg, tell_others};
 use crate::rt::mesh::Port;
 
-/// Stands for the identity of a member that was taken out of the list in the flags.
+/// The placeholder identity of a member that was removed from the member list in the settings.
 const RETIRED: u128 = 0;
 
-/// The identities this node has met. Each core has its own copy; they differ only for a moment after a first meeting.
+/// The data directory identities of the members that this node has met, by name. Each core has its own map, and the
+/// maps differ only briefly after a member is first met.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Known(BTreeMap<String, u128>);
 
 impl Known {
-    /// Checks whether the member with this name may have this identity; the error says what to do.
+    /// Checks whether the member called `name` may have the identity `node`. The error tells the operator what to do.
     pub(crate) fn judge(
         &self,
         topology: &Topology,
@@ -73,21 +75,22 @@ impl Known {
         }
     }
 
-    /// Whether a member of this name was ever met.
+    /// True if this node has ever met a member with this name.
     pub(crate) fn has_met(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
 
-    /// Whether a member of this name was removed from the list in the flags.
+    /// True if a member with this name was removed from the member list in the settings.
     pub(super) fn is_retired(&self, name: &str) -> bool {
         self.node(name) == Some(RETIRED)
     }
 
+    /// Returns the identity that is recorded for the member with this name.
     pub(crate) fn node(&self, name: &str) -> Option<u128> {
         self.0.get(name).copied()
     }
 
-    /// Has all that are not in this list refused when they come back.
+    /// Marks all members that are not in `topology` as removed, so that they are rejected if they return.
     pub(super) fn retire(&mut self, topology: &Topology) {
         self.0
             .iter_mut()
@@ -95,12 +98,12 @@ impl Known {
             .for_each(|(_, node)| *node = RETIRED);
     }
 
-    /// Remembers an identity that was judged; false when it was known.
+    /// Records an identity that has been validated. Returns false if it was already recorded.
     pub(crate) fn learn(&mut self, name: &str, node: u128) -> bool {
         self.0.insert(name.to_owned(), node) != Some(node)
     }
 
-    /// Names and identities, in order of names.
+    /// Iterates over the names and identities, sorted by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, u128)> {
         self.0.iter().map(|(name, node)| (&name[..], *node))
     }
@@ -114,7 +117,8 @@ impl Known {
 }
 
 impl Peers {
-    /// Whether a member of this name may have this identity, and be in this epoch.
+    /// Checks whether the member called `name` may have the identity `node` and be in `epoch`. An epoch that is older
+    /// than one that the member is known to have stored reveals a rolled-back directory.
     pub(super) fn judge(&self, name: &str, node: u128, epoch: u64) -> Result<(), String> {
         let me = self.config.own_name();
         match self.roster.epoch.seat(name) {
@@ -134,7 +138,7 @@ impl Peers {
         }
     }
 
-    /// Judges the identity of a member that was dialled, and remembers it.
+    /// Validates the identity that a member has reported on an outbound link, and records it.
     pub(super) fn meet(&mut self, name: &str, node: u128, epoch: u64) -> Result<(), String> {
         self.judge(name, node, epoch)?;
         if self.known.learn(name, node) {
@@ -145,7 +149,7 @@ impl Peers {
 }
 
 impl Membership {
-    /// Passes on the members that core 0 has met: to the other cores and to the disk.
+    /// On core 0, sends the identities of newly met members to the other cores, and writes `MEMBERS` if it has changed.
     pub(crate) fn introduce(&mut self, port: &mut Port<Msg>) {
         let (core, now) = (self.rt.core(), self.rt.now());
         let met = std::mem::take(&mut self.peers.met);
@@ -167,7 +171,7 @@ impl Membership {
         }
     }
 
-    /// Takes over the identity of a member that core 0 has met.
+    /// Records the identity of a member that core 0 has met.
     pub(crate) fn met(&mut self, name: &str, node: u128) {
         self.peers.known.learn(name, node);
     }
@@ -205,7 +209,7 @@ mod tests {
             copied.contains("c:1 and b:1 have one data directory"),
             "{copied}"
         );
-        // A renamed member is not taken for a copy of itself.
+        // A renamed member is not mistaken for a duplicate of its own data directory.
         let renamed = topology(&["a:1", "b2:1", "c:1"]);
         assert_eq!(known.judge(&renamed, "a:1", "b2:1", 2), Ok(()));
         known.forget(["b:1"].into_iter());

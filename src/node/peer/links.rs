@@ -1,8 +1,7 @@
-//! Pure. One peer as a core sees it: its links, what was asked on them, and what it says.
+//! Pure. The state that one core keeps for one peer and its links, and the kinds of requests and responses on a link.
 //!
-//! ```text
-//!  Idle(when to dial) ──▶ Greeting ──▶ Open ──▶ Idle ..
-//! ```
+//! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
+//! is idle again.
 
 use crate::base::follow::Followed;
 use crate::base::hash::KeyHash;
@@ -21,59 +20,70 @@ use crate::wire::message::{Message, Why};
 use crate::wire::observe::Observe;
 use crate::wire::order::Order;
 
-/// A link, by the peer and its core.
+/// Identifies an outbound link by the peer and the peer's core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Spot {
     pub node: NodeId,
     pub core: u16,
 }
 
+/// What one core knows about one other node.
 pub(super) struct Peer {
-    /// One per core of the peer; a single one while that is not known.
+    /// One link for each core of the peer, or a single link while the number of cores is unknown.
     pub links: Vec<Link>,
-    /// Its place in the book of addresses.
+    /// The index of the peer in the address cache.
     pub address: usize,
+    /// The peer's number of shards, or 0 before the first handshake.
     pub shards: u16,
-    /// What it spoke when it was last heard (`wire::hello::speaks`); `None`: it never was.
+    /// The protocol version that the peer last reported (`wire::hello::speaks`), or `None` if it is unknown.
     pub speaks: Option<u16>,
-    /// What last went wrong with a link to it, in words for the log; empty once a link is open.
+    /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
     pub trouble: String,
-    /// It refuses us or we refuse it: settings differ.
+    /// True if this node and the peer reject each other's handshakes, in either direction, because their settings
+    /// differ.
     pub mismatch: bool,
-    /// What differs is the list of members.
+    /// True if the peer has rejected the handshake because its member list differs.
     pub differs: bool,
-    /// It says that most members have had its list.
+    /// True if the peer's rejection says that a majority of the members has had its member list.
     pub is_backed: bool,
-    /// It has refused a handshake since a link was last open.
+    /// True if a handshake has failed for a lasting reason since a link was last open.
     pub has_objected: bool,
-    /// It knows our name with another data directory, and has not taken this one in.
+    /// True if the peer knows this node's name with another data directory, and has not accepted the current one.
     pub refuses_us: bool,
-    /// The slices of which its copy is incomplete, as it last said: it is not asked for them.
+    /// The slices for which the peer is still bootstrapping, as it last reported. Reads of these slices are not sent to
+    /// it.
     pub lacks: Option<Box<Slices>>,
-    /// Scans leave it out until then, because its copy is damaged somewhere. This node has an entry, too.
+    /// Until this time, scans prefer other replicas, because this one has corrupt data somewhere. The field is also
+    /// used in this node's own entry.
     pub spared_until: Instant,
-    /// Bytes of requests that it has not answered, on all links.
+    /// The bytes of outstanding requests to the peer, on all links.
     pub asked_bytes: usize,
-    /// The latest that it has told (`pulse`).
+    /// The latest generation counter that the peer has reported (`peer::pulse`).
     pub beat: Option<Beat>,
 }
 
+/// One outbound connection to a core of a peer.
 pub(super) struct Link {
     pub phase: Phase,
-    /// The handshake and frames to be sent.
+    /// The handshake and the frames that are still to be sent.
     pub out: Outgoing,
-    /// Bytes of an unfinished frame or head.
+    /// The received bytes of an incomplete frame or handshake response.
     pub input: Vec<u8>,
-    /// Whether the socket is watched for writability.
+    /// True if the socket is watched for writability.
     pub blocked: bool,
+    /// The number of outstanding requests, not counting watches.
     pub requests: usize,
+    /// The number of failures since the link was last opened. It determines the backoff and which address is tried
+    /// next.
     pub failures: u32,
 }
 
+/// The connection state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// To be dialled at this time; `None`: not needed yet.
+    /// Not connected. It holds the time of the next connection attempt, or `None` if the link is not needed yet.
     Idle(Option<Instant>),
+    /// Connecting, or waiting for the handshake response.
     Greeting {
         token: Token,
         since: Instant,
@@ -81,45 +91,49 @@ pub(super) enum Phase {
     },
     Open {
         token: Token,
+        /// When the link last received data, or last went from no outstanding request to one.
         heard: Instant,
-        /// It has sent [`crate::wire::frame::FAREWELL`].
+        /// True if the peer has announced a graceful close with [`crate::wire::frame::FAREWELL`].
         has_stopped: bool,
     },
 }
 
-/// What was asked of a peer; handed back to the asker with the answer.
+/// The kind of a request to a peer. It is returned with the response, so that the response can be dispatched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
     Ping,
     Write,
+    /// A read of the full row.
     Full,
+    /// A read of the row's digest.
     Digest,
+    /// A write for read repair.
     Repair,
-    /// A page for this stream of a scan.
+    /// A page for the scan source with this index.
     Page(usize),
-    /// A batch of hints, or a page of a pass over marked slices, from this shard of ours.
+    /// A batch of hints, or a page of dirty slices, from the shard with this index on this core.
     Handoff(usize),
-    /// A comparison of this core's shards with that member's.
+    /// An anti-entropy comparison of this core's shards with the peer's, or the rows that it found missing.
     Comparison,
-    /// A page for a gap in a shard of ours.
+    /// A page of rows to repair a gap in a local shard.
     Refill,
-    /// Whether all rows of a shard of theirs can be read.
+    /// A check that all rows of one of the peer's shards are readable.
     Whole,
-    /// How it is.
+    /// The peer's status.
     Vitals,
-    /// Its status, for the report on tombstones in it. The ticket is the time of the question.
+    /// The peer's status, for the purge report that it contains. The ticket is the time at which the request was sent.
     PurgeReport,
-    /// A page or changes for a watcher. These may wait long, and count towards no limit of the link.
+    /// A page or changes for a watch. Such requests may wait for a long time, and count towards no limit of the link.
     Watch,
-    /// Its newest version, or a promise.
+    /// A quorum query: for the peer's newest version, or for a Paxos promise.
     Canvass,
-    /// A conditional write, for it to carry out.
+    /// A compare-and-set request that the peer is to execute as proposer.
     Decide,
-    /// Rows that it keeps from this epoch on.
+    /// Rows that are streamed to the peer because it replicates them from this epoch on.
     Handover,
 }
 
-/// What a peer has said.
+/// A peer's response, in owned form.
 #[derive(Debug)]
 pub(crate) enum Heard {
     Written,
@@ -130,23 +144,31 @@ pub(crate) enum Heard {
         rows: Rows,
         resume: Option<Box<[u8]>>,
     },
+    /// The range that anti-entropy has compared is equal on both replicas.
     Same,
+    /// The compared range differs. These are the peer's key hashes and versions in it.
     Heads {
         heads: Vec<Head>,
         resume: Option<Box<[u8]>>,
     },
+    /// The response to a quorum query: a version that none of the keys exceeds, and whether the replica is incomplete.
     Bound {
         version: Version,
         partial: bool,
     },
+    /// The peer's status, as JSON.
     Vitals(Box<[u8]>),
+    /// Changes from the peer's change feed.
     Followed(Box<Followed>),
+    /// The peer has promised this higher Paxos ballot.
     Outbid(Version),
+    /// The result of a compare-and-set request.
     Verdict {
         done: bool,
         version: Version,
     },
-    /// The link ended first, or the answer made no sense: the outcome is unknown.
+    /// The link closed before the response arrived, or the response was not understood. The outcome of the request is
+    /// unknown.
     Lost,
 }
 
@@ -170,14 +192,15 @@ impl Peer {
         }
     }
 
-    /// Whether its farewell has come on this connection.
+    /// True if the peer has announced a graceful close on this connection.
     pub(super) fn has_stopped_on(&self, connection: Token) -> bool {
         self.links.iter().any(
             |link| matches!(link.phase, Phase::Open { token, has_stopped: true, .. } if token == connection),
         )
     }
 
-    /// The link for a key: that of the core which owns it or, while that one is being dialled, any that is open.
+    /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
+    /// link is not open, any open link. An owner's link that was not needed before is scheduled to connect.
     pub(super) fn core_for(&mut self, hash: Option<KeyHash>) -> Option<usize> {
         let cores = self.links.len();
         if let Some(hash) = hash.filter(|_| self.shards > 0) {
@@ -247,7 +270,7 @@ impl Heard {
     }
 }
 
-/// Describes an answer other than 101, in one line for the log.
+/// Describes a handshake response whose status is not 101, in one line for the log.
 pub(crate) fn said_no(status: u16, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let line = text.lines().next().unwrap_or_default();

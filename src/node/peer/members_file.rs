@@ -1,19 +1,21 @@
-//! `MEMBERS` in the data directory: which members this node has met, and what its copy still waits for.
+//! The file `MEMBERS` in the data directory. It records which members this node has met, and which rows the local
+//! replica is still waiting for.
 //!
 //! ```text
 //! {"format":1,"members":{"a:8081":"9f86d081884c7d659a2feaa0c55ad015","b:8081":"18c7.."},
 //!  "me":"c:8081","topology":"members=a:8081,b:8081,c:8081;zones=,,;n=3;vnodes=10",
 //!  "owing":["a:8081"],"lacks":"ffff..","replaced":["b:8081"],
-//!  "speaks":{"a:8081":2}}\n                                       on one line; the last four if there is something
+//!  "speaks":{"a:8081":2}}\n                                       on one line; the last four only if not empty
 //! crc32:1a2b3c4d\n                                                see base/sealed.rs
 //! ```
 //!
-//! Members and missing slices are in one file because they belong together: a member that is in it and owes nothing is
-//! never again suspected of owing something (`cluster::catchup`). So a member is left out until it has said whether it
-//! owes anything.
+//! The members and the missing slices are in one file because they must change together. A member that is listed, and
+//! has nothing to send, is never waited for again (`cluster::catchup`). A member is therefore left out until it has
+//! reported whether it has rows to send.
 //!
-//! `topology` is the list of members at the last start. A different list moves slices (`cluster::moves`): what must be
-//! sent is marked on disk before this file gets the new list, so a start that is interrupted is repeated in full.
+//! `topology` is the member list of the last start. A different list moves slices to other replicas (`cluster::moves`).
+//! The slices to send are durably marked as dirty before this file gets the new list, so an interrupted start is
+//! repeated in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -33,33 +35,38 @@ use crate::rt::Rt;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "MEMBERS";
-/// Begins the reason why a backup is not started with these flags.
+/// The beginning of the error message for a backup that is started with another member list than its own.
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
-/// The newest format of the file. Only a backup has it, if its list has members in the places of others.
+/// The newest format of the file. It is written only for a backup whose list has members that inherited the tokens of
+/// others.
 const FORMAT: u32 = 2;
 
-/// The content of the file.
+/// The content of the file `MEMBERS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Recalled {
+    /// The data directory identities of the members that this node has met.
     pub known: Known,
-    /// The list of the last start, and this node's name in it; `None`: this node never started as a member, or only
-    /// with a version that did not record the list.
+    /// The member list of the last start, and this node's name in it. It is `None` if this node has never started as a
+    /// member, or only with a version that did not record the list.
     pub before: Option<(Topology, String)>,
-    /// Names of the members that still had to send rows of the slices in `lacks`.
+    /// The names of the members that still had to send rows of the missing slices.
     pub owing: Vec<String>,
+    /// The slices for which the local replica is incomplete.
     pub lacks: Slices,
-    /// The data directory is new, and this node has not heard all members yet.
+    /// True if the data directory is new, and not all members have reported to it yet.
     pub fresh: bool,
-    /// No majority of that list has been met with it.
+    /// True if no majority of the members has been seen with the recorded list.
     pub unconfirmed: bool,
-    /// This is a backup, and its list was decided by a vote: the flags may name others.
+    /// True if this is a backup whose member list was decided by a vote, so that the settings may name other members.
     pub decided: bool,
-    /// Names of the members whose data directories were accepted in place of others.
+    /// The names of the members whose data directories were accepted as replacements for earlier ones.
     pub replaced: BTreeSet<String>,
-    /// What members spoke when they were last heard. One that was met, is not retired and is not here spoke 1.
+    /// The protocol version that each member last reported. A member that was met, has not been removed and is not
+    /// listed here had version 1.
     pub speaks: BTreeMap<String, u16>,
 }
 
+/// The JSON form of [`Recalled`]. The serialized field names are stored on disk, and must not change.
 #[derive(Serialize, Deserialize)]
 struct Words {
     format: u32,
@@ -85,7 +92,8 @@ struct Words {
 }
 
 impl Recalled {
-    /// Refuses a backup whose members are not those of the flags: the keys of who is left out would be missing.
+    /// Refuses a backup whose members differ from those in the settings, because the keys of an omitted member would be
+    /// missing.
     pub(crate) fn check_backup(&self, flags: &Topology) -> Result<(), BadFile> {
         let names = |list: &Topology| {
             let names = list.members().iter().map(|member| &member.name[..]);
@@ -140,7 +148,7 @@ impl Recalled {
             true => None,
             false => {
                 let topology = Topology::of_fields(&words.topology);
-                let topology = topology.ok_or_else(|| Bad::damaged("topology is none"))?;
+                let topology = topology.ok_or_else(|| Bad::damaged("the topology is invalid"))?;
                 Some((topology, words.me))
             }
         };
@@ -157,15 +165,16 @@ impl Recalled {
         })
     }
 
-    /// Reads the file; if there is none, no member was ever met.
+    /// Reads the file. If it does not exist, the result says that no member was ever met.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<Recalled, BadFile> {
         small_file::read(rt, &dir.join(FILE), Recalled::decode).await
     }
 }
 
 impl Peers {
-    /// Restores what an earlier process has recorded. `is_decided`: an epoch counts, not the flags. Returns, by
-    /// [`NodeId`], what each member must be sent because the list in the flags has changed.
+    /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
+    /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
+    /// settings has changed, indexed by [`NodeId`].
     pub(super) fn recall(
         &mut self,
         mut recalled: Recalled,
@@ -192,7 +201,7 @@ impl Peers {
             };
             self.catch_up.restore(node, debt);
             let speaks = recalled.speaks.remove(name);
-            // A retired member can return only with a new directory, so its version is unknown.
+            // A removed member can return only with a new directory, so its protocol version is unknown.
             self.peers[node.index()].speaks = speaks
                 .or(recalled.known.has_met(name).then_some(1))
                 .filter(|_| !recalled.known.is_retired(name));
@@ -207,8 +216,8 @@ impl Peers {
         let now = (self.config.topology.clone(), self.own_name());
         self.debts_changed = recalled.before.as_ref() != Some(&now);
         self.is_confirmed = !self.debts_changed && !recalled.unconfirmed;
-        // Without an earlier list, this node was alone and kept everything, or its directory is new and holds nothing
-        // to send.
+        // Without an earlier list, either this node ran without a cluster and held all slices, or its directory is new
+        // and has nothing to send.
         let alone = || {
             let me = now.0.members()[self.config.me.index()].clone();
             Some((Topology::new(vec![me], 1, 1).ok()?, self.own_name()))
@@ -223,14 +232,16 @@ impl Peers {
         }
     }
 
-    /// Applies a change of the member list. Returns, by [`NodeId`], what each member must be sent.
+    /// Applies a change of the member list in the settings: marks the slices that this node gains as missing. Returns
+    /// the slices that must be sent to each member, indexed by [`NodeId`].
     fn moved(&mut self, (before, was_me): &(Topology, String), ring: &Ring) -> Vec<Slices> {
         let (now, me) = (&self.config.topology, self.config.me);
         let moves = Moves::new(before, was_me, now, ring, me);
         let gained = moves.gained();
         if !gained.is_empty() {
             for node in self.others() {
-                // The others will say by themselves what they owe to a node they have never met.
+                // Only members of the earlier list are recorded as senders here. The others have never met this node,
+                // and report by themselves what they have to send.
                 let stayed = before.find(&now.members()[node.index()].name).is_some();
                 if stayed && self.catch_up.debt(node) == Debt::Clear {
                     self.catch_up.restore(node, Debt::Owing);
@@ -242,8 +253,9 @@ impl Peers {
         nodes.map(|node| moves.owed(node)).collect()
     }
 
-    /// After `-reform` nobody knows in which epoch the others were. So each sends all that it has, and waits for
-    /// theirs.
+    /// Applies `-reform`. No node knows which epoch the others were in, so each sends all its rows to their replicas
+    /// and waits for the rows of the others. Returns the slices that must be sent to each member, indexed by
+    /// [`NodeId`].
     pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
         let kept = |node| {
             Slice::all()
@@ -270,8 +282,9 @@ impl Peers {
         self.config.own_name().to_owned()
     }
 
-    /// This node's name, and the file for a backup: the list alone, because the others' backups have new identities too.
-    /// The error says why the backup would be incomplete without knowing it.
+    /// Returns this node's name and the content of `MEMBERS` for a backup. The content has only the member list,
+    /// because the backups of the other members get new identities too. An error explains why a backup made now would
+    /// be incomplete without any sign of it.
     pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
         let epoch = &self.roster.epoch;
         if let Some(why) = self.roster.exclusion() {
@@ -294,7 +307,7 @@ impl Peers {
         Ok((self.own_name(), recalled.encode()))
     }
 
-    /// What the next process must know.
+    /// Returns the state that the next process needs, as the content of `MEMBERS`.
     pub(super) fn to_recall(&self) -> Recalled {
         let with = |debt: Debt| {
             let nodes = self.others();

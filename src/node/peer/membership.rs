@@ -1,6 +1,8 @@
-//! This core's part in the cluster: the ring, the links, and the files that remember the other members.
+//! One core's view of the cluster membership: the replica placement, the links, and the files that record the other
+//! members.
 //!
-//! Every core has one, and they differ only in links; a node that is alone has none.
+//! Every core of a member has its own [`Membership`], and they differ only in their links. A node without a cluster has
+//! none.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -24,37 +26,42 @@ use crate::node::journal::Logger;
 use crate::node::sight::{Pulse, View};
 use crate::rt::Rt;
 
+/// Everything that one core knows about the cluster.
 pub(crate) struct Membership {
     pub(super) rt: Rt,
     pub(super) logger: Logger,
     pub config: Rc<ClusterConfig>,
-    /// What requests are planned by. It follows the roster's epoch as soon as those who come can be asked.
+    /// The placement by which requests are routed. It follows the epoch of the member table as soon as the joining
+    /// nodes are connected.
     pub layout: Rc<Layout>,
-    /// W and R by it.
+    /// The default W and R under the current placement.
     pub quorums: (u16, u16),
-    /// By [`NodeId`], the slices of which both that member and this node are replicas.
+    /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
-    /// By the old list, and by the new one while rows move.
+    /// The scan planners: one for the current configuration and, in a joint epoch, a second for the new one.
     pub covers: Vec<Covers>,
     pub peers: Peers,
     pub(super) identity: Rc<Identity>,
-    /// By core, how each of them last said it sees the cluster.
+    /// The view of the cluster that each core last reported, indexed by core.
     pub(super) views: Vec<View>,
-    /// By those, another core does not plan as a member yet, and must not be passed any request.
+    /// True if another core has reported that it does not route as a member yet. No request may be passed to such a
+    /// core.
     pub(super) is_partly_outside: bool,
-    /// By [`NodeId`], the slices that each member must be sent because the member list has changed with this start.
+    /// The slices that must be sent to each member because the member list in the settings has changed with this start,
+    /// indexed by [`NodeId`].
     pub moved: Vec<Slices>,
     /// The data directory.
     pub dir: PathBuf,
-    /// `MEMBERS` in the data directory: the members met so far, and what this node's copy lacks.
+    /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
+    /// missing.
     pub(super) members_file: SmallFile,
-    /// `CLOCK` in the data directory: where the clocks of the next start begin.
+    /// The file `CLOCK`, which records the time at which the clocks begin after the next start.
     pub(super) clock_file: SmallFile,
-    /// Set on core 0 only, just before the node serves.
+    /// The clock bound. Only core 0 has it, from just before the node begins to serve.
     pub(super) ceiling: Option<Ceiling>,
-    /// The pulse that is on its way into `CLOCK`.
+    /// The rollback state that is being written to `CLOCK`, and is not durable yet.
     pub(super) unwritten: Option<Pulse>,
-    /// The pulse that the other cores were last told.
+    /// The rollback state that was last sent to the other cores.
     pub(super) shared_pulse: Pulse,
 }
 
@@ -90,7 +97,8 @@ impl Membership {
         }
     }
 
-    /// Takes over what an earlier process has recorded. Returns what `EPOCH` is to hold from now on.
+    /// Restores the state that an earlier process recorded in `MEMBERS` and `EPOCH`, and applies `-reform`. Returns
+    /// what `EPOCH` must contain from now on.
     pub(crate) fn recall(&mut self, recalled: Recalled, mut kept: Kept) -> Kept {
         let reforms = self.config.changes.reforms;
         if planted::is(Bug::FlagsWin) {
@@ -123,7 +131,8 @@ impl Membership {
         kept
     }
 
-    /// What the operator is told at a start. `given_up`: by `-reform`.
+    /// Returns the startup log messages about which member list is in effect. `given_up` is the epoch that `-reform`
+    /// has discarded, if any.
     fn remarks(&self, given_up: Option<&Epoch>) -> Vec<Line> {
         let (config, epoch) = (&self.config, &self.peers.roster.epoch);
         let decided = epoch
@@ -152,7 +161,7 @@ impl Membership {
         decided.into_iter().chain(reform.map(Line::Warn)).collect()
     }
 
-    /// Plans requests by the latest epoch from now on.
+    /// Switches the routing of requests to the placement of the latest epoch.
     pub(crate) fn plan_anew(&mut self) {
         let (roster, me) = (&self.peers.roster, self.config.me);
         let layout = Rc::new(roster.layout());
@@ -174,32 +183,34 @@ impl Membership {
         self.peers.tell(exclusion.map(Line::Info).as_slice());
     }
 
-    /// Whether a copy is incomplete, this node's or, before the first change, one that it has rows for.
+    /// True if the local replica is bootstrapping or, in epoch 0, if this node still has dirty slices to send to
+    /// another member.
     pub(crate) fn is_filling(&self) -> bool {
         let owes =
             self.layout.number == 0 && self.views.iter().any(|view| view.owing.contains(&true));
         owes || self.peers.catch_up.lacking().is_some()
     }
 
-    /// Writes `MEMBERS` now.
+    /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn record(&mut self) -> Result<(), String> {
         self.members_file
             .write_now(&self.rt, &self.peers.to_recall().encode())
             .await
     }
 
-    /// N; the larger one while it changes.
+    /// Returns the replication factor N. While N changes, this is the larger of the two values.
     pub(crate) fn copies(&self) -> u16 {
         self.layout.copies()
     }
 
-    /// So many replicas are enough for every request that does not say how many it needs.
+    /// Returns the number of replicas that suffices for any request with the default consistency level: the larger of W
+    /// and R.
     pub(crate) fn replicas_needed(&self) -> u16 {
         self.quorums.0.max(self.quorums.1)
     }
 
-    /// The slices that a member must be sent whole after this start, because it comes with a new data directory, or
-    /// because the member list has changed. `rows`: there are any to send.
+    /// Returns the slices that must be sent in full to a member after this start, because it has a new data directory
+    /// or because the member list has changed. `rows` says whether there are any rows to send.
     pub(crate) fn owed_whole(&self, node: NodeId, rows: bool) -> Slices {
         let mut slices = match self.config.accept.contains(&node) && self.layout.number == 0 {
             true => self.shared_slices(node),
@@ -211,12 +222,13 @@ impl Membership {
         slices
     }
 
-    /// The slices of which both that member and this node are replicas.
+    /// Returns the slices that the given member and this node both replicate.
     pub(crate) fn shared_slices(&self, node: NodeId) -> Slices {
         self.shared.get(node.index()).cloned().unwrap_or_default()
     }
 
-    /// The replicas of a slice as they stand now, this node first.
+    /// Fills `out` with the replicas of a slice and their current states, with this node first if it is one. Returns
+    /// their number.
     pub(crate) fn targets(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> usize {
         let me = self.config.me;
         let replicas = self.layout.replicas(slice).iter().copied();

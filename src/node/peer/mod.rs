@@ -1,23 +1,24 @@
-//! The other members: links to them, their identities, and whether this node may answer clients alongside them.
+//! This node's relation to the other members: outbound links to them, their identities, and whether this node may serve
+//! clients.
 //!
-//! ```text
-//!  Membership ─▶ peers ─▶ links, opened by dialling ─▶ their core      each request gets one answer, or `Lost`
+//! Start reading at `Membership`, which holds everything that one core knows about the cluster. It contains `Peers`,
+//! the core's pool of links. Each request that is sent through the pool gets exactly one response, or `Lost`.
 //!
-//!  start here: what a core knows            membership
-//!  who is a member                          config, by the flags; roster, by the epoch; on disk epoch_file
-//!  links when that changes                  regroup
-//!  who dials, and is it the one we met      greet, known; on disk members_file
-//!  may this node answer clients             standing
-//!  is its directory an old copy             pulse
-//!  which tombstones may be purged           purging; on disk purge_file
-//!  whose copies are incomplete yet          catching_up
-//!  versions rise, always                    ceiling
-//!  what all cores see, what is logged       view, news
-//! ```
+//! - Links: `peer::peers` is the pool, `peer::dialling` opens links, `peer::greet` accepts the handshakes of other
+//!   members, and `peer::regroup` adapts the links to a new epoch.
+//! - Which node is a member: `peer::config` has the list from the settings, and `peer::roster` the list from the latest
+//!   epoch, which `epoch_file` stores. `peer::known` checks the identity of each member's data directory, which
+//!   `members_file` stores.
+//! - Serving: `peer::standing` decides whether this node may serve clients, and `peer::catching_up` tracks which
+//!   replicas are still bootstrapping.
+//! - The file `CLOCK`: `peer::ceiling` keeps versions from going back after a restart, and `peer::pulse` detects a
+//!   rolled-back data directory.
+//! - Tombstones: `peer::purging` decides which may be purged, and `purge_file` stores the watermarks.
+//! - Reporting: `peer::view` merges the views of all cores, and `peer::news` words the log messages.
 //!
-//! Absent: what is asked and what an answer means (`router`, `healing`); the links that members have dialled
-//! (`replica`); when a member counts as down and whose clock is wrong (`crate::cluster` decides, this drives it); the
-//! bytes on a link (`crate::wire`).
+//! Other modules choose the requests and interpret the responses (`node::router`, `node::healing`), serve inbound links
+//! (`node::replica`), and encode the messages (`crate::wire`). The state machines that decide when a member is down and
+//! which clock is wrong are in `crate::cluster`; this module drives them.
 
 mod catching_up;
 pub(super) mod ceiling;

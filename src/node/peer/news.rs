@@ -1,20 +1,19 @@
-//! Pure. What the operator reads when a peer goes down or comes back, or when clocks drift apart: log lines and their
-//! level.
+//! Pure. The log messages, with their levels, for peers that go down or come back and for clocks that drift apart.
 
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 use crate::cluster::clock;
 use crate::cluster::health::{Cause, Change};
 
-/// One line for the log.
+/// A log message with its level.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Warn(String),
     Info(String),
 }
 
-/// The line for a peer that has gone down or come back; a short silence gets none. `trouble`: what last went wrong with
-/// a link to it.
+/// Returns the message for a peer that has gone down or come back. Changes between up and suspect are not logged.
+/// `trouble` is the last error of a link to the peer.
 pub(super) fn of_peer(change: &Change, name: &str, trouble: &str) -> Option<Line> {
     let seconds = change.lasted.as_secs_f64();
     match (change.from, change.to) {
@@ -34,7 +33,7 @@ pub(super) fn of_peer(change: &Change, name: &str, trouble: &str) -> Option<Line
     }
 }
 
-/// The line for clocks that have drifted apart or agree again.
+/// Returns the message for clocks that have drifted apart or agree again.
 pub(super) fn of_clocks<'a>(news: clock::News, name: impl Fn(NodeId) -> &'a str) -> Line {
     match news {
         clock::News::Apart(node, offset_ms) => Line::Warn(format!(
@@ -58,7 +57,7 @@ pub(super) fn of_clocks<'a>(news: clock::News, name: impl Fn(NodeId) -> &'a str)
     }
 }
 
-/// Spells an offset: `1.5 s ahead of`.
+/// Formats a clock offset, for example as `1.5 s ahead of`.
 pub(super) fn apart(ahead_ms: i64) -> String {
     let seconds = ahead_ms.unsigned_abs() as f64 / 1000.0;
     let side = if ahead_ms > 0 { "ahead of" } else { "behind" };

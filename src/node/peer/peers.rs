@@ -1,23 +1,23 @@
-//! Links to the other members: this core dials them, sends requests and receives the answers.
+//! One core's pool of outbound links to the other members. It connects, sends requests and receives the responses.
+//!
+//! Requests are queued in a buffer for each link, and written to the socket once per iteration of the event loop.
+//! Responses are matched to their requests by frame id. A link goes through these states:
 //!
 //! ```text
-//!  router ─ send ─▶ link.out ─ flush, once per turn ─▶ socket ─▶ their core
-//!  router ◀─ arrived ◀─ requests[id] ◀─ frames ◀───── socket ◀─┘
-//!
-//!  link:  Idle ──dial──▶ Greeting ──101 accepted──▶ Open ──any doubt──▶ Idle, dialled again later
+//!  idle ──connect──▶ handshaking ──101 accepted──▶ open ──error or timeout──▶ idle, reconnected later
 //! ```
 //!
 //! Each core has its own pool, with a link for each core of each peer, so that a request goes straight to the core that
-//! owns its key. The first link to a peer is always kept up, so that there is one for heartbeats; the others are
-//! dialled when they are first needed. Until then any open link will do: the peer passes the request on to the right
+//! owns its key. The first link to a peer is always kept open, so that there is one for heartbeats. The others are
+//! opened when they are first needed. Until then any open link is used, and the peer forwards the request to the right
 //! core.
 //!
-//! Everything sent gets exactly one answer in `arrived`: what the peer says, or `Lost` when the link ends first.
+//! Every request gets exactly one entry in `Peers::arrived`: the peer's response, or `Lost` if the link closes first.
 //! No request is ever sent twice.
 //!
-//! Bounds: `PEER_REQUESTS_MAX` requests per link, and for all links to one member a part of the memory for requests;
-//! above that `send` says `Busy` at once. Absent: what the answers mean (`router::coordinate`), and the links others
-//! have dialled (`served`).
+//! A link carries at most `PEER_REQUESTS_MAX` requests at a time, and all links to one member together may use only a
+//! part of the memory budget for requests. Beyond these limits, `send` returns `Busy` at once. Responses are
+//! interpreted by the callers, such as `node::router`, and inbound links are served by `node::replica`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -50,78 +50,96 @@ use crate::wire::frame;
 use crate::wire::hello::SPEAKS_ORDER;
 use crate::wire::message::{Message, Why};
 
-/// A dial and its handshake may take this long.
+/// The time limit for connecting and completing the handshake.
 const GREETING_PATIENCE: Duration = Duration::from_secs(2);
-/// Pauses between dials: the first, doubled up to the last.
+/// The delay before the first attempt to reconnect. It doubles with each failure, up to `REDIAL_MAX`.
 const REDIAL_FIRST: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(2);
-/// After a start, the other members have so long to connect to this node before it is ready without them.
+/// How long after a start this node waits for the other members to connect to it, before it reports itself ready
+/// without them.
 const LINKED_WITHIN: Duration = Duration::from_secs(10);
-/// An open link that has been silent for this long, with requests unanswered, is dead.
+/// An open link with outstanding requests is closed when it has received nothing for this long.
 const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// All peers of one core.
+/// One core's links to the other members, and what the core knows about those members.
 pub(crate) struct Peers {
     pub rt: Rt,
     pub config: Rc<ClusterConfig>,
+    /// The members according to the latest epoch that this core knows.
     pub roster: Roster,
-    /// This core plans requests by a layout in which this node is a member.
+    /// True if this core routes requests by a placement in which this node is a member.
     pub(super) serves: bool,
-    /// A majority of the list has been met with it.
+    /// True once a majority of the members, this node included, has been seen with this node's member list. It is
+    /// always true after epoch 0.
     pub is_confirmed: bool,
-    /// The oldest epoch of this core's requests, as its links are marked; and the latest that a member has shown.
+    /// The oldest epoch to which a request of this core can belong, as announced on its links.
     pub oldest: u64,
+    /// The newest epoch that a peer has reported in a handshake while it was in another epoch than this node.
     pub(super) heard_of: u64,
-    /// Nodes that seem to be in another epoch, since this was last taken.
+    /// The names of nodes that appear to be in another epoch. The membership change code drains this list and exchanges
+    /// epochs with them.
     pub curious: Vec<String>,
     pub(super) identity: Rc<Identity>,
-    /// By [`NodeId`]; my own entry only says whether scans leave this node out.
+    /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
+    /// replica.
     pub(super) peers: Vec<Peer>,
-    /// The identities of the members met so far.
+    /// The data directory identities of the members that this node has met.
     pub known: Known,
-    /// Names of the members whose data directories were accepted in place of others ([`Peers::recall`]).
+    /// The names of the members whose data directories were accepted as replacements for earlier ones
+    /// ([`Peers::recall`]).
     pub(super) replaced: BTreeSet<String>,
     /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
     pub(super) unlisted_speaks: BTreeMap<String, u16>,
-    /// What this node's own copy lacks, as this core has heard.
+    /// This core's view of which slices the local replica is still missing.
     pub(crate) catch_up: CatchUp,
-    /// Whether what `MEMBERS` records of debts, programs or the member list has changed since this was last taken.
+    /// True if `MEMBERS` must be rewritten, because the bootstrap state, a peer's protocol version or the member list
+    /// has changed.
     pub(super) debts_changed: bool,
-    /// The members met since this was last taken.
+    /// The names and identities of newly met members. `Membership::introduce` drains this list.
     pub(super) met: Vec<(String, u128)>,
+    /// Maps each socket to the link that uses it.
     pub(super) by_token: Map<Token, Spot>,
+    /// The outstanding requests of all links, indexed by frame id.
     requests: Slots<Request>,
-    /// Bytes of requests that one member may leave unanswered, and one request more.
+    /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     asked_bytes_max: usize,
     pub(super) detector: Detector,
     pub(super) standing: Standing,
-    /// As far as it is on the disk, and this core has heard.
+    /// The generation counter of the data directory, as far as it is durable and this core has been notified of it, and
+    /// whether a rollback was detected.
     pub pulse: Pulse,
+    /// The purge limit for tombstones and its watermarks, as decided by core 0.
     pub purge: PurgeState,
-    /// The clocks have begun ahead of the wall clock, and no ceiling above them could be written.
+    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
+    /// writes are then refused.
     pub(super) is_unbounded: bool,
-    /// Set once the other members have been heard after the start, or are out of reach ([`Peers::look_around`]).
+    /// True once the first probe of the peers after the start has ended: each has responded or is unreachable
+    /// ([`Peers::look_around`]).
     pub(super) looked_around: bool,
+    /// When this core began to connect to its peers.
     pub(super) started: Instant,
+    /// The estimated offsets of the peers' wall clocks.
     pub(crate) clocks: Clocks,
-    /// Links with bytes to send.
+    /// The sockets of the links that have bytes to send.
     pub(super) dirty: Vec<Token>,
+    /// Responses that have not been collected yet.
     arrived: Vec<Arrived>,
     pinged_at: Instant,
     pub(super) logger: Logger,
 }
 
-/// A request that was sent and is not answered yet.
+/// An outstanding request: it has been queued or sent, and has no response yet.
 struct Request {
-    /// The asker's ticket; for a ping, the time it was sent.
+    /// The caller's ticket. For a ping, this is the time at which it was sent.
     ticket: u64,
-    /// The connection it went out on: the position of a link may change.
+    /// The socket on which the request was sent. A link id would not do, because a link can move to another position.
     token: Token,
     what: What,
+    /// The bytes that this request counts towards the limit of its peer.
     bytes: usize,
 }
 
-/// One answer.
+/// A peer's response, with the ticket and the kind of its request.
 pub(crate) struct Arrived {
     pub ticket: u64,
     pub node: NodeId,
@@ -129,11 +147,12 @@ pub(crate) struct Arrived {
     pub heard: Heard,
 }
 
-/// Why nothing was sent.
+/// The reason why a request was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotSent {
-    /// No link is open.
+    /// No link is open, or the peer's version is too old for the message.
     Down,
+    /// The limit on outstanding requests or their bytes has been reached.
     Busy,
 }
 
@@ -165,7 +184,7 @@ impl Peers {
             identity: Rc::clone(identity),
             by_token: Map::default(),
             requests: Slots::new(),
-            // Half of what all requests may hold, for all cores together.
+            // All cores together may have half of the memory budget for requests outstanding to one member.
             asked_bytes_max: rt.room().size() as usize / 2 / usize::from(identity.cores),
             detector: Detector::new(members, config.me, now),
             standing: Standing::default(),
@@ -182,7 +201,8 @@ impl Peers {
         }
     }
 
-    /// The state of a member now. One without an open link is Down, whatever the detector says: it cannot be asked.
+    /// Returns the current state of a member. A member without an open link counts as `Down` regardless of the failure
+    /// detector, because no request can be sent to it.
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
         if node == self.config.me {
             return PeerState::Up;
@@ -193,34 +213,36 @@ impl Peers {
         }
     }
 
-    /// Whether the peer and this node disagree about the cluster.
+    /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
     pub(crate) fn is_mismatched(&self, node: NodeId) -> bool {
         self.peers[node.index()].mismatch
     }
 
-    /// Whether a member runs a program that knows neither fields nor promises.
+    /// True if the member runs a version that supports neither row metadata nor Paxos promises.
     pub(crate) fn is_old(&self, node: NodeId) -> bool {
         self.peers[node.index()]
             .speaks
             .is_some_and(|speaks| speaks < SPEAKS_ORDER)
     }
 
-    /// Cores of a peer; 1 before the first handshake.
+    /// Returns the number of cores of a peer, or 1 before the first handshake.
     pub(super) fn cores(&self, node: NodeId) -> usize {
         self.peers[node.index()].links.len()
     }
 
-    /// Whether the start is so long ago that a member which does not use this node has another reason.
+    /// True once `LINKED_WITHIN` has passed since the start. If a member has no link to this node by then, the recent
+    /// start is not the reason.
     pub(super) fn is_settled(&self) -> bool {
         self.rt.now().since(self.started) >= LINKED_WITHIN
     }
 
-    /// Shards of a peer; 0 before the first handshake.
+    /// Returns the number of shards of a peer, or 0 before the first handshake.
     pub(crate) fn shards(&self, node: NodeId) -> u16 {
         self.peers[node.index()].shards
     }
 
-    /// Queues one request; its answer comes under `ticket`. `hash`: that of the key it is about.
+    /// Queues a request for a peer. `request` holds the ticket and the kind that are returned with the response. `hash`
+    /// is the hash of the request's key, if it has one, and selects the peer's core.
     pub(crate) fn send(
         &mut self,
         node: NodeId,
@@ -236,7 +258,7 @@ impl Peers {
         self.send_on(Spot { node, core }, request, message)
     }
 
-    /// As [`Peers::send`], on one particular link.
+    /// Queues a request on the given link. See [`Peers::send`].
     fn send_on(
         &mut self,
         spot: Spot,
@@ -252,7 +274,7 @@ impl Peers {
         if link.requests == 0
             && let Phase::Open { heard, .. } = &mut link.phase
         {
-            // Nothing was asked, so nothing could be heard: silence counts from now.
+            // An idle link has nothing to receive, so its silence is counted from this request.
             *heard = self.rt.now();
         }
         let id = self.requests.insert(Request {
@@ -275,17 +297,17 @@ impl Peers {
         Ok(())
     }
 
-    /// Bytes of requests that members have not answered.
+    /// Returns the total bytes of the outstanding requests to all peers.
     pub(crate) fn asked_bytes(&self) -> usize {
         self.peers.iter().map(|peer| peer.asked_bytes).sum()
     }
 
-    /// Takes one of the answers that have arrived.
+    /// Removes and returns one of the responses that have arrived.
     pub(crate) fn next_arrived(&mut self) -> Option<Arrived> {
         self.arrived.pop()
     }
 
-    /// Sends what the turn has queued: one write per link.
+    /// Sends what this iteration of the event loop has queued, with one write per link.
     pub(crate) fn flush(&mut self, net: &mut Net) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for token in dirty.drain(..) {
@@ -296,7 +318,7 @@ impl Peers {
         self.dirty = dirty;
     }
 
-    /// The socket of a link is ready. `buffer`: the core's read buffer.
+    /// Handles readiness of a link's socket. `buffer` is the core's read buffer.
     pub(crate) fn on_ready(
         &mut self,
         net: &mut Net,
@@ -320,7 +342,7 @@ impl Peers {
         }
     }
 
-    /// When `tick` is due.
+    /// Returns the time at which [`Peers::tick`] is next due.
     pub(crate) fn wake_at(&self) -> Instant {
         let dials = self
             .others()
@@ -337,7 +359,8 @@ impl Peers {
             )
     }
 
-    /// Dials, pings, gives up on silent links, and logs what has changed.
+    /// Does the periodic work: connects links that are due, closes those that have timed out, sends pings, and logs
+    /// changes in the state of peers and clocks.
     pub(crate) fn tick(&mut self, net: &mut Net) {
         let now = self.rt.now();
         let nodes: Vec<NodeId> = self.others().collect();
@@ -365,7 +388,8 @@ impl Peers {
         self.flush(net);
     }
 
-    /// Called before anything is stamped in a turn: versions from a clock that has leapt ahead would beat later writes of
+    /// Checks the clock skew again if the wall clock has been stepped. It must run before any version is assigned in an
+    /// iteration of the event loop, because versions from a clock that has jumped ahead would win over later writes of
     /// other members.
     pub(crate) fn watch_clock(&mut self, now: Instant, wall_ms: u64) {
         if self.clocks.was_set(now, wall_ms) {
@@ -373,7 +397,7 @@ impl Peers {
         }
     }
 
-    /// Decides whether this node's clock is right, and logs what has changed.
+    /// Compares this node's wall clock with those of its peers, and logs any change in the result.
     pub(super) fn judge_clocks(&mut self, now: Instant, wall_ms: u64) {
         let name = |node: NodeId| self.roster.name(node);
         let news = self.clocks.judge(now, wall_ms).iter();
@@ -381,7 +405,7 @@ impl Peers {
         self.tell(&lines);
     }
 
-    /// Logs these lines on core 0 only, because every core sees the same.
+    /// Logs these lines, but only on core 0, because every core observes the same events.
     pub(super) fn tell(&self, lines: &[Line]) {
         if self.rt.core() == 0 {
             for line in lines {
@@ -393,7 +417,7 @@ impl Peers {
         }
     }
 
-    /// Closes all links, for good: nothing may be sent afterwards.
+    /// Closes all links permanently. No request may be sent afterwards.
     pub(crate) fn close(&mut self, net: &mut Net) {
         for token in self.by_token.keys() {
             net.close(*token);
@@ -401,11 +425,13 @@ impl Peers {
         self.by_token.clear();
     }
 
+    /// Iterates over the other members without borrowing `self`.
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
         let others = Rc::clone(&self.roster.others);
         (0..others.len()).map(move |at| others[at])
     }
 
+    /// Connects a link that is due, or closes it if its handshake or its requests have timed out.
     fn look_at(&mut self, net: &mut Net, spot: Spot, now: Instant) {
         let link = &self.peers[spot.node.index()].links[usize::from(spot.core)];
         match link.phase {
@@ -422,8 +448,8 @@ impl Peers {
         }
     }
 
-    /// Pings on every open link: the other side would close an unused one as silent, perhaps just when its first
-    /// request leaves.
+    /// Sends a ping on every open link. The peer would otherwise close an unused link as silent, possibly just as the
+    /// first request is sent on it.
     fn ping_all(&mut self) {
         let nodes: Vec<NodeId> = self.others().collect();
         for node in nodes {
@@ -438,7 +464,7 @@ impl Peers {
 
     pub(super) fn ping(&mut self, spot: Spot) {
         let request = (self.rt.now().0, What::Ping);
-        // A link that is full has enough requests in flight to be judged by.
+        // A busy link needs no ping: its outstanding requests show whether the peer responds.
         self.send_on(spot, request, &Message::Ping).ok();
     }
 
@@ -446,6 +472,7 @@ impl Peers {
         &mut self.peers[spot.node.index()].links[usize::from(spot.core)]
     }
 
+    /// Writes as much of a link's output as the socket accepts, and waits for writability if some is left.
     fn push_out(&mut self, net: &mut Net, spot: Spot) {
         let link = self.link(spot);
         let Some(token) = link.phase.token() else {
@@ -463,6 +490,7 @@ impl Peers {
         }
     }
 
+    /// Processes bytes received on a link: first the handshake response, then frames.
     fn take_in(&mut self, net: &mut Net, mut spot: Spot, bytes: &[u8]) {
         let mut input = std::mem::take(&mut self.link(spot).input);
         let taken = frame::offer::<frame::Broken>(&mut input, bytes, |bytes| {
@@ -476,12 +504,13 @@ impl Peers {
             Ok(used + self.take_frames(spot, &bytes[used..])?)
         });
         match taken {
-            // If the link has just been lost, the next dial clears this.
+            // If the link has just been closed, the next connection attempt clears this input.
             Ok(()) => self.link(spot).input = input,
-            Err(broken) => self.lose(net, spot, &format!("it sends no frames: {broken:?}")),
+            Err(broken) => self.lose(net, spot, &format!("it sent an invalid frame: {broken:?}")),
         }
     }
 
+    /// Processes the complete frames in `bytes`, and returns the number of bytes consumed.
     fn take_frames(&mut self, spot: Spot, bytes: &[u8]) -> Result<usize, frame::Broken> {
         let now = self.rt.now();
         let token = self.link(spot).phase.token();
@@ -496,7 +525,7 @@ impl Peers {
             if let Message::Epochs(Epochs::Beat(beat)) = frame.message {
                 self.hear_beat(spot.node, beat);
             }
-            // An answer counts only on the link that its request went out on.
+            // A response is accepted only on the connection on which its request was sent.
             let asked = self.requests.get_mut(frame.id);
             if asked.is_none_or(|request| Some(request.token) != token) {
                 continue;
@@ -536,7 +565,7 @@ impl Peers {
         Ok(used)
     }
 
-    /// Closes a link that is lost, and has it dialled again later. Requests in flight on it are answered with `Lost`.
+    /// Closes a failed link and schedules a reconnection. Its outstanding requests complete with `Lost`.
     pub(super) fn lose(&mut self, net: &mut Net, spot: Spot, why: &str) {
         let now = self.rt.now();
         let was_open = self.link(spot).is_open();
@@ -553,7 +582,8 @@ impl Peers {
         }
     }
 
-    /// Closes a connection; requests in flight on it are answered with `Lost`, unless a farewell has told more.
+    /// Closes a connection, and completes its outstanding requests with `Lost`. If the peer has closed the link
+    /// gracefully, a compare-and-set request completes as refused instead, because the peer has not executed it.
     pub(super) fn hang_up(&mut self, net: &mut Net, node: NodeId, token: Token) {
         self.by_token.remove(&token);
         net.close(token);
@@ -578,6 +608,9 @@ impl Peers {
         });
     }
 
+    /// Resets a link after a failure and schedules the next connection attempt, with exponential backoff. If the link
+    /// was not open, the failure also counts against the peer's address and, if no other link is open, is reported to
+    /// the failure detector.
     pub(super) fn failed(&mut self, spot: Spot, now: Instant, why: &str) {
         let link = self.link(spot);
         let was_open = link.is_open();

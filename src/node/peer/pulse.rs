@@ -1,19 +1,23 @@
-//! How a node finds out that it runs on an old copy of its data directory, such as a snapshot of its disk.
+//! Detects that this node runs on a rolled-back data directory, such as a snapshot of its disk.
 //!
-//! ```text
-//!  here, core 0: count on ─▶ CLOCK ─ on the disk ─▶ all cores ─ with each pong ─▶ there: remembered
-//!  there: what is remembered ─ in each handshake ─▶ here: more than this directory has counted ─▶ serves nobody
-//! ```
+//! Such a directory has the identity of the member, but lacks the writes that the member has acknowledged since. It is
+//! detected with a generation counter:
 //!
-//! Such a copy has the identity of the member, and lacks what that has acknowledged since. But no beat is told before it
-//! is on the disk, so whoever has heard a later one has heard a later state of this directory.
+//! 1. Core 0 advances the counter and writes it to `CLOCK`. Once it is durable, core 0 passes it to all cores.
+//! 2. The cores send it to the peers with each response to a ping, and the peers remember the latest value.
+//! 3. The peers report that value back in each handshake. If it is later than the directory's own, the node stops
+//!    serving.
 //!
-//! Members remember only while they run: copies of all members, which were not made at one moment, can be put back
-//! together. The verdict is kept in `CLOCK`. Without that file a new line of beats begins, about which nobody knows
-//! anything; that is how an operator has an old copy serve all the same.
+//! No generation is sent before it is durable, so a peer that has seen a later one has seen a later state of this
+//! directory.
 //!
-//! Only core 0 gives the verdict. Another core may be a beat behind what members have heard, so it only does without
-//! the link for the moment. No client is served before core 0 has looked around (`standing`).
+//! Peers remember generations only in memory. Snapshots of all members can therefore be restored together, although
+//! they were not taken at the same moment. A detected rollback is recorded in `CLOCK`. Without that file, the node
+//! begins a new sequence of generations that no peer knows, so an operator can delete it to make a rolled-back
+//! directory serve anyway.
+//!
+//! Only core 0 declares a rollback. Another core may be one generation behind what the peers have seen, so it only
+//! closes the link for the moment. No client is served before core 0 has probed the peers (`peer::standing`).
 
 use std::rc::Rc;
 
@@ -30,7 +34,9 @@ use crate::rt::mesh::Port;
 use crate::wire::epochs::Beat;
 
 impl Peers {
-    /// What `CLOCK` is to hold next. A node that no member hears does not count on: an old copy would catch up unseen.
+    /// Returns the rollback state that is to be written to `CLOCK` next. The generation counter advances only while a
+    /// peer is connected. Otherwise a rolled-back node could count past the value that its peers remember, and go
+    /// undetected.
     pub(super) fn next_pulse(&self) -> Pulse {
         let is_linked = |node: NodeId| self.peers[node.index()].links.iter().any(Link::is_open);
         let beat = match self.pulse.beat {
@@ -44,12 +50,13 @@ impl Peers {
         }
     }
 
-    /// The latest beat that this core has heard of the member with this name.
+    /// Returns the latest generation that this core has received from the member with this name.
     pub(super) fn beat_of(&self, name: &str) -> Option<Beat> {
         self.peers.get(self.roster.find(name)?.index())?.beat
     }
 
-    /// Remembers a beat of a member. Its cores tell them on links of their own, so not in order.
+    /// Records a member's generation, unless a later one is known. Generations can arrive out of order, because the
+    /// member's cores send them on separate links.
     pub(super) fn hear_beat(&mut self, node: NodeId, beat: Beat) {
         let known = &mut self.peers[node.index()].beat;
         if !known.is_some_and(|known| known.is_after(beat)) {
@@ -57,8 +64,8 @@ impl Peers {
         }
     }
 
-    /// Whether a member that has `heard` this of the node knows a later state of its directory than this core. With one
-    /// copy of each key that does not count: nobody has anything better.
+    /// True if `heard`, the generation that a peer has seen of this node, is later than the one that this core knows.
+    /// With a replication factor of 1 the result is always false, because no other node has better data.
     pub(super) fn is_behind(&self, heard: Option<Beat>) -> bool {
         let beats = heard.zip(self.pulse.beat);
         beats.is_some_and(|(heard, own)| heard.is_after(own))
@@ -66,7 +73,8 @@ impl Peers {
             && !planted::is(Bug::OldCopyServes)
     }
 
-    /// Takes in that this member, which has proven itself, knows a later state.
+    /// Declares a rollback, because the authenticated peer `name` has seen a later generation. It has an effect only on
+    /// core 0.
     pub(super) fn fall_behind(&mut self, name: &str) {
         if self.rt.core() != 0 || self.pulse.outrun {
             return;
@@ -82,18 +90,19 @@ impl Peers {
         });
     }
 
-    /// Takes over what core 0 has found.
+    /// Adopts the rollback state that core 0 has determined.
     pub(crate) fn take_pulse(&mut self, pulse: Pulse) {
         self.pulse = pulse;
         self.step_back_if_old_copy();
     }
 
-    /// Whether this node runs on an old copy of its directory, by its pulse or by the tombstones that peers have purged.
+    /// True if the data directory was rolled back, as shown by the generation counter or by the tombstones that peers
+    /// have purged.
     pub(crate) fn is_old_copy(&self) -> bool {
         self.pulse.outrun || self.purge.stored.outdated
     }
 
-    /// Gives up the role of a member if this node runs on an old copy.
+    /// Gives up the role of a member if the data directory was rolled back.
     pub(super) fn step_back_if_old_copy(&mut self) {
         if self.is_old_copy() && self.roster.role == Role::Member {
             self.seat(&Rc::clone(&self.roster.epoch), Role::Stale);
@@ -102,7 +111,7 @@ impl Peers {
 }
 
 impl Membership {
-    /// On core 0: passes the pulse on to the other cores, if it has changed.
+    /// On core 0, sends the rollback state to the other cores if it has changed.
     pub(crate) fn share_pulse(&mut self, port: &mut Port<Msg>) {
         let pulse = self.peers.pulse;
         if self.rt.core() == 0 && std::mem::replace(&mut self.shared_pulse, pulse) != pulse {

@@ -1,4 +1,5 @@
-//! `PURGE` in the data directory: which tombstones the directory has received, and which it may purge.
+//! The file `PURGE` in the data directory. It records which tombstones the directory has received, and which it may
+//! purge.
 //!
 //! ```text
 //! {"format":1,"baseline_ms":1764000000000,"received_ms":1764007200000,"purgeable_ms":1764003600000,
@@ -20,6 +21,7 @@ pub(crate) const FILE: &str = "PURGE";
 /// The newest format of the file.
 const FORMAT: u32 = 1;
 
+/// The JSON object in the file.
 #[derive(Serialize, Deserialize)]
 struct Content {
     format: u32,
@@ -38,7 +40,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Watermarks>, Bad> {
     sealed::decode(bytes, FORMAT).map(|content: Content| Some(content.watermarks))
 }
 
-/// Reads the file; `None` if the directory is new or was written by a version before 0.9.0.
+/// Reads the file. Returns `None` if the directory is new or was written by a version before 0.9.0.
 pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<Option<Watermarks>, BadFile> {
     small_file::read(rt, &dir.join(FILE), decode).await
 }

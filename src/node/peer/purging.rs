@@ -39,7 +39,7 @@ const POLLS_PER_INTERVAL: u32 = 4;
 /// The longest pause between two requests for a member's report.
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// The state from which core 0 decides the purge limit of the node.
+/// The state from which core 0 decides the node's purge limit for tombstones.
 pub(crate) struct Purging {
     tracker: Tracker,
     file: SmallFile,
@@ -50,14 +50,15 @@ pub(crate) struct Purging {
     /// The epoch to which `polls` belong. In another epoch, a name may belong to another data directory.
     epoch: u64,
     polls: Map<NodeId, Poll>,
-    /// The state that the other cores were last told.
+    /// The state that was last sent to the other cores.
     shared: Option<PurgeState>,
 }
 
-/// What is known of one other member.
+/// What core 0 has learned by polling one other member.
 #[derive(Default)]
 struct Poll {
-    /// When the member was last asked; `None` if it has been down since.
+    /// When the last request was sent to the member. It is `None` if a new request is due, because the member has been
+    /// down or the last request has failed.
     asked: Option<Instant>,
     report: Option<Report>,
     /// Why this member, while it is up, makes all members purge by age alone.
@@ -73,8 +74,8 @@ impl ClusterConfig {
 }
 
 impl Purging {
-    /// Begins to track tombstones, on core 0 and before any core opens a link. `stored`: the content of the file.
-    /// `age_ms`: the time up to which the rows of the directory reach; `None` if it holds no rows.
+    /// Begins to track tombstones. It is called on core 0, before any core opens a link. `stored` is the content of
+    /// `PURGE`. `age_ms` is the time up to which the rows of the directory reach, or `None` if it holds no rows.
     pub(crate) async fn start(
         members: &mut Membership,
         stored: Option<Watermarks>,
@@ -116,9 +117,10 @@ impl Purging {
         purging
     }
 
-    /// Polls the members, advances and stores the watermarks, and tells the other cores. It runs with each heartbeat.
+    /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change. It runs with
+    /// each heartbeat.
     pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
-        // With one replica there is nobody to wait for, except while rows move.
+        // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
         let is_unreplicated = members.copies() == 1 && members.peers.roster.epoch.next.is_none();
         let peers = &mut members.peers;
         if peers.roster.role != Role::Member {
@@ -137,7 +139,7 @@ impl Purging {
         }
     }
 
-    /// Takes in that a core has completed a pass.
+    /// Records that a core has completed an anti-entropy pass.
     pub(crate) fn on_pass(&mut self, core: usize, pass: Pass) {
         self.passes[core] = Some(pass);
     }
@@ -165,7 +167,7 @@ impl Purging {
         }
     }
 
-    /// Takes in a member's answer to the poll that was sent at `asked`.
+    /// Handles a member's response to the poll that was sent at the time `asked`.
     pub(crate) fn on_report(&mut self, node: NodeId, asked: Instant, heard: &Heard) {
         let Some(poll) = self.polls.get_mut(&node) else {
             return;
@@ -184,7 +186,8 @@ impl Purging {
             Some(told) => (!told.repairs).then_some(Reason::RepairDisabled),
         };
         let told = told.unwrap_or_default();
-        // Counted back from the question, the pass seems to have begun a little earlier than it did, which is safe.
+        // The age is counted back from when the request was sent, so the pass appears to have begun slightly earlier
+        // than it did. That errs on the safe side.
         let pass = told.pass.map(|pass| Pass {
             epoch: pass.epoch,
             began: Instant(
@@ -198,7 +201,7 @@ impl Purging {
         poll.report = Some(Report { pass, watermarks });
     }
 
-    /// Advances the tracker, and sets the limit and the warning of this node.
+    /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
     fn decide_limit(&mut self, peers: &mut Peers) {
         let other = |node| Peer {
             node,
@@ -240,7 +243,7 @@ impl Purging {
         (state.pass, state.warning) = (seen.own_pass, by_age.or(blocked));
     }
 
-    /// The warning that tombstones are purged by age alone, if they are.
+    /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.
     fn age_rule_warning(&self, peers: &Peers) -> Option<PurgeWarning> {
         let (me, has_no_repair) = (peers.config.me, peers.config.comparing.every.is_none());
         let exemption = |node: NodeId| match node == me {
@@ -253,7 +256,7 @@ impl Purging {
         Some(PurgeWarning::new(reason, names, None))
     }
 
-    /// Writes the watermarks if they have changed, and puts those into effect that have reached the disk.
+    /// Writes the watermarks if they have changed, and puts them into effect once they are durable.
     fn store_watermarks(&mut self, peers: &mut Peers) {
         let stored = &mut peers.purge.stored;
         if stored.outdated && !self.tracker.watermarks().outdated {
@@ -282,7 +285,7 @@ impl Purging {
 }
 
 impl Peers {
-    /// What this node reports to the other members.
+    /// Returns the purge report that this node sends to the other members.
     pub(crate) fn purge_report(&self) -> PurgeReport {
         PurgeReport {
             repairs: self.config.comparing.every.is_some(),
@@ -300,13 +303,14 @@ impl Peers {
         nodes.map(name).collect()
     }
 
-    /// Takes over what core 0 has decided.
+    /// Adopts the purge state that core 0 has decided.
     pub(crate) fn adopt_purge_state(&mut self, state: PurgeState) {
         self.purge = state;
         self.step_back_if_old_copy();
     }
 
-    /// Whether a peer that has purged up to this time may have purged tombstones that this directory lacks.
+    /// True if a peer that has purged up to `purged_ms` may have dropped tombstones that this data directory has never
+    /// received.
     pub(super) fn is_older_than(&self, purged_ms: u64) -> bool {
         self.purge.stored.age_ms() < purged_ms
             && !self.purge.started_empty
@@ -314,8 +318,8 @@ impl Peers {
             && !planted::is_purge_bug(PurgeBug::OutdatedServes)
     }
 
-    /// Stops serving for good, because this peer has purged tombstones that the directory may lack. Only core 0 gives
-    /// the verdict: the watermarks of another core may be behind those that core 0 has reported.
+    /// Stops serving permanently, because `peer` has purged tombstones that this data directory may lack. It has an
+    /// effect only on core 0, because the watermarks of another core may be behind those that core 0 has reported.
     pub(super) fn become_outdated(&mut self, peer: &str, purged_ms: u64) {
         if self.rt.core() != 0 || self.purge.stored.outdated {
             return;

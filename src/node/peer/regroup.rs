@@ -1,10 +1,8 @@
-//! What becomes of a core's links when it hears of a new epoch.
+//! Adapts a core's links to a new epoch, and announces the core's epoch watermark on them.
 //!
-//! ```text
-//!  who comes            is dialled at once
-//!  who has a new disk   loses its links at once: what the old disk says counts no more
-//!  who has left         keeps them until the door closes, for the requests under way
-//! ```
+//! - A joining member is connected at once.
+//! - The links to a member that has a new disk are closed at once, because responses from the old disk no longer count.
+//! - The links to a member that has left stay open until the old epoch is fenced, for the requests that are in flight.
 
 use std::rc::Rc;
 
@@ -21,7 +19,8 @@ use crate::wire::hello::SPEAKS_CURRENT;
 use crate::wire::message::Message;
 
 impl Peers {
-    /// Makes this the epoch by which members are known. Returns those with whom this core has had no links so far.
+    /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
+    /// new to this core, including those that have joined again under the same name.
     pub(super) fn seat(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
         let (before, others) = (
             Rc::clone(&self.roster.epoch),
@@ -44,7 +43,8 @@ impl Peers {
             {
                 comers.push(node);
             }
-            // Members that came by an epoch were filled by a hand-over, and are owed nothing in the other way.
+            // A member that joined through an epoch got its rows by streaming. If either node is such a member, this
+            // node does not wait for dirty slices from the other.
             let came = self.roster.own_seat().is_some_and(|seat| seat.since > 0);
             if epoch.number > 0 && (came || since(epoch) != Some(0)) {
                 self.catch_up.release(node);
@@ -60,14 +60,16 @@ impl Peers {
         comers
     }
 
-    /// The same while the node runs.
+    /// Adopts a new epoch while the node runs. It does the same as [`Peers::seat`], and also resets the links to new
+    /// and lost members.
     pub(crate) fn adopt(&mut self, net: &mut Net, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
         let comers = self.seat(epoch, role);
         let lost = epoch.lost.iter().filter_map(|name| self.roster.find(name));
         for node in lost.chain(comers.iter().copied()).collect::<Vec<_>>() {
             self.part(net, node);
         }
-        // A refusal may have been for the epoch before.
+        // Reconnect now to every member without a connection, because a rejection may have applied only to the previous
+        // epoch.
         let now = self.rt.now();
         for node in self.others() {
             if !self.peers[node.index()]
@@ -84,7 +86,7 @@ impl Peers {
         comers
     }
 
-    /// Ends the links to a member, and forgets what it has said.
+    /// Closes all links to a node and resets its state, except for its address and protocol version.
     fn part(&mut self, net: &mut Net, node: NodeId) {
         let (now, peer) = (self.rt.now(), &self.peers[node.index()]);
         let (address, speaks) = (peer.address, peer.speaks);
@@ -103,6 +105,7 @@ impl Peers {
         self.detector.welcome(node, now);
     }
 
+    /// Closes the links to all nodes that are not members in the latest epoch.
     pub(crate) fn part_with_former(&mut self, net: &mut Net) {
         for node in self.roster.nodes() {
             if !self.roster.others.contains(&node) {
@@ -111,12 +114,13 @@ impl Peers {
         }
     }
 
-    /// Whether this member can be asked, or need not be waited for.
+    /// True if there is no need to wait for a link to this member: it is reachable, or its handshake has failed for a
+    /// lasting reason.
     pub(crate) fn is_found(&self, node: NodeId) -> bool {
         self.state(node) != PeerState::Down || self.peers[node.index()].has_objected
     }
 
-    /// Tells all that this core has no request of an epoch before `oldest` under way.
+    /// Announces on all open links that this core has no request of an epoch before `oldest` in flight.
     pub(crate) fn mark(&mut self, oldest: u64) {
         self.oldest = oldest;
         for node in self.roster.nodes() {
@@ -126,6 +130,7 @@ impl Peers {
         }
     }
 
+    /// Queues the epoch watermark on one link, if the link is open. No watermark is sent in epoch 0.
     pub(super) fn mark_link(&mut self, spot: Spot) {
         let (oldest, newest) = (self.oldest, self.roster.epoch.number);
         let link = self.link(spot);

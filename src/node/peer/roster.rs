@@ -1,7 +1,8 @@
-//! Pure. Who is a member by the latest epoch that this core knows, and what each is called in this process.
+//! Pure. The members according to the latest epoch that this core knows, and the [`NodeId`] of each name in this
+//! process.
 //!
-//! The table of names only grows, and on all cores alike: it begins with the list in the flags, and core 0 passes each
-//! epoch on.
+//! The table of names only grows, and it grows in the same order on all cores: it begins with the member list in the
+//! settings, and core 0 passes each epoch on to the others.
 
 use std::rc::Rc;
 
@@ -10,29 +11,31 @@ use crate::base::member::NodeId;
 use crate::cluster::epoch::{Epoch, Seat, spelt};
 use crate::cluster::layout::Layout;
 
+/// The latest epoch that this core knows, and the mapping between member names and node ids.
 pub(crate) struct Roster {
-    /// By [`NodeId`].
+    /// The names of all current and former members, indexed by [`NodeId`].
     names: Vec<String>,
     me: NodeId,
     pub epoch: Rc<Epoch>,
     pub role: Role,
-    /// The other members; none if this node is no member.
+    /// The other members, sorted. It is empty if this node is not a member.
     pub others: Rc<[NodeId]>,
 }
 
-/// What this node is to its cluster.
+/// This node's relation to its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Member,
-    /// It was started with `-join`, and has not been taken in.
+    /// The node was started with `-join`, and has not been added yet.
     Waiting,
-    /// It was removed, or its name is a member's and its data directory is not.
+    /// The node was removed, or it has a member's name but not that member's data directory.
     Outside,
-    /// It runs on an old copy of a member's directory.
+    /// The node runs on a rolled-back copy of a member's data directory.
     Stale,
 }
 
 impl Role {
+    /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
     pub(crate) fn of(config: &ClusterConfig, epoch: &Epoch, node: u128, is_stale: bool) -> Role {
         match epoch.seat(config.own_name()) {
             _ if epoch.number == 0 && config.changes.waits => Role::Waiting,
@@ -44,7 +47,7 @@ impl Role {
 }
 
 impl Roster {
-    /// By the flags.
+    /// Creates the table for epoch 0, from the settings. `node` is the identity of this node's data directory.
     pub(crate) fn new(config: &ClusterConfig, node: u128) -> Roster {
         let epoch = Rc::new(config.first_epoch(0, |_| None));
         let mut roster = Roster {
@@ -58,6 +61,7 @@ impl Roster {
         roster
     }
 
+    /// Switches to `epoch`, and gives node ids to its new members.
     pub(crate) fn adopt(&mut self, epoch: &Rc<Epoch>, role: Role) {
         for seat in epoch.list.seats.iter().chain(epoch.comers()) {
             self.enter(&seat.name);
@@ -70,23 +74,25 @@ impl Roster {
         (self.epoch, self.role, self.others) = (Rc::clone(epoch), role, others.into());
     }
 
+    /// Gives the next node id to `name`, unless it has one.
     pub(crate) fn enter(&mut self, name: &str) {
         if self.find(name).is_none() {
             self.names.push(name.to_owned());
         }
     }
 
+    /// Computes the replica placement of the epoch.
     pub(crate) fn layout(&self) -> Layout {
         let id = |name: &str| self.find(name).unwrap_or(self.me);
         Layout::new(&self.epoch, id, self.names.len())
-            .expect("an epoch is checked before it is kept")
+            .expect("an epoch is validated before it is stored")
     }
 
     pub(crate) fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// All that have a name here, whether they are members or not.
+    /// Iterates over all nodes that have an id in this process, including those that are not members.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> + Clone + use<> {
         (0..self.names.len() as u16).map(NodeId)
     }
@@ -102,13 +108,14 @@ impl Roster {
             .map(|at| NodeId(at as u16))
     }
 
+    /// Returns this node's entry in the epoch, or `None` if its role is not that of a member.
     pub(crate) fn own_seat(&self) -> Option<&Seat> {
         self.epoch
             .seat(self.name(self.me))
             .filter(|_| self.role == Role::Member)
     }
 
-    /// Why this node serves nobody, and what to do; `None`: it is a member.
+    /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
     pub(crate) fn exclusion(&self) -> Option<String> {
         let (me, number) = (self.name(self.me), self.epoch.number);
         Some(match self.role {

@@ -1,13 +1,11 @@
-//! A small file of the data directory that changes while the node serves: replaced whole, one write at a time.
+//! A small metadata file in the data directory that changes while the node serves. Each write replaces the whole file.
 //!
-//! ```text
-//!  want(from then on) ─▶ write_if_due: none on its way ─▶ task: Rt::replace ─┬─ done
-//!                          ▲                                                  └─ failed: told, due again later
-//!                          └── every turn of the loop
-//! ```
+//! A caller schedules a write with [`SmallFile::want`]. The event loop calls [`SmallFile::write_if_due`] in each
+//! iteration, which starts a background task if a write is due and none is in flight. A failed write is reported and
+//! retried later.
 //!
-//! Only core 0 writes such files, so that no two writes of one file overlap. The content is made when a write begins; a
-//! change that comes later must be announced again.
+//! Only core 0 writes such files, so two writes of one file never overlap. The content is produced when a write begins,
+//! so a later change must be scheduled again.
 
 use std::cell::RefCell;
 use std::io;
@@ -19,20 +17,21 @@ use crate::base::sealed::Bad;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
-/// Pause after a failed write.
+/// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(2);
-/// How often [`SmallFile::write_now`] checks whether the write in flight has ended: about as long as a device takes.
+/// How often [`SmallFile::write_now`] checks whether the write in flight has ended. This is about the time that a
+/// device takes for a write.
 const POLL: Duration = Duration::from_millis(1);
 
-/// A small file that cannot be read or makes no sense. `why` names it; `kind` is the I/O error behind it, where there
-/// is one.
+/// The error for a metadata file that cannot be read or is invalid. `why` names the file, and `kind` is the underlying
+/// I/O error, if there is one.
 #[derive(Debug)]
 pub(crate) struct BadFile {
     pub why: String,
     pub kind: Option<io::ErrorKind>,
 }
 
-/// Reads such a file. If there is none, its content is the default.
+/// Reads and decodes a metadata file. If the file does not exist, returns the default value.
 pub(crate) async fn read<T: Default>(
     rt: &Rt,
     path: &Path,
@@ -50,14 +49,15 @@ pub(crate) async fn read<T: Default>(
     Err(BadFile { why, kind })
 }
 
-/// One file, as core 0 sees it.
+/// The write state of one metadata file, which core 0 keeps.
 pub(crate) struct SmallFile {
     path: PathBuf,
-    /// When the next write is due; `None`: there is nothing to write.
+    /// When the next write is due, or `None` if there is nothing to write.
     due: Option<Instant>,
     write: Rc<RefCell<Write>>,
 }
 
+/// The state of the latest background write.
 #[derive(Debug, PartialEq, Eq)]
 enum Write {
     Idle,
@@ -74,22 +74,23 @@ impl SmallFile {
         }
     }
 
-    /// Announces new content, to be written at this time or later.
+    /// Schedules a write of new content, to begin at the given time or later.
     pub(crate) fn want(&mut self, at: Instant) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
-    /// Whether no write is on its way, and no failure is left to report.
+    /// True if no write is in flight and no failure is left to report.
     pub(crate) fn is_idle(&self) -> bool {
         *self.write.borrow() == Write::Idle
     }
 
-    /// Whether no write has been announced, and none waits to be retried.
+    /// True if no write is scheduled and none waits to be retried.
     pub(crate) fn is_unscheduled(&self) -> bool {
         self.due.is_none()
     }
 
-    /// Begins a write if one is due. The error is that of the previous write.
+    /// Starts a background write if one is due and none is in flight. An error is that of the previous write, which is
+    /// then scheduled for a retry.
     pub(crate) fn write_if_due(
         &mut self,
         rt: &Rt,
@@ -111,7 +112,7 @@ impl SmallFile {
         }
         self.due = None;
         *write = Write::OnItsWay;
-        // The task begins at once.
+        // The task starts to run at once, so the borrow must be released first.
         drop(write);
         let (task_rt, path, bytes) = (rt.clone(), self.path.clone(), bytes());
         let outcome = Rc::clone(&self.write);
@@ -124,7 +125,7 @@ impl SmallFile {
         Ok(())
     }
 
-    /// Writes the file now, once no other write is in flight.
+    /// Waits until no other write is in flight, and then writes the file.
     pub(crate) async fn write_now(&mut self, rt: &Rt, bytes: &[u8]) -> Result<(), String> {
         while *self.write.borrow() == Write::OnItsWay {
             rt.sleep(POLL).await;

@@ -1,26 +1,26 @@
-//! Whether this node may answer clients from what it holds.
+//! Decides whether this node may serve clients from its own data.
 //!
-//! ```text
-//!  Unsure ── every member was met before, has said what it owes, or is out of reach ──▶ Good
-//!     └───── some member refuses our data directory ─▶ Refused ── it takes us in ──▶ Good
-//! ```
+//! A node starts in an undecided state. It may serve once every other member either was met before, has reported
+//! whether it has rows to send to this node, or is unreachable. If a member rejects this node's data directory, the
+//! node does not serve until that member accepts it.
 //!
-//! A node that has lost its disk still has the name and the settings of a member, but none of its data: from its empty
-//! store it would answer "not found" to everything. The other members know this (`known`) and say so in the handshake;
-//! or they have accepted the new directory, and say in the first answer to a ping that they owe it data
-//! (`catching_up`). The node waits until it has heard them. It does not wait for members that its directory has met
-//! before, because they know it; nor for longer than the detector takes to declare the others down, because the first
-//! start of a cluster looks the same, and one node of it must be able to serve alone. So a lost disk goes unnoticed
-//! while no other member can be reached.
+//! A node that has lost its disk still has the name and the settings of a member, but none of the data, so it would
+//! answer every read with "not found". The other members detect this (`peer::known`) and say so in the handshake. If
+//! they have accepted the new directory, their first response to a ping says that they have rows to send
+//! (`peer::catching_up`). The node waits for these reports. It does not wait for members that its directory has met
+//! before, because they know the directory. Nor does it wait longer than the failure detector takes to declare the
+//! others down, because the first start of a cluster looks the same, and one node of a new cluster must be able to
+//! serve alone. A lost disk therefore goes unnoticed while no other member is reachable.
 //!
-//! Nor does a node serve whose list of members most of those that it hears do not share: the keys are elsewhere, or it
-//! was taken out and has missed deletions. On a tie, a list counts that a majority has once been met with.
+//! A node also does not serve if most of the members that it reaches have another member list: either the keys are
+//! placed elsewhere, or the node was removed and has missed deletions. On a tie, the list that a majority has had
+//! before wins.
 //!
-//! Each core has its own, like the links it is judged by.
+//! Each core has its own serving state, because it is derived from the core's own links.
 //!
-//! After every start clients wait until the other members have been heard, with their time, or are out of reach: before
-//! that a write could be refused for want of replicas that are there, or stamped by a clock that is an hour ahead. If
-//! enough for W and R are there, only requests that ask for more replicas go on waiting.
+//! After every start, clients wait until each other member has reported its wall clock or is unreachable. Before that,
+//! a write could be refused for lack of replicas that are in fact up, or get its version from a clock that is an hour
+//! ahead. Once enough members for W and R have responded, only requests that ask for more replicas continue to wait.
 
 use super::links::Link;
 use super::membership::Membership;
@@ -33,22 +33,23 @@ use crate::cluster::catchup::Debt;
 use crate::cluster::health::DOWN_AFTER;
 use crate::node::sight::Reach;
 
-/// Whether clients are answered, as one core sees it.
+/// Whether this node may serve clients, as one core sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// A member that this directory has never met may still say that it knows this node with another one.
+    /// A member that this data directory has never met may still report that it knows this node with another directory.
     #[default]
     Unsure,
-    /// Nobody objects.
+    /// No member objects, and the node may serve.
     Good,
-    /// This member knows our name with another data directory.
+    /// This member knows this node's name with another data directory.
     Refused(NodeId),
-    /// This member has another list, and is not alone with it.
+    /// This member has another member list, and the members with other lists outvote those that share this node's.
     Outvoted(NodeId),
 }
 
 impl Peers {
-    /// Updates the standing after news of a peer or a long silence.
+    /// Updates the serving state after a change in a peer's state or a timeout. It also confirms the member list once a
+    /// majority has links with it.
     pub(super) fn judge_standing(&mut self) {
         let refusing = |node: &NodeId| self.peers[node.index()].refuses_us;
         let differing: Vec<NodeId> = self
@@ -70,20 +71,22 @@ impl Peers {
             None if differing.len() + usize::from(loses_ties) > agreeing => {
                 Standing::Outvoted(differing[0])
             }
-            // Once good, it stays so until some member refuses this node.
+            // A node that serves does not become undecided again. Only the two cases above stop it.
             None if self.standing == Standing::Good => Standing::Good,
             None if self.others().all(|node| self.is_looked_for(node)) => Standing::Good,
             None => Standing::Unsure,
         };
     }
 
-    /// This core begins to dial: only now do the others have their time to appear.
+    /// Records that this core begins to connect to its peers. The time that they have to appear is counted from now.
     pub(crate) fn begin(&mut self) {
         self.started = self.rt.now();
     }
 
-    /// Which clients may be served after a start. Members that cannot be reached may be starting too, so they get until
-    /// `DOWN_AFTER` to appear. Only who can do without them need not wait for them, and nobody can in a new cluster.
+    /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
+    ///
+    /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
+    /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
     pub(crate) fn look_around(&mut self, now: Instant) -> Reach {
         let is_there =
             |node: &NodeId| self.clocks.knows(*node) && self.state(*node) != PeerState::Down;
@@ -115,12 +118,14 @@ impl Peers {
         reach
     }
 
-    /// Whether members may not have heard this node yet, and cannot tell for that reason whether their copies are whole.
+    /// True if this node has started so recently that other members may not have heard from it, and so cannot know yet
+    /// whether their replicas are complete.
     pub(crate) fn is_new(&self) -> bool {
         self.rt.now().since(self.started) < DOWN_AFTER
     }
 
-    /// Whether there is no need to wait for what this member has to say.
+    /// True if there is no need to wait for this member's first report: it is known, the handshake has failed for a
+    /// lasting reason, or the member is down.
     fn is_looked_for(&self, node: NodeId) -> bool {
         self.catch_up.debt(node) != Debt::Unheard
             || self.peers[node.index()].has_objected
@@ -128,7 +133,7 @@ impl Peers {
     }
 }
 
-/// What the client is told when a write is refused because of the clock.
+/// Returns the error text for a client whose write is refused because of clock skew.
 fn told_of_skew(offset_ms: i64) -> String {
     format!(
         "this node's clock is {} most members'; nothing was done; set it right (NTP, chrony), or write through another \
@@ -137,17 +142,18 @@ fn told_of_skew(offset_ms: i64) -> String {
     )
 }
 
-/// Why this node carries out no requests for data, or no writes.
+/// The reason why this node refuses requests for data, or only writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NotServing {
-    /// For programs.
+    /// The error code, for programs.
     pub code: &'static str,
-    /// For people: what is wrong and what to do.
+    /// The message for people, which says what is wrong and what to do.
     pub why: String,
 }
 
 impl Membership {
-    /// Whether rows with fields may be written: no member is known to run a program that would misread them.
+    /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
+    /// misread them.
     pub(crate) fn may_use_fields(&self) -> Result<(), NotServing> {
         let old = self.peers.others().filter(|node| self.peers.is_old(*node));
         let old: Vec<&str> = old.map(|node| self.peers.roster.name(node)).collect();
@@ -164,17 +170,18 @@ impl Membership {
         Err(NotServing { code, why })
     }
 
-    /// Whether this node may stamp versions although no client of its own has asked.
+    /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
+    /// own clients.
     pub(crate) fn may_lead(&self) -> bool {
         self.peers.looked_around && self.may_serve(true).is_ok()
     }
 
-    /// Whether a request for data may be carried out. `write`: it would change data.
+    /// Checks whether a request for data may be executed. `write` says whether the request would change data.
     pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
         let roster = &self.peers.roster;
         let (code, why) = match self.peers.standing {
             _ if !self.peers.serves || self.is_partly_outside => {
-                let soon = || "this node is being taken in; try again".to_owned();
+                let soon = || "this node is being added to the cluster; try again".to_owned();
                 ("not_member", roster.exclusion().unwrap_or_else(soon))
             }
             Standing::Outvoted(node) => (

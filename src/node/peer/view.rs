@@ -1,11 +1,8 @@
-//! How one core sees the cluster, and the view of the node: the worst that any of its cores sees.
+//! Combines each core's view of the cluster into the view of the node, which is the worst that any core sees.
 //!
-//! ```text
-//!  core 0 ── Saw(view), when it has changed ──▶ every other core        /health on any core: all views together
-//! ```
-//!
-//! Each core has its own links and failure detector, so two of them may disagree for seconds. With one view for all,
-//! what an operator reads does not depend on which core took the connection.
+//! Each core has its own links and failure detector, so two cores may disagree for seconds. Every core therefore sends
+//! its view to all others when it changes, and `/health` reports the combination. What an operator reads then does not
+//! depend on which core has accepted the connection.
 
 use super::membership::Membership;
 use super::peers::Peers;
@@ -18,8 +15,9 @@ use crate::rt::mesh::Port;
 use crate::wire::hello::{SPEAKS_CURRENT, SPEAKS_OBSERVE};
 
 impl Membership {
-    /// Sends this core's view to the other cores if it has changed. `owing`: by [`NodeId`], whether shards of this core
-    /// have marked slices to send to that member. `users`: which cores of other members use a link to this core.
+    /// Sends this core's view to the other cores if it has changed. `owing` says for each [`NodeId`] whether this
+    /// core's shards have dirty slices to send to that member. `users` lists the members, and their cores, that use a
+    /// link to this core.
     pub(crate) fn share_view<'a>(
         &mut self,
         owing: Vec<bool>,
@@ -48,7 +46,7 @@ impl Membership {
         }
     }
 
-    /// Takes in the view of another core.
+    /// Records the view that another core has sent.
     pub(crate) fn saw(&mut self, core: usize, view: View) {
         if core == 0 {
             self.peers.is_unbounded = view.unbounded;
@@ -62,7 +60,7 @@ impl Membership {
         self.is_partly_outside = others.any(|(_, view)| view.outside);
     }
 
-    /// The worst that any core of this node sees.
+    /// Returns the view of the node, which is the worst that any of its cores sees.
     pub(crate) fn view(&self) -> View {
         let mut view = self.peers.view();
         for other in &self.views {
@@ -72,8 +70,8 @@ impl Membership {
         view
     }
 
-    /// Whether all cores of the members that are up use this node: an orchestrator that restarts the next node earlier
-    /// would leave them with too few replicas.
+    /// True if every core of every member that is up uses a link to this node. If an orchestrator restarted the next
+    /// node before that, those members would be left with too few replicas.
     fn is_used_by_all(&self, view: &View) -> bool {
         let of = |node: NodeId| view.users.iter().filter(move |(user, _)| *user == node);
         let mut up = self
@@ -90,22 +88,22 @@ impl Membership {
 }
 
 impl Peers {
-    /// Whether a member knew how to be observed when it was last heard.
+    /// True if the protocol version that the member last reported supports status and watch messages.
     pub(crate) fn is_observable(&self, node: NodeId) -> bool {
         self.peers[node.index()].speaks >= Some(SPEAKS_OBSERVE)
     }
 
-    /// The same for changes of members.
+    /// True if the protocol version that the member last reported supports membership changes.
     pub(crate) fn knows_epochs(&self, node: NodeId) -> bool {
         self.peers[node.index()].speaks >= Some(SPEAKS_CURRENT)
     }
 
-    /// What last went wrong with a link to a member; empty once one is open.
+    /// Returns the last error of a link to the member. It is empty once a link is open.
     pub(crate) fn trouble(&self, node: NodeId) -> &str {
         &self.peers[node.index()].trouble
     }
 
-    /// How this core sees the cluster now.
+    /// Returns this core's current view of the cluster.
     fn view(&self) -> View {
         let nodes = (0..self.peers.len() as u16).map(NodeId);
         let sight = |node| match (self.is_mismatched(node), self.state(node)) {

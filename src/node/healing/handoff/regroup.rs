@@ -1,5 +1,5 @@
-//! What becomes of hints and marks when members change: marks end with the slices that two members share, and a hint
-//! for one that has given up its slice goes to those who keep it now.
+//! Adapts hinted handoff to membership changes. Dirty slices that two members no longer share are dropped. A hint whose
+//! target no longer replicates its slice is redirected to the current replicas.
 
 use super::{Flight, Healing, Owed, ShardHints};
 use crate::base::hash::KeyHash;
@@ -15,7 +15,8 @@ use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 
 impl Owed {
-    /// `shards`: those of the whole node, which share the space for hints.
+    /// Creates the state for a member with nothing pending. `shards` is the number of shards of the whole node, which
+    /// share the space for hints.
     pub(super) fn new(shards: u16) -> Owed {
         Owed {
             machine: Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards)),
@@ -33,7 +34,8 @@ impl Owed {
 }
 
 impl ShardHints {
-    /// `names`: by [`NodeId`], those that are known already and more.
+    /// Adds the new members as targets. `names` lists all nodes in the order of [`NodeId`], beginning with the existing
+    /// targets.
     pub(crate) fn enlist(&mut self, names: &[String], shards: u16) {
         for name in &names[self.owed.len()..] {
             self.log.add_target(name);
@@ -41,7 +43,7 @@ impl ShardHints {
         }
     }
 
-    /// Whether a member is still to be sent a slice of which the member and this node are not both replicas.
+    /// True if some member still has to be sent a dirty slice that the member and this node do not both replicate.
     pub(crate) fn owes_unshared(&self, members: &Membership) -> bool {
         (0..).map(NodeId).zip(&self.owed).any(|(node, owed)| {
             let mut unshared = owed.machine.marked().clone();
@@ -50,7 +52,7 @@ impl ShardHints {
         })
     }
 
-    /// Drops the marks that the layout has no use for.
+    /// Drops the dirty slices that this node and their target no longer both replicate. It does nothing in epoch 0.
     pub(crate) fn confine(&mut self, members: &Membership) {
         for (node, owed) in (0..)
             .map(NodeId)
@@ -65,7 +67,8 @@ impl ShardHints {
     }
 }
 
-/// Whether the hints for this node can be dealt with: it is there, or has left and they go to others.
+/// True if the hints for `node` can be processed now. This node must be a member, and `node` must either be reachable
+/// or have left the cluster, in which case its hints are redirected.
 pub(super) fn is_up(members: &Membership, node: NodeId) -> bool {
     let roster = &members.peers.roster;
     let has_left = roster.epoch.seat(roster.name(node)).is_none()
@@ -74,8 +77,9 @@ pub(super) fn is_up(members: &Membership, node: NodeId) -> bool {
 }
 
 impl Healing {
-    /// If some of these hints are of slices that their target no longer keeps, they are kept for the replicas of today,
-    /// and only they are left in `hints`.
+    /// Redirects the hints whose slices their target no longer replicates, by storing them again for the current
+    /// replicas. If there are any, it leaves only those in `hints` and returns true, so that the caller removes them
+    /// from the log.
     pub(super) fn pass_on(
         &mut self,
         shards: &Shards,

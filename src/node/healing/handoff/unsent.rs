@@ -1,11 +1,11 @@
-//! Hints that are never sent: those that are too old, and those of a damaged log. Their slices are marked instead, so
-//! that the member gets what is there now.
+//! Handles hints that are never sent: those that are too old, and those in a corrupt log. Their slices are marked as
+//! dirty instead, so that the member is sent the current rows.
 //!
-//! A tombstone may be purged once it is older than `GC_GRACE`. A hint that is about as old may be a write to a key that
-//! was deleted since, and would bring it back.
+//! A tombstone may be purged once it is older than `GC_GRACE`. A hint of about that age may be a write to a key that
+//! was deleted since, and replaying it would bring the key back.
 //!
-//! Where this node holds no copy of a slice, marking it does not help: the member gets those writes from other
-//! replicas, by a read or by comparison.
+//! If this node is not a replica of a slice, marking the slice does not help. The member then gets those writes from
+//! other replicas, through read repair or anti-entropy.
 
 use super::{Flight, Healing};
 use crate::base::hash::KeyHash;
@@ -19,8 +19,9 @@ use crate::node::healing::hint_row::Hint;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 
-/// The smallest version of a hint that is sent. It is well above that of the tombstones that may be gone, because clocks
-/// differ, and because the member must have got all that is newer before another tombstone goes.
+/// Returns the lowest version of a hint that is still sent, which is nine tenths of `GC_GRACE` old. The margin to the
+/// tombstones that may have been purged allows for clock skew, and lets the member receive all newer hints before the
+/// next tombstone is purged.
 pub(super) fn oldest_hint(shards: &Shards, members: &Membership) -> Version {
     let grace = members.config.gc_grace;
     let age_max = millis(grace - grace / 10);
@@ -28,7 +29,8 @@ pub(super) fn oldest_hint(shards: &Shards, members: &Membership) -> Version {
 }
 
 impl Healing {
-    /// Marks the slices of hints that are too old to be sent, and has the hints forgotten after that.
+    /// Drops hints that are too old to be sent. Their slices are marked as dirty, and the hints are removed from the
+    /// log once that is durable.
     pub(super) fn leave_out(
         &mut self,
         shards: &Shards,
@@ -51,7 +53,8 @@ impl Healing {
         self.save_marks(&shards.rt, of);
     }
 
-    /// Begins a new log of hints, because this one is damaged, and marks all slices in which it may have held some.
+    /// Replaces the corrupt hint log of a shard with a new one, and marks all slices for which it may have held hints
+    /// as dirty.
     pub(super) fn lose_hints(&mut self, members: &Membership, at: usize, damaged: &Damaged) {
         let hints = &mut self.hints[at];
         if !hints.log.begin_anew(damaged) {

@@ -1,12 +1,13 @@
-//! Opens a log of hints, and begins a new one in place of a damaged one.
+//! Opens a hint log, and replaces a corrupt log with a new one.
 //!
 //! ```text
-//!  hints/shards/0003     the first store; once it is damaged, it is left as it is
-//!  hints/1/shards/0003   the next one, and so on: the highest number counts
+//!  hints/shards/0003     the first store; if it becomes corrupt, it is left as it is
+//!  hints/1/shards/0003   its replacement, and so on; the highest number is in use
 //! ```
 //!
-//! The hints of a damaged log are lost, so slices of the members concerned are marked: they are sent all rows of those.
-//! Until the marks are recorded in the new log, each start takes a member's hints for lost. So no crash hides the loss.
+//! The hints of a corrupt log are lost, so the slices of the affected members are marked as dirty, and those members
+//! are sent all rows of these slices. Until a member's dirty slices are recorded in the new log, each start considers
+//! its hints lost. A crash therefore cannot hide the loss.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,33 +28,39 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{OpenError, ReadError, ScanRange};
 
-/// Small tables and segments: hints are rare, and each shard has such a store.
+/// Memtables and log segments are small, because hints are rare and each shard has such a store.
 const MEMTABLE_BYTES: u64 = 4 << 20;
 const WAL_SEGMENT_BYTES: u64 = 4 << 20;
-/// Where the hints of all shards are, below the data directory.
+/// The directory that holds the hints of all shards, relative to the data directory.
 const HINTS_DIR: &str = "hints";
+/// The page size of the scan that counts the hints at startup.
 const COUNT_PAGE_BYTES: usize = 1 << 20;
 
-/// What opening found for one target.
+/// What the log held for one target when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
+    /// The total size of the target's hints.
     pub bytes: u64,
+    /// The number of the target's hints.
     pub records: u64,
+    /// The target's dirty slices.
     pub dirty: Slices,
-    /// There may have been hints that cannot be read.
+    /// True if the target may have had hints that can no longer be read.
     pub lost: bool,
 }
 
-/// The log cannot be read.
+/// The error for a hint log that cannot be read.
 #[derive(Debug)]
 pub struct Damaged {
+    /// The number of the directory that holds the corrupt store.
     pub(super) folder: u32,
     pub(super) why: String,
 }
 
 impl HintLog {
-    /// Opens what an earlier process left for `targets`, the ring names of the members in their order. Returns what was
-    /// found for each. Reads all of it: a log of 2 GiB takes seconds.
+    /// Opens the log that an earlier process has left. `targets` are the ring names of the members, in the order of
+    /// their ids. Also returns what the log holds for each target. It reads the whole log, which takes seconds for 2
+    /// GiB.
     pub async fn open(
         rt: &Rt,
         data_dir: &Path,
@@ -90,7 +97,7 @@ impl HintLog {
         let hints = HintLog {
             rt: rt.clone(),
             options,
-            // Batches go from front to back: a cache would hold what is never read again.
+            // Batches read the log sequentially, so a block cache would only hold what is never read again.
             shared: Shared::new(rt, 0, Rc::clone(&log)),
             parts: Cell::new(1),
             room: Cell::new((Instant(0), true)),
@@ -100,7 +107,7 @@ impl HintLog {
                     not_before: Instant(0),
                 },
                 folder: there.unwrap_or(0),
-                // No other clock stamps rows of this store.
+                // No other clock assigns versions in this store, so any origin will do.
                 clock: Clock::new(0),
                 last_ticket: 0,
                 in_flight: BTreeMap::new(),
@@ -126,7 +133,8 @@ impl HintLog {
                 (pending.bytes, pending.records) = (0, 0);
                 if !pending.lost {
                     let saved = hints.save_dirty(NodeId(at as u16), &pending.dirty).await;
-                    // As after a crash at this point: the next start takes its hints for lost.
+                    // If the record was not saved, treat the hints as lost, as the next start would after a crash at
+                    // this point.
                     pending.lost = saved.is_err();
                 }
             }
@@ -134,7 +142,8 @@ impl HintLog {
         Ok((hints, pending))
     }
 
-    /// Opens the store that an earlier process left, and counts what it has for each target. Returns how it is damaged.
+    /// Opens the store that an earlier process has left, and counts its content for each target. Returns the corruption
+    /// that it has found, if any.
     async fn recall(&self, pending: &mut [Pending]) -> Result<Option<Damaged>, OpenError> {
         let folder = self.inner.borrow().folder;
         let damaged = |why| Damaged { folder, why };
@@ -156,8 +165,9 @@ impl HintLog {
         Ok(found)
     }
 
-    /// Begins a new log in place of a damaged one, whose hints are lost; hints that come meanwhile wait in memory. The
-    /// dirty slices of all targets must then be recorded anew. False: it was replaced already.
+    /// Replaces a corrupt log with a new one while the node runs. The hints of the old log are lost, and new hints wait
+    /// in memory until the new log is open. The caller must then record the dirty slices of all targets again. Returns
+    /// false if the log has already been replaced or is not open.
     pub fn begin_anew(self: &Rc<Self>, damaged: &Damaged) -> bool {
         let store = {
             let mut inner = self.inner.borrow_mut();
@@ -184,7 +194,7 @@ impl HintLog {
         true
     }
 
-    /// The same at the start, when nobody uses the log yet.
+    /// Abandons a corrupt log at startup, when nothing uses it yet. The next write creates the new log.
     async fn give_up(&self, damaged: &Damaged) {
         if let Some(store) = self.store() {
             store.close().await;
@@ -197,6 +207,7 @@ impl HintLog {
         self.tell(damaged);
     }
 
+    /// Logs that a corrupt hint log was abandoned.
     fn tell(&self, Damaged { folder, why }: &Damaged) {
         let given_up = folder_of(&self.options, *folder);
         (self.log)(&format!(
@@ -206,7 +217,7 @@ impl HintLog {
         ));
     }
 
-    /// Adds up what the log has for one target.
+    /// Counts the hints of the target with this tag, and reads its dirty slices.
     async fn count(&self, tag: u64, pending: &mut Pending) -> Result<(), ReadError> {
         let mut range = ScanRange {
             from: Some(section(tag, DIRTY).into()),
@@ -214,7 +225,8 @@ impl HintLog {
             to: Some(section(tag, END).into()),
             ..ScanRange::default()
         };
-        // In a log that replaced a damaged one, no record means that the target's slices were not marked in time.
+        // In a log that has replaced a corrupt one, a missing record of dirty slices means that the loss has not been
+        // recorded for this target yet.
         pending.lost = self.inner.borrow().folder > 0;
         while let Some(page) = self.page(&range, COUNT_PAGE_BYTES).await? {
             for row in page.rows.iter() {
@@ -239,14 +251,15 @@ impl HintLog {
     }
 }
 
-/// The folder of `data_dir` in which the hints of a shard are kept, as `shards/..` below it; `None`: there are none.
+/// Returns the directory, relative to `data_dir`, below which the hints of a shard are kept in `shards/..`. Returns
+/// `None` if the shard has no hint log.
 pub async fn folder_in_use(rt: &Rt, data_dir: &Path, shard: u16) -> io::Result<Option<PathBuf>> {
     let hints = Path::new(HINTS_DIR);
     let last = last_folder(rt, &data_dir.join(hints), shard).await?;
     Ok(last.map(|folder| store_dir(hints, folder)))
 }
 
-/// Where a store keeps its shard; `folder`: how many were given up before it.
+/// Returns the base directory of a store. `folder` is the number of stores that were abandoned before it.
 pub(super) fn store_dir(dir: &Path, folder: u32) -> PathBuf {
     match folder {
         0 => dir.to_owned(),
@@ -254,11 +267,12 @@ pub(super) fn store_dir(dir: &Path, folder: u32) -> PathBuf {
     }
 }
 
+/// Returns the directory that holds the files of the store with this number.
 pub(super) fn folder_of(options: &Options, folder: u32) -> PathBuf {
     store_dir(&options.dir, folder).join(shard_dir(options.shard))
 }
 
-/// The store in use; `None`: there has never been a hint.
+/// Returns the number of the store that is in use, or `None` if the shard has never had a hint.
 async fn last_folder(rt: &Rt, dir: &Path, shard: u16) -> io::Result<Option<u32>> {
     let names = match rt.list(dir).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -278,7 +292,7 @@ async fn last_folder(rt: &Rt, dir: &Path, shard: u16) -> io::Result<Option<u32>>
     Ok(None)
 }
 
-/// Whether the bytes of a store are damaged, or some are missing. Other errors may pass.
+/// True if an error of this kind means that a store's bytes are corrupt or missing. Other errors may be transient.
 fn is_damage(kind: Option<io::ErrorKind>) -> bool {
     use io::ErrorKind as Kind;
     matches!(

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: a log on the simulated disk.
+//! Tests of the hint log, on the simulated disk.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,12 +13,13 @@ const A: NodeId = NodeId(0);
 const B: NodeId = NodeId(2);
 const ALL: u32 = u32::MAX;
 
-/// Two of them are equal if `_` and `:` are not told apart, as in the file names once made from them.
+/// Returns the names of the targets. Two of them differ only in `_` and `:`, which the file names of an earlier format
+/// did not distinguish.
 fn names() -> [String; 3] {
     ["a_b:1", "b:1", "a:b_1"].map(str::to_owned)
 }
 
-/// As in production, but so small that there are many flushes and compactions.
+/// Returns options like those in production, but so small that there are many flushes and compactions.
 fn small() -> Options {
     Options {
         dir: PathBuf::from("/data/hints"),
@@ -63,11 +64,12 @@ fn bytes(hints: &[Hint]) -> u64 {
     hints.iter().map(Hint::bytes).sum()
 }
 
-/// Every hint for a target; none is removed.
+/// Returns all hints for a target, without removing them.
 async fn everything(log: &Rc<HintLog>, target: NodeId) -> Vec<Hint> {
     log.batch(target, ALL).await.expect("readable")
 }
 
+/// Waits until every accepted write has an outcome.
 async fn until_settled(rt: &Rt, log: &HintLog) {
     while !log.inner.borrow().in_flight.is_empty() {
         rt.sleep(OUTCOME_POLL).await;
@@ -93,10 +95,10 @@ fn a_cluster_that_misses_nothing_has_no_folder() {
     });
     assert_eq!(world.disk(NODE).files(), []);
     let kinds = world.disk(NODE).log();
-    assert_eq!(kinds.len(), 1, "only a look whether it is there: {kinds:?}");
+    assert_eq!(kinds.len(), 1, "only a check whether it is there: {kinds:?}");
 }
 
-/// The first hints come before there is a store, in no particular order; each batch is full to within the size of one
+/// The first hints are added before the store exists, and out of order. Each batch is full to within the size of one
 /// hint.
 #[test]
 fn batches_are_in_order_of_versions_within_their_bytes_and_of_one_target() {
@@ -134,7 +136,7 @@ fn batches_are_in_order_of_versions_within_their_bytes_and_of_one_target() {
     });
 }
 
-/// A hint older than those already removed, and one that becomes visible while a batch is being read.
+/// Covers a hint that is older than those already removed, and one that becomes visible while a batch is being read.
 #[test]
 fn a_late_hint_is_not_passed_over() {
     let world = World::new(3);
@@ -153,7 +155,7 @@ fn a_late_hint_is_not_passed_over() {
         until_settled(&rt, &log).await;
         assert_eq!(everything(&log, A).await[0], late);
 
-        // The batch begins; a smaller hint becomes visible; the batch ends with what it saw.
+        // A batch begins, an older hint becomes visible, and the batch then ends without having seen that hint.
         let start = log.inner.borrow_mut().begin_batch(A);
         let seen = log.first_hints(start, A, ALL).await.unwrap();
         let later = hint(1, "later", None);
@@ -165,7 +167,7 @@ fn a_late_hint_is_not_passed_over() {
     });
 }
 
-/// Tombstones before the first hint are walked over only once.
+/// The tombstones before the first remaining hint are scanned only once.
 #[test]
 fn a_batch_begins_behind_what_was_forgotten() {
     let world = World::new(4);
@@ -225,7 +227,7 @@ fn a_restart_finds_every_byte_and_the_dirty_slices() {
     }
 }
 
-/// When a member is found to hang, all that was on its way there becomes hints at once.
+/// When a member is found to hang, all writes in flight to it become hints at once.
 #[test]
 fn no_more_hints_wait_for_their_store_than_it_will_take() {
     let world = World::new(6);
@@ -236,7 +238,7 @@ fn no_more_hints_wait_for_their_store_than_it_will_take() {
         let (log, _) = open(&rt).await;
         let hints = (1..=100).map(|n| hint(n, &format!("{n}"), Some(&value)));
         let taken: Vec<Hint> = hints.filter(|hint| add(&log, A, hint).is_ok()).collect();
-        assert_eq!(taken.len(), 10, "an eighth of the room");
+        assert_eq!(taken.len(), 10, "an eighth of the memory budget");
         assert!(everything(&log, A).await == taken);
         log.close().await;
     });
@@ -272,7 +274,8 @@ fn the_longest_keys_and_values_fit() {
     });
 }
 
-/// What the disk refuses is reported, whether there is a store yet or not, and the log goes on when there is room.
+/// Hints that cannot be written are reported, whether or not the store exists yet. The log works again when there is
+/// free space.
 #[test]
 fn what_a_full_disk_refuses_is_reported_as_lost() {
     for there in [false, true] {
@@ -314,7 +317,7 @@ fn what_a_full_disk_refuses_is_reported_as_lost() {
     }
 }
 
-/// On a disk that others need as well, hints end where they would take more than their part.
+/// Hints share the disk with data, and are refused once they would take more than a quarter of the available space.
 #[test]
 fn hints_leave_three_quarters_of_the_room_to_others() {
     let world = World::new(8);
@@ -340,7 +343,7 @@ fn hints_leave_three_quarters_of_the_room_to_others() {
     });
 }
 
-/// A row that no hint log writes counts as damage.
+/// A row that no hint log could have written counts as corruption.
 #[test]
 fn a_log_in_place_of_a_damaged_one_says_whose_hints_are_lost() {
     let tag = tag_of("b:1");
@@ -359,7 +362,7 @@ fn a_log_in_place_of_a_damaged_one_says_whose_hints_are_lost() {
             log.put_durably(&[stranger]).await.unwrap();
             log.close().await;
             let lost = |pending: &[Pending]| [0, 1, 2].map(|at: usize| pending[at].lost);
-            // They stay lost until their slices are recorded as dirty.
+            // The hints are reported as lost at each start, until the target's dirty slices are recorded.
             for _ in 0..3 {
                 let (log, pending) = open(&rt).await;
                 assert_eq!(lost(&pending), [true, true, false]);
@@ -380,18 +383,21 @@ fn a_log_in_place_of_a_damaged_one_says_whose_hints_are_lost() {
     }
 }
 
-/// What may and must be there after a crash.
+/// The reference model of what may and what must be in the log after a crash.
 #[derive(Default)]
 struct Model {
     added: Vec<Hint>,
+    /// The number of hints at the front of `added` that are known to be durable.
     durable: usize,
-    /// How many of `added`, from the front, were to be removed, and how many certainly were.
+    /// The number of hints at the front of `added` whose removal was requested.
     asked_to_go: usize,
+    /// The number of hints at the front of `added` whose removal is known to be durable.
     gone: usize,
+    /// The values that the stored dirty slices may have.
     dirty: Vec<Slices>,
 }
 
-/// Adds hints, removes some and saves dirty slices; the crash may come anywhere.
+/// Adds hints, removes some, and saves dirty slices. A crash may interrupt this at any point.
 async fn story(rt: &Rt, model: &RefCell<Model>) {
     let (log, _) = open(rt).await;
     for round in 0..4u64 {
@@ -442,7 +448,8 @@ fn check(model: &Model, found: &Pending, got: &[Hint], context: &str) {
     assert!(dirty || none, "{context}: dirty slices");
 }
 
-/// Power loss at each disk operation of a life, the making of the folder included, and of the recovery.
+/// Simulates a power loss at each disk operation of a run, including the creation of the directory, and another during
+/// the recovery.
 #[test]
 fn what_was_durable_survives_a_crash_at_every_disk_operation() {
     let whole = World::new(9);
