@@ -1,9 +1,7 @@
-//! `kvstore bench compare a.json b.json`: two runs of the load generator side by side.
+//! `kvstore bench compare a.json b.json`: prints a table of the differences between two runs of the load generator.
 //!
-//! ```text
-//! a.json, b.json ─▶ a table of changes ─┬─ no condition holds, or by noise only ─▶ exit 0
-//! -fail-if 'p99>+10%' ──────────────────┴─ one does ─────────────────────────────▶ which, exit 4
-//! ```
+//! If a condition such as `-fail-if 'p99>+10%'` holds by more than noise, the command names it and exits with code 4.
+//! If no condition does, the exit code is 0.
 
 use std::io::Write;
 use std::path::Path;
@@ -19,10 +17,10 @@ use crate::load::report::fail_if::{self, FailIf, Held};
 use crate::load::report::json::{self, Report};
 use crate::rt::early;
 
-/// The longest report that is read. A second of a run takes some 250 bytes in it, so this is three days.
+/// The maximum size of a report. One second of a run takes about 250 bytes, so this is enough for three days.
 const REPORT_BYTES_MAX: u64 = 64 << 20;
 
-/// Exit code when a condition fails the comparison.
+/// The exit code when a `-fail-if` condition holds.
 const FAILED: u8 = 4;
 
 const USAGE: &str = "kvstore bench compare a.json b.json [-fail-if 'p99>+10%,rate<-5%,failed>0']";
@@ -33,7 +31,7 @@ struct Compare {
     conditions: Vec<FailIf>,
 }
 
-/// Runs `kvstore bench compare` with the arguments after these words.
+/// Runs `kvstore bench compare` with the arguments that follow `compare`.
 pub fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help(argv, USAGE, out) {
         return Ok(code);
@@ -131,7 +129,7 @@ mod tests {
         }
     }
 
-    /// Takes nothing, as /dev/full does.
+    /// A writer that fails every write, as `/dev/full` does.
     struct Full(std::io::ErrorKind);
 
     impl Write for Full {

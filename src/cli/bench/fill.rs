@@ -1,4 +1,4 @@
-//! The keys of a run: `-load` writes them before it, `-clean` removes them after it.
+//! The keys of a run: `-load` writes them before the run, and `-clean` deletes them afterwards.
 
 use std::io;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::load::tally::Op;
 use crate::rt::stop::Stop;
 
 const CONNECTIONS_MAX: usize = 16;
-/// Removals under way on one connection. The server syncs them together.
+/// The number of deletions in flight on one connection. The server syncs them in one group commit.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
-/// One act for each of the first `keys` keys, as fast as the server takes them.
+/// Returns a plan that applies `act` to each of the first `keys` keys, without a rate limit.
 fn for_each_key(plan: &Plan, act: Act, keys: u64, requests: u64) -> Plan {
     let connections = plan.connections.min(CONNECTIONS_MAX);
     Plan {
@@ -78,12 +78,12 @@ pub(super) fn load(wanted: &Wanted, stop: &Stop) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Removes the keys of the workload, and those that the run has added: all numbers below `keys_end`. An interrupted run
-/// is cleaned up after too; a second signal ends the program.
+/// Deletes the keys of the workload, and the keys that the run has inserted, which have numbers below `keys_end`. This
+/// also happens after an interrupted run; a second signal ends the program.
 pub(super) fn clean(wanted: &Wanted, keys_end: u64) -> Result<(), StartError> {
     let all = wanted.plan.work.space().keys.count().max(keys_end);
     let mut removed = 0;
-    // One key first: a server that refuses is not asked a hundred thousand times.
+    // One key is tried first, so that a server that refuses deletions does not get a request for every key.
     for keys in [1, all] {
         let plan = Plan {
             pipeline: REMOVALS_IN_FLIGHT,
@@ -99,7 +99,7 @@ pub(super) fn clean(wanted: &Wanted, keys_end: u64) -> Result<(), StartError> {
         let of = ran.total.op(Op::Delete);
         removed += of.map_or(0, |of| of.ended - of.missing);
     }
-    // A node that is alone says of every deletion that it is done, so the first key was counted twice.
+    // A standalone node reports success for every deletion, so the first key was counted twice.
     let removed = removed.min(all);
     tell(wanted, &format!("removed {removed} keys"));
     Ok(())

@@ -1,5 +1,5 @@
-//! Pure. The flags of `kvstore bench`: those of `hey` under the same names, and our own. The help text is made from the
-//! table; each accessor turns one value into what it means, or says what the flag needs.
+//! Pure. The flags of `kvstore bench`: those of the load generator `hey` under the same names, and additional ones. The
+//! help text is generated from the flag table. Each accessor parses one value, or reports what the flag needs.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::cli::args::{command_of, switch, valued};
 use crate::cli::units::parse_seconds;
 use crate::load::template::Template;
 
-/// One flag. With an empty `value` it is a switch.
+/// One flag. `value` names its argument in the help text, and is empty for a switch.
 pub(super) struct Flag {
     pub(super) name: &'static str,
     pub(super) value: &'static str,
@@ -32,53 +32,53 @@ const fn flag(
     }
 }
 
-/// All of them, in the order of the help.
+/// All flags, in the order of the help text.
 pub(super) const FLAGS: &[Flag] = &[
-    flag("n", "number", "200", "requests to send, exactly"),
-    flag("c", "number", "50", "connections"),
+    flag("n", "number", "200", "exact number of requests to send"),
+    flag("c", "number", "50", "number of connections"),
     flag(
         "z",
         "duration",
         "",
         "run for this long, 10s for example, instead of sending -n requests; also -duration",
     ),
-    flag("q", "rate", "", "requests per second of each connection"),
+    flag("q", "rate", "", "requests per second on each connection"),
     flag("m", "method", "GET", "method of the request"),
     flag(
         "d",
         "body",
         "",
-        "body of the request; {{.RequestNumber}}, {{seq}}, {{rand 1000}}, {{uuid}}, {{key}}",
+        "request body, which may contain {{.RequestNumber}}, {{seq}}, {{rand 1000}}, {{uuid}}, {{key}}",
     ),
     flag(
         "D",
         "file",
         "",
-        "body of the request, from a file; any other {{..}} in it is sent as it stands",
+        "read the request body from a file; unknown {{..}} in it are sent unchanged",
     ),
     flag(
         "H",
         "field",
         "",
-        "header field as \"Name: value\", {{..}} as in -d; may be given often",
+        "request header as \"Name: value\", with {{..}} as in -d; may be repeated",
     ),
-    flag("T", "type", "", "Content-Type, unless -H has it"),
-    flag("A", "types", "", "Accept, unless -H has it"),
-    flag("U", "name", "", "User-Agent, unless -H has it"),
+    flag("T", "type", "", "Content-Type, unless -H sets it"),
+    flag("A", "types", "", "Accept, unless -H sets it"),
+    flag("U", "name", "", "User-Agent, unless -H sets it"),
     flag("a", "user:password", "", "basic authentication"),
-    flag("host", "name", "", "Host field, instead of that of the URL"),
+    flag("host", "name", "", "Host header, instead of the host of the URL"),
     flag(
         "x",
         "host:port",
         "",
         "HTTP proxy to send the requests through",
     ),
-    flag("h2", "", "", "nothing to enable: all requests are HTTP/1.1"),
+    flag("h2", "", "", "ignored: all requests are HTTP/1.1"),
     flag(
         "t",
         "duration",
         "20s",
-        "time limit of a request, 0 for none; a bare number is seconds",
+        "timeout of a request, 0 for none; a bare number is seconds",
     ),
     flag(
         "o",
@@ -86,24 +86,24 @@ pub(super) const FLAGS: &[Flag] = &[
         "text",
         "text, csv (a line per second) or json, on standard output",
     ),
-    flag("cpus", "number", "all", "threads"),
+    flag("cpus", "number", "all", "number of threads"),
     flag(
         "disable-keepalive",
         "",
         "",
-        "a new connection for each request",
+        "open a new connection for each request",
     ),
     flag(
         "disable-compression",
         "",
         "",
-        "nothing to disable: compression is never asked for",
+        "ignored: compression is never requested",
     ),
     flag(
         "disable-redirects",
         "",
         "",
-        "nothing to disable: redirects are not followed",
+        "ignored: redirects are never followed",
     ),
     flag(
         "workload",
@@ -111,13 +111,13 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "get, put, delete, scan, batch, mixed or ycsb-a to ycsb-f, instead of the request of the URL",
     ),
-    flag("read-ratio", "percent", "70", "gets in the workload mixed"),
-    flag("keys", "number", "100000", "keys of the workload"),
+    flag("read-ratio", "percent", "70", "share of gets in the workload mixed"),
+    flag("keys", "number", "100000", "number of keys of the workload"),
     flag(
         "key-format",
         "text",
         "bench:{seq:08}",
-        "how key number {seq} is spelt",
+        "format of the keys; {seq} is the key number",
     ),
     flag(
         "dist",
@@ -131,78 +131,79 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]",
     ),
-    flag("batch-size", "number", "100", "items of a batch"),
+    flag("batch-size", "number", "100", "items per batch"),
     flag(
         "scan-len",
         "number",
         "100",
-        "rows of a scan; for ycsb-e the maximum",
+        "rows per scan; for ycsb-e the maximum",
     ),
     flag(
         "consistency",
         "level",
         "",
-        "one, quorum or all; the server's settings unless given",
+        "one, quorum or all; by default the server's settings apply",
     ),
-    flag("load", "", "", "first write every key once"),
+    flag("load", "", "", "write every key once before the run"),
     flag(
         "clean",
         "",
         "",
-        "afterwards remove the keys of the workload (-keys, -key-format), whoever wrote them",
+        "afterwards delete the keys of the workload (-keys, -key-format), even those written by others",
     ),
     flag(
         "pipeline",
         "number",
         "1",
-        "requests under way on one connection",
+        "requests in flight on each connection",
     ),
     flag(
         "rate",
         "number",
         "",
-        "requests per second over all connections, sent when due (open loop)",
+        "requests per second over all connections, sent on schedule (open loop)",
     ),
     flag(
         "warmup",
         "duration",
         "0s",
-        "requests before this are not counted",
+        "initial period whose requests are not measured",
     ),
     flag("seed", "number", "1", "seed of the random numbers"),
     flag(
         "awake",
         "",
         "",
-        "poll instead of sleeping: leaves out the client's own wake-ups, takes a CPU per thread",
+        "poll instead of sleeping: excludes the client's wake-up latency, but uses a CPU per thread",
     ),
     flag(
         "verify",
         "",
         "",
-        "check the values a workload reads; after -load, also that every key is there",
+        "check the values a workload reads; after -load, also that every key exists",
     ),
     flag(
         "max-errors",
         "percent",
         "0",
-        "more failed requests than this: exit code 3",
+        "exit with code 3 if more requests fail",
     ),
     flag(
         "json",
         "file",
         "",
-        "everything measured, for kvstore bench compare; - is standard output, here and below",
+        "write all measurements, for kvstore bench compare; here and below, - is standard output",
     ),
-    flag("csv", "file", "", "a line per second"),
-    flag("hdr", "file", "", "HdrHistogram interval log (V2)"),
-    flag("html", "file", "", "a report with plots"),
-    flag("quiet", "", "", "no progress on standard error"),
+    flag("csv", "file", "", "write CSV with one line per second"),
+    flag("hdr", "file", "", "write an HdrHistogram interval log (V2)"),
+    flag("html", "file", "", "write a report with plots"),
+    flag("quiet", "", "", "show no progress on standard error"),
 ];
 
 pub(super) const ALL_FLAGS: &str = "kvstore bench -help lists all flags";
 
-/// What other load generators and curl call our flags, and what they have that we do not.
+/// Flag names of other load generators and of curl, each with a hint that names the equivalent flag here or says that
+/// there is none.
 const ELSEWHERE: [(&[&str], &str); 13] = [
     (&["concurrency", "connections"], "did you mean -c?"),
     (&["requests", "number"], "did you mean -n?"),
@@ -219,7 +220,7 @@ const ELSEWHERE: [(&[&str], &str); 13] = [
     (&["proxy"], "did you mean -x?"),
 ];
 
-/// The hint for an unknown flag. `suggested` comes from clap, which often suggests names that are hardly alike.
+/// Returns the hint for an unknown flag. `suggested` comes from clap, and is used only if it is really similar.
 pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
     let typed = typed.trim_start_matches('-');
     let elsewhere = ELSEWHERE.iter().find(|(names, _)| names.contains(&typed));
@@ -234,25 +235,25 @@ pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
     }
 }
 
-/// The highest number of anything that takes memory: connections, requests in flight on one, items of a batch.
+/// The upper limit of every count that takes memory: connections, requests in flight on each, and items of a batch.
 const NUMBER_MAX: usize = 1_000_000;
 
 pub(super) fn wrong(name: &str, value: &str, needs: &str) -> StartError {
     StartError::usage(format!("-{name} {value:?}: {needs}"), ALL_FLAGS)
 }
 
-/// Limits for requests per second, of one connection and of all together.
+/// The limits for requests per second, both on one connection and in total.
 const RATE_MIN: f64 = 0.001;
 pub(super) const RATE_MAX: f64 = 1e9;
-/// More threads than any machine has use for.
+/// The upper limit of `-cpus`, which is more than any host can use.
 pub(super) const THREADS_MAX: u64 = 1024;
 
-/// The flags as clap needs them.
+/// Builds the clap command from the flag table.
 pub(super) fn command() -> Command {
     command_of(FLAGS.iter().map(|flag| match flag.value {
         "" => switch(flag.name),
         _ if flag.name == "H" => valued(flag.name).action(ArgAction::Append),
-        // As `kvstore verify` calls it.
+        // `kvstore verify` calls this flag `-duration`.
         _ if flag.name == "z" => valued(flag.name).alias("duration"),
         _ => valued(flag.name),
     }))
@@ -260,7 +261,7 @@ pub(super) fn command() -> Command {
     .arg(Arg::new("url").num_args(0..))
 }
 
-/// The flags as they were typed, or their defaults.
+/// The flags as clap has split them, with accessors that parse the values and apply the defaults.
 pub(super) struct Given<'a>(pub(super) &'a clap::ArgMatches);
 
 impl Given<'_> {
@@ -314,7 +315,7 @@ impl Given<'_> {
             .ok_or_else(|| wrong(name, value, needs))
     }
 
-    /// All values of a flag that may be given more than once.
+    /// Returns all values of a flag that may be repeated.
     pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &String> {
         self.0.get_many::<String>(name).unwrap_or_default()
     }
@@ -343,8 +344,8 @@ const PUBLIC_FIELDS: [&str; 7] = [
     "x-kv-after",
 ];
 
-/// The command line for reports, which get passed around: without the password of `-a`, and without the values of
-/// header fields that may be secret, which are all but [`PUBLIC_FIELDS`].
+/// Returns the command line for reports, which may be shared. The password of `-a` is redacted, and so are the values
+/// of all headers except [`PUBLIC_FIELDS`].
 pub(super) fn shareable(argv: &[String]) -> impl Iterator<Item = String> {
     let mut before = "";
     argv.iter().map(move |word| {
@@ -371,13 +372,13 @@ pub(super) fn shareable(argv: &[String]) -> impl Iterator<Item = String> {
     })
 }
 
-/// The text of `kvstore bench -help`.
+/// Returns the text of `kvstore bench -help`.
 #[must_use]
 pub(super) fn help() -> String {
     let mut text = String::from(
         "kvstore bench: a load generator for this server and others\n\n\
-         Usage: kvstore bench [flags] URL...            (the request of the URL, as hey does)\n       \
-         kvstore bench -workload <name> [flags] URL...   (requests of this system, to one node or several)\n       \
+         Usage: kvstore bench [flags] URL...            (sends the request of the URL, as hey does)\n       \
+         kvstore bench -workload <name> [flags] URL...   (sends kvstore requests to one node or several)\n       \
          kvstore bench compare a.json b.json [-fail-if 'p99>+10%']\n\n\
          Flags (one dash or two; -name value or -name=value):\n",
     );
@@ -397,14 +398,15 @@ pub(super) fn help() -> String {
         ));
     }
     text.push_str(
-        "\nA token for nodes of kvstore, and for nobody else, is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the \
-         environment, unless -H or -a authenticate the client.\n\nExit codes: 0 done, 1 nobody answers or a file cannot be written, 2 usage, 3 more requests failed than \
-         -max-errors allows, 4 compare: a -fail-if holds by more than noise, 130 interrupted (what was measured is shown).\n",
+        "\nA token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate the \
+         client. It is sent only to kvstore nodes.\n\nExit codes: 0 done, 1 no server answers or a file cannot be \
+         written, 2 usage, 3 more requests failed than -max-errors allows, 4 compare: a -fail-if condition holds by \
+         more than noise, 130 interrupted (the measurements so far are shown).\n",
     );
     text
 }
 
-/// `of`: where the text stands on the command line.
+/// Parses a template. `of` names its place on the command line, for the error message.
 pub(super) fn template(of: &str, text: &str) -> Result<Template, StartError> {
     Template::parse(text)
         .map_err(|(at, why)| StartError::usage(format!("{of}, byte {at}: {why}"), ALL_FLAGS))

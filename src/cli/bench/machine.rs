@@ -1,4 +1,4 @@
-//! The machine a run was made on, as far as the kernel tells.
+//! Describes the host of a run, from what the kernel reports.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::cli::VERSION;
 use crate::load::outcome::Machine;
 use crate::rt::early;
 
-/// Describes this machine. What the server says of itself is added by the caller.
+/// Describes this host. The caller adds the server's `/health` response.
 pub(super) fn here(cpus: usize) -> Machine {
     let governor = "/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor";
     Machine {
@@ -19,7 +19,7 @@ pub(super) fn here(cpus: usize) -> Machine {
     }
 }
 
-/// Empty if there is no such file: that is no reason for a report to fail.
+/// Returns the content of a file, or an empty string if it cannot be read, so that the report does not fail.
 fn text(path: &str) -> String {
     let bytes = early::read_small(Path::new(path)).ok().flatten();
     String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()

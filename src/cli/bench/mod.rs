@@ -1,9 +1,8 @@
-//! `kvstore bench`: from flags to a plan, and from what the threads report to the reports of a run.
+//! `kvstore bench`, the load generator's command line: turns the flags into a plan, runs the plan, and writes the
+//! reports.
 //!
-//! ```text
-//!  argv ─▶ flags ─▶ plan ─▶ (load phase) ─▶ run ─▶ recorder ─▶ text, json, csv, html
-//!                                            └─ each second ─▶ live line, hdr log
-//! ```
+//! An optional load phase writes the keys first. During the run, the threads' statistics feed a progress line and the
+//! HdrHistogram log once a second. The text, JSON, CSV and HTML reports are made from the totals at the end.
 
 mod fill;
 mod flags;
@@ -33,17 +32,17 @@ use crate::remote::{HTTPS, once, resolve, split_scheme};
 use crate::rt::stop::Stop;
 use crate::rt::{linux, plain};
 
-/// Exit code when more requests failed than allowed, or none ended.
+/// The exit code when more requests have failed than allowed, or no request has completed.
 const EXIT_FAILED: u8 = 3;
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// How long a target may take to answer a question before or after the run.
+/// The timeout of the probe requests that are sent to a target before and after the run.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// More gets of absent keys than this share are hardly intended.
+/// The share of requests for missing keys above which a warning is printed, because it is unlikely to be intended.
 const MISSING_HIGH: f64 = 0.01;
 const FAREWELL: &str = "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
 
-/// Runs `kvstore bench` with the arguments after that word.
+/// Runs `kvstore bench` with the arguments that follow `bench`.
 pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
     if let Some((word, rest)) = argv.split_first()
         && word == "compare"
@@ -89,7 +88,7 @@ fn measure(mut wanted: Wanted, argv: &[String]) -> Result<ExitCode, StartError> 
     Ok(verdict(&outcome, wanted.max_errors))
 }
 
-/// `absent`: a warning for each target that does not answer.
+/// Runs the plan and writes the reports. `absent` has a warning for each target that does not accept connections.
 fn run_and_report(
     wanted: &Wanted,
     argv: &[String],
@@ -123,6 +122,7 @@ fn run_and_report(
     Ok(outcome)
 }
 
+/// Returns the exit code of a finished run. `max_errors` is the allowed percentage of failed requests.
 fn verdict(outcome: &Outcome, max_errors: f64) -> ExitCode {
     let (ended, failed) = (outcome.total.ended(), outcome.total.failed());
     if outcome.interrupted {
@@ -134,7 +134,7 @@ fn verdict(outcome: &Outcome, max_errors: f64) -> ExitCode {
     }
 }
 
-/// The targets that accept connections, and a warning for each of the others. Err: there is none.
+/// Returns the targets that accept connections, and a warning for each of the others. Fails if no target does.
 fn targets(wanted: &Wanted) -> Result<(Vec<Target>, Vec<String>), StartError> {
     let (mut targets, mut absent) = (Vec::new(), Vec::new());
     for url in &wanted.urls {
@@ -176,7 +176,7 @@ fn target(url: &Url, wanted: &Wanted) -> Result<Target, StartError> {
             tls::hint(&error).unwrap_or("is the server running, and is this its port?"),
         )
     })?;
-    // A proxy is told the whole URL (RFC 9112 3.2.2).
+    // A request to a proxy has the absolute URL as its target (RFC 9112 3.2.2).
     let path = match &wanted.proxy {
         Some(_) => url.path.clone().after(&format!("http://{host}")),
         None => url.path.clone(),
@@ -188,8 +188,8 @@ fn target(url: &Url, wanted: &Wanted) -> Result<Target, StartError> {
     })
 }
 
-/// The header field with the token from the environment. It is sent only to nodes of kvstore: a workload is for nothing
-/// else, and before any other request the targets are asked whether they are nodes.
+/// Returns the `Authorization` header with the token from the environment, or an empty string. The token is sent only
+/// to kvstore nodes. A workload implies such nodes; for any other request, the targets are probed first.
 fn token(wanted: &Wanted) -> Result<String, StartError> {
     if wanted.authorized {
         return Ok(String::new());
@@ -216,8 +216,8 @@ fn token(wanted: &Wanted) -> Result<String, StartError> {
     Ok(format!("Authorization: {shown}\r\n"))
 }
 
-/// What the first target says of itself. Asked only for workloads, which are for nodes of kvstore: another server gets
-/// exactly the requests it was meant to get.
+/// Returns the first target's response to `GET /health`. It is requested only for workloads, which imply kvstore nodes,
+/// so that other servers get no requests except the intended ones.
 fn health(plan: &Plan) -> String {
     let Work::Mix { .. } = plan.work else {
         return String::new();
@@ -255,7 +255,7 @@ fn described(wanted: &Wanted, argv: &[String]) -> Run {
     }
 }
 
-/// Settings that [`Run`] has no fields for, and that must be equal for two runs to be comparable.
+/// Returns the settings that [`Run`] has no fields for, and that must be equal for two runs to be comparable.
 fn settings(wanted: &Wanted) -> BTreeMap<String, String> {
     let plan = &wanted.plan;
     let space = plan.work.space();
@@ -302,7 +302,7 @@ fn settings(wanted: &Wanted) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Why the figures may say less than they seem to.
+/// Returns warnings about conditions that make the figures less meaningful.
 fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
     let total = &outcome.total;
     let mut warnings = Vec::new();
@@ -334,7 +334,7 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
     warnings
 }
 
-/// The number of values that were read and, with `-verify`, found to be as written.
+/// Returns the number of values that were read, which `-verify` has compared with the written ones.
 fn checked(total: &Tally) -> u64 {
     let gets = total.op(Op::Get);
     let gets = gets.map_or(0, |of| of.ended - of.failed - of.missing);
@@ -345,7 +345,7 @@ fn checked(total: &Tally) -> u64 {
 mod tests {
     use super::*;
 
-    /// Nobody listens on port 1: if the target were asked first, that would be the error.
+    /// Nothing listens on port 1, so the error would be a different one if the target were contacted first.
     #[test]
     fn a_report_that_cannot_be_written_is_refused_at_the_start() {
         for flag in ["-json", "-csv", "-hdr", "-html"] {
@@ -364,7 +364,7 @@ mod tests {
         let port_of = |of: &std::net::TcpListener| of.local_addr().unwrap().to_string();
         let listener = listen();
         let there = port_of(&listener);
-        // Nothing listens on the port of a listener that is gone.
+        // Nothing listens on the port of a dropped listener.
         let gone = port_of(&listen());
         let targets_of = |urls: &[&str]| {
             let argv: Vec<String> = urls.iter().map(|url| (*url).to_string()).collect();

@@ -1,4 +1,4 @@
-//! The reports of a run: one goes to standard output, others to files.
+//! Selects and writes the reports of a run. One goes to standard output, and any others go to files.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +18,7 @@ enum Kind {
     Html,
 }
 
-/// The flags that name files.
+/// The flags that name report files.
 const FILES: [(&str, Kind); 4] = [
     ("json", Kind::Json),
     ("csv", Kind::Csv),
@@ -29,13 +29,14 @@ const FILES: [(&str, Kind); 4] = [
 /// The reports a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reports {
+    /// The format of the report on standard output.
     printed: Kind,
-    /// Each with its flag and its path.
+    /// The flag, format and path of each report file.
     files: Vec<(&'static str, Kind, String)>,
 }
 
 impl Reports {
-    /// `-` is not a file, but standard output.
+    /// Reads the report flags. The path `-` means standard output.
     pub(super) fn of(given: &Given<'_>) -> Result<Reports, StartError> {
         let mut printed = match given.text("o") {
             None => None,
@@ -74,7 +75,7 @@ impl Reports {
         Ok(())
     }
 
-    /// `checked`: the number of values that `-verify` found to be as written, if it was given.
+    /// Writes all reports. With `-verify`, `checked` is the number of values that matched the written ones.
     pub(super) fn write(
         &self,
         outcome: &Outcome,
@@ -86,13 +87,13 @@ impl Reports {
             let verified = format!("Verified:\t{checked} values are as they were written\n\n");
             printed.push_str(&verified);
         }
-        // A full disk behind standard output must not cost the files too.
+        // The files are written even if standard output fails, for example because it is redirected to a full disk.
         let delivered = deliver(&mut io::stdout(), &printed);
         for (_, kind, path) in &self.files {
             let text = report(*kind, outcome, hlog);
             early::write_named(Path::new(path), text.as_bytes()).map_err(|error| {
                 let error = format!("cannot write {path}: {error}");
-                StartError::new(error, "the summary above stands; is the disk full?")
+                StartError::new(error, "the summary above is valid; is the disk full?")
             })?;
         }
         delivered

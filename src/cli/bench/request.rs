@@ -1,4 +1,4 @@
-//! What the command line says about the requests themselves: workload or method, header fields, body, keys and values.
+//! Parses the flags that describe the requests: workload or method, headers, body, keys and values.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 use crate::rt::early;
 
-/// Longest body from a file: each connection holds a copy of it.
+/// The maximum size of a body from a file. Each connection holds a copy of the body.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) fn workload(given: &Given<'_>) -> Result<Option<&'static str>, StartError> {
@@ -27,14 +27,14 @@ pub(super) fn workload(given: &Given<'_>) -> Result<Option<&'static str>, StartE
         .ok_or_else(|| wrong("workload", name, &needs()))
 }
 
-/// `fields`: header fields with placeholders in them.
+/// Returns the requests to send. `fields` are the headers that contain placeholders.
 pub(super) fn work(
     given: &Given<'_>,
     workload: Option<&str>,
     fields: Template,
 ) -> Result<Work, StartError> {
     let Some(name) = workload else {
-        // As hey does.
+        // The method is converted to upper case, as `hey` does.
         let method = given.value("m").to_ascii_uppercase();
         if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             return Err(wrong("m", &method, "a method such as GET or POST"));
@@ -65,7 +65,7 @@ pub(super) fn work(
 
 fn body(given: &Given<'_>, method: &str) -> Result<Option<Template>, StartError> {
     match (given.text("d"), given.text("D")) {
-        // Where a body has a meaning, servers expect a length, even if it is 0 (RFC 9110 8.6).
+        // For methods that define a body, servers expect a length, even if it is 0 (RFC 9110 8.6).
         (None, None) => Ok(matches!(method, "POST" | "PUT" | "PATCH").then(Template::default)),
         (Some(text), None) => template("-d", text).map(Some),
         (None, Some(file)) => {
@@ -85,8 +85,8 @@ fn body(given: &Given<'_>, method: &str) -> Result<Option<Template>, StartError>
     }
 }
 
-/// A file is sent byte for byte, apart from its placeholders. Only JSON has to be UTF-8 without a byte-order mark
-/// (RFC 8259 8.1), and editors save it otherwise.
+/// Converts a file to a body template. The file is sent byte for byte, apart from its placeholders. Only JSON is
+/// re-encoded, because it must be UTF-8 without a byte-order mark (RFC 8259 8.1), and some editors save it otherwise.
 fn body_of_file(bytes: &[u8]) -> Result<Template, &'static str> {
     let is_utf_16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
         || matches!(bytes, [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..]);
@@ -118,9 +118,9 @@ fn space(given: &Given<'_>, workload: Option<&str>) -> Result<Space, StartError>
     })
 }
 
-/// Length of a value unless `-value-size` is given.
+/// The length of a value unless `-value-size` is given.
 const VALUE_BYTES: usize = 100;
-/// A record of YCSB: ten fields of 100 bytes.
+/// The length of a YCSB record: ten fields of 100 bytes.
 const YCSB_VALUE_BYTES: usize = 1_000;
 
 fn sizes(given: &Given<'_>, workload: Option<&str>) -> Result<Sizes, StartError> {
@@ -131,11 +131,11 @@ fn sizes(given: &Given<'_>, workload: Option<&str>) -> Result<Sizes, StartError>
     }
 }
 
-/// Header fields with their line ends.
+/// The request headers with their line ends, divided into constant ones and those with placeholders.
 pub(super) struct Fields {
     pub(super) constant: String,
     pub(super) varying: Template,
-    /// Whether one of them is `Authorization`.
+    /// True if one of the headers is `Authorization`.
     pub(super) authorized: bool,
 }
 

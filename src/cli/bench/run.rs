@@ -1,4 +1,4 @@
-//! One run: starts the threads, joins what they report, shows the progress.
+//! Executes one run: starts the threads, merges their statistics, and shows the progress.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -14,25 +14,26 @@ use crate::load::tally::Tally;
 use crate::rt::plain::Clock;
 use crate::rt::stop::Stop;
 
-/// From the start of the threads to the first request, so that all of them begin together.
+/// The delay from the start of the threads to the first request, so that all threads begin together.
 const HEAD_START: Duration = Duration::from_millis(20);
 
-/// What came of a run.
+/// The measurements of a run.
 pub(super) struct Ran {
     pub(super) elapsed: Duration,
-    /// `stop` was raised before the end.
+    /// True if `stop` was raised before the end.
     pub(super) interrupted: bool,
     pub(super) total: Tally,
     pub(super) seconds: Vec<Second>,
+    /// The HdrHistogram interval log.
     pub(super) hlog: Vec<u8>,
-    /// Requests that were due and never sent.
+    /// The number of requests that were due but never sent.
     pub(super) unsent: u64,
 }
 
-/// Shows a line of progress, over the one before it.
+/// A callback that shows a progress line in place of the previous one.
 pub(super) type Progress = Box<dyn FnMut(&str)>;
 
-/// Shows progress on a terminal, and only there. `what` stands in front of each line.
+/// Returns a callback that shows progress only on a terminal. `what` is the prefix of each line.
 pub(super) fn progress(quiet: bool, what: &'static str) -> Progress {
     if quiet || !io::stderr().is_terminal() {
         return Box::new(|_| {});
@@ -47,7 +48,7 @@ pub(super) fn progress(quiet: bool, what: &'static str) -> Progress {
     })
 }
 
-/// Runs the plan; ends when all is answered or `stop` is raised.
+/// Runs the plan until all requests are answered or `stop` is raised.
 pub(super) fn run(
     plan: &Plan,
     described: &Run,
@@ -108,11 +109,12 @@ pub(super) fn run(
     })
 }
 
-/// The least time the measurement covers: at a low rate the last answer comes long before the end.
+/// Returns the minimum duration of the measurement. At a low rate, the last response arrives long before the planned
+/// end.
 fn planned(duration: Option<Duration>, requests: Option<u64>, rate: Option<f64>) -> Duration {
     match (duration, requests, rate) {
         (Some(duration), _, _) => duration,
-        // Each request takes up its share of a second, the last one too.
+        // Each request, including the last, occupies one interval of the rate.
         (None, Some(requests), Some(rate)) => {
             Duration::try_from_secs_f64(requests as f64 / rate).unwrap_or(Duration::MAX)
         }

@@ -1,4 +1,4 @@
-//! Pure. `http://host:port/path?query`, as far as a load generator needs it.
+//! Pure. Parses `http://host:port/path?query`, as far as the load generator and the client commands need it.
 
 use crate::cli::StartError;
 use crate::cli::settings::Settings;
@@ -8,12 +8,12 @@ use crate::remote::HTTPS;
 /// `http://host:port/path?query`.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::cli) struct Url {
-    /// `host:port`, behind `https://` if that is the scheme.
+    /// `host:port`, preceded by `https://` if that is the scheme.
     pub(in crate::cli) authority: String,
     pub(in crate::cli) path: Template,
 }
 
-/// A URL; without a scheme it is `http://`.
+/// Parses a URL. The default scheme is `http://`.
 pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     let refused = |why: &str| {
         let example = "http://localhost:8081/get?key=a";
@@ -22,7 +22,7 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
             format!("a URL is like {example}"),
         )
     };
-    // What comes later belongs to a query.
+    // A `://` after a `/`, `?` or `:` belongs to the path or query, not to a scheme.
     let scheme = text
         .split_once("://")
         .filter(|(scheme, _)| !scheme.contains(['/', '?', ':']));
@@ -78,7 +78,8 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     })
 }
 
-/// The `host:port` of a node named by its URL, its host or its port alone, for commands that make their own requests.
+/// Returns the `host:port` of a node that is named by a URL, by a host alone or by a port alone. It is used by commands
+/// that build their own request paths.
 pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartError> {
     let is_ipv6 = text.starts_with('[') && text.ends_with(']');
     let is_bare = is_ipv6 || !text.contains([':', '/']);

@@ -1,4 +1,4 @@
-//! What a command line of `kvstore bench` asks for, before any name is looked up.
+//! Parses and validates the command line of `kvstore bench`. Host names are not resolved yet.
 
 use std::time::Duration;
 
@@ -11,20 +11,21 @@ use crate::cli::args::{mistake, rewrite};
 use crate::load::plan::{Plan, Work};
 use crate::load::template::Template;
 
-/// Everything a command line asks for.
+/// The options of a benchmark run.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub(super) urls: Vec<Url>,
-    /// Without targets and threads, which depend on who answers and on this machine.
+    /// The plan without its targets and thread count, which depend on the reachable servers and on this host.
     pub(super) plan: Plan,
     pub(super) threads: Option<usize>,
-    /// The name in the table of workloads; `None`: the request is spelt out.
+    /// The name of the workload, or `None` if the command line describes the request itself.
     pub(super) workload: Option<&'static str>,
     /// Whether the command line sets the `Authorization` field.
     pub(super) authorized: bool,
     pub(super) host: Option<String>,
-    /// `host:port` of the proxy that gets the requests.
+    /// The `host:port` of the proxy that gets the requests.
     pub(super) proxy: Option<String>,
+    /// The percentage of requests that may fail.
     pub(super) max_errors: f64,
     pub(super) reports: Reports,
     /// Remove the keys of the run when it is over.
@@ -32,14 +33,14 @@ pub(super) struct Wanted {
     pub(super) quiet: bool,
 }
 
-/// What a command line asks for.
+/// A parsed command line: a request for help, or the options of a run.
 #[derive(Debug)]
 pub(super) enum Bench {
     Help,
     Run(Box<Wanted>),
 }
 
-/// Parses what follows the word `bench`.
+/// Parses the arguments that follow `bench`.
 pub(super) fn parse(argv: &[String]) -> Result<Bench, StartError> {
     let command = flags::command();
     let argv = rewrite(&command, argv);
@@ -73,7 +74,7 @@ fn wanted(given: &Given<'_>, urls: Vec<Url>) -> Result<Wanted, StartError> {
         Some(_) => None,
         None => Some(given.number("n", 1, u64::MAX >> 1)?),
     };
-    // Connections beyond the number of requests would be opened for nothing.
+    // Connections beyond the number of requests would stay idle.
     let most = usize::try_from(requests.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     let connections = given.count("c")?.min(most);
     given.is_on("disable-compression")?;
@@ -123,7 +124,7 @@ fn wanted(given: &Given<'_>, urls: Vec<Url>) -> Result<Wanted, StartError> {
 
 fn check_urls(given: &Given<'_>, urls: &[Url], workload: Option<&str>) -> Result<(), StartError> {
     if urls.is_empty() {
-        // A flag whose value was forgotten takes the URL instead.
+        // A flag whose value was forgotten consumes the URL as its value.
         let is_url = |value: &&str| {
             let port = value.split_once(':').map(|(_, port)| port);
             port.is_some_and(|port| port.starts_with("//") || port.starts_with(char::is_numeric))
@@ -152,7 +153,7 @@ fn check_urls(given: &Given<'_>, urls: &[Url], workload: Option<&str>) -> Result
     }
 }
 
-/// Refuses a flag that would do nothing: whoever gives it expects an effect.
+/// Rejects a flag that would have no effect, because the user expects one.
 fn check_use(given: &Given<'_>, wanted: &Wanted) -> Result<(), StartError> {
     let keyed = match &wanted.plan.work {
         Work::Mix { .. } => true,
@@ -192,7 +193,7 @@ fn check_use(given: &Given<'_>, wanted: &Wanted) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The value of the `Host` field.
+/// Returns the value of the `Host` header, if `-host` sets one.
 fn host(given: &Given<'_>) -> Result<Option<String>, StartError> {
     match given.text("host") {
         Some(host) if host.bytes().any(|byte| byte <= b' ' || byte == 0x7f) => {
@@ -202,7 +203,8 @@ fn host(given: &Given<'_>) -> Result<Option<String>, StartError> {
     }
 }
 
-/// A proxy is for requests that are spelt out: what a workload and `-load` send is meant for the nodes themselves.
+/// Returns the proxy's `host:port`. A proxy is allowed only for an explicit request, because the requests of a workload
+/// and of `-load` are meant for the nodes themselves.
 fn proxy(given: &Given<'_>) -> Result<Option<String>, StartError> {
     let Some(text) = given.text("x") else {
         return Ok(None);
@@ -215,7 +217,7 @@ fn proxy(given: &Given<'_>) -> Result<Option<String>, StartError> {
         Ok(proxy) if proxy.path == Template::parse("/").expect("a constant") => {
             Ok(Some(proxy.authority))
         }
-        // The text may hold a password.
+        // The value is not quoted in the error, because it may contain a password.
         _ => Err(StartError::usage(
             "-x needs the host:port of an HTTP proxy",
             "a password goes into -H \"Proxy-Authorization: Basic ...\"",
@@ -223,7 +225,7 @@ fn proxy(given: &Given<'_>) -> Result<Option<String>, StartError> {
     }
 }
 
-/// Requests per second over all connections.
+/// Returns the rate in requests per second over all connections.
 fn rate(given: &Given<'_>, connections: usize) -> Result<Option<f64>, StartError> {
     let of_each = given.rate("q")?.map(|each| each * connections as f64);
     match (of_each, given.rate("rate")?) {

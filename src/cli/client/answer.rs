@@ -1,4 +1,5 @@
-//! Pure. What an answer, or the lack of one, means for the one who gave the command.
+//! Pure. Maps a response, or the lack of one, to an error message and an exit code, and decides whether another node
+//! may be tried.
 
 use std::io::ErrorKind;
 
@@ -8,12 +9,12 @@ use super::{NOT_DONE, NOT_FOUND, UNKNOWN};
 use crate::cli::{StartError, tls};
 use crate::remote::line::{Answered, Trouble};
 
-/// Whether a request may have changed something that its answer does not tell.
+/// Whether a request can change data, which determines whether it is safe to send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Read,
     Write,
-    /// A write under a condition that names a version: however often it is sent, it is done once.
+    /// A write whose condition names a version. It is applied at most once, however often it is sent.
     WriteOnce,
 }
 
@@ -29,9 +30,9 @@ fn failed(exit: u8, error: String, hint: &str) -> StartError {
     }
 }
 
-/// Passes a good answer on. `node`: who gave it.
+/// Returns a successful response unchanged, and turns any other into an error. `node` is the node that sent it.
 pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answered, StartError> {
-    // Another server may answer 200 to anything.
+    // A server that is not kvstore may answer 200 to any request.
     let ours = answered.ours || answered.version.is_some();
     if answered.status == 200 && ours {
         return Ok(answered);
@@ -39,7 +40,7 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
     let told: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
     let status = answered.status;
     let Some(code) = told["error"].as_str().or(ours.then_some("")) else {
-        // A proxy that has passed the write on may have lost the answer.
+        // A proxy may have forwarded the write and then lost the response.
         return Err(match kind {
             Kind::Write | Kind::WriteOnce if !(400..500).contains(&status) => failed(
                 UNKNOWN,
@@ -65,7 +66,7 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
         ("unmatched", _) => failed(
             NOT_FOUND,
             error,
-            "kvstore get -version prints the version in force",
+            "kvstore get -version prints the current version",
         ),
         ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS),
         ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS),
@@ -89,7 +90,8 @@ pub(super) fn judge(answered: Answered, kind: Kind, node: &str) -> Result<Answer
     })
 }
 
-/// What a failure means if an earlier attempt may have been done: that may even be what has made a condition false.
+/// Turns a failure into an unknown outcome, because an earlier attempt may have been applied. That attempt may even be
+/// what made the condition false.
 pub(super) fn after_doubt(failure: StartError) -> StartError {
     failed(
         UNKNOWN,
@@ -101,7 +103,8 @@ pub(super) fn after_doubt(failure: StartError) -> StartError {
     )
 }
 
-/// Whether the answer is a `503` after which another node may be asked: nothing was done, or nothing was to be changed.
+/// True if the response is a `503` after which another node may be tried: the request is a read, or it was certainly
+/// not applied.
 pub(super) fn is_declined(answered: &Answered, kind: Kind) -> bool {
     if answered.status != 503 {
         return false;
@@ -112,12 +115,12 @@ pub(super) fn is_declined(answered: &Answered, kind: Kind) -> bool {
     kind == Kind::Read || is_from_node && told["outcome"] != "unknown" && !is_partly_done
 }
 
-/// Whether another node may be sent the same request.
+/// True if the request may be sent to another node after this connection error.
 pub(super) fn may_go_on(trouble: &Trouble, kind: Kind) -> bool {
     kind != Kind::Write || !trouble.sent && trouble.error.kind() == ErrorKind::ConnectionRefused
 }
 
-/// Nobody has answered. `nodes`: who was asked.
+/// Returns the error for a request that no node has answered. `nodes` lists the nodes that were tried.
 pub(super) fn silence(trouble: &Trouble, kind: Kind, nodes: &str) -> StartError {
     let error = format!("no answer from {nodes}: {}", trouble.error);
     match kind {
@@ -157,7 +160,7 @@ mod tests {
             (404, true, told("not_found", ""), read, 1),
             (503, true, told("unavailable", "not_applied"), write, 3),
             (503, true, told("uncertain", "unknown"), write, 4),
-            // A proxy took the name of the server away.
+            // A proxy has removed the `Server` header.
             (503, false, told("uncertain", "unknown"), write, 4),
             (503, true, "too many connections".to_owned(), write, 3),
             (200, false, "<html>".to_owned(), write, 4),

@@ -1,5 +1,5 @@
-//! `kvstore backup`: has each of the named nodes make, list or remove backups of its own data, all at once. `download`
-//! does the same for all members of a cluster, and fetches the result.
+//! `kvstore backup`: makes each named node create, list or remove backups of its own data, in parallel. The `download`
+//! module backs up all members of a cluster, and fetches the result.
 
 mod discovery;
 mod download;
@@ -20,7 +20,7 @@ use crate::node::backups::Listed;
 use crate::remote::Request;
 use crate::rt::plain::threads;
 
-/// The names need no encoding.
+/// The action of `kvstore backup`. Backup names are validated, and need no URL encoding.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Backup {
     Make(String),

@@ -1,16 +1,17 @@
-//! The token that a command sends and the authorities that it trusts. Their files may be replaced while it runs.
+//! The token that a command sends, and the certificate authorities that it trusts. Their files may be replaced while
+//! the command runs.
 
 use crate::cli::{StartError, tls, tokens};
 use crate::remote::Request;
 
 pub(super) struct Credentials {
-    /// The URLs for which the authorities are chosen.
+    /// The URLs for which the certificate authorities are loaded.
     urls: Vec<String>,
     /// Whether `ADMIN_TOKEN` is preferred.
     is_admin: bool,
-    /// The value of the header field.
+    /// The value of the `Authorization` header.
     authorization: Option<String>,
-    /// The value before the last change, which a node that has not read its own file yet still expects.
+    /// The header value before the last token change. A node that has not yet reloaded its token file still expects it.
     previous: Option<String>,
 }
 
@@ -25,7 +26,7 @@ impl Credentials {
         })
     }
 
-    /// Prefers the token that changes the cluster, if there is one.
+    /// Prefers the admin token, if one is configured.
     pub(super) fn for_admin(mut self) -> Result<Credentials, StartError> {
         self.is_admin = true;
         self.authorization = self.read_token()?;
@@ -41,8 +42,8 @@ impl Credentials {
         Ok(admin.or(tokens::of_client()?))
     }
 
-    /// Reads the files again, and returns whether the token has changed. A file that cannot be used may be in the
-    /// middle of being replaced, so its earlier content stays in force.
+    /// Reloads the files, and returns true if the token has changed. An unusable file may be in the middle of being
+    /// replaced, so its previous content stays in use.
     pub(super) fn read_again(&mut self) -> bool {
         tls::trust(&self.urls).unwrap_or_default();
         match self.read_token() {
@@ -54,7 +55,8 @@ impl Credentials {
         }
     }
 
-    /// After a node has refused the token: changes to a newer one or else to the previous one, if there is any.
+    /// Switches to a newer token, or else to the previous one, after a node has rejected the current token. Returns
+    /// false if there is no other token.
     pub(super) fn switch_token(&mut self) -> bool {
         if self.read_again() {
             return true;
@@ -66,7 +68,7 @@ impl Credentials {
         true
     }
 
-    /// Gives a request the current token.
+    /// Sets the `Authorization` header of a request to the current token.
     pub(super) fn authorize(&self, request: &mut Request) {
         const FIELD: &str = "Authorization";
         request.fields.retain(|(name, _)| *name != FIELD);

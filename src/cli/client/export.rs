@@ -1,6 +1,6 @@
-//! `kvstore export`: all rows as lines, from a cluster that serves or from directories that no node uses.
+//! `kvstore export`: prints all rows as NDJSON, from a running cluster or from directories that no node is using.
 //!
-//! The line that counts the rows is written last and only after success, so a file without it is known to be cut off.
+//! The line with the row count is written last, and only after success, so a file without it is known to be truncated.
 
 use std::cmp::Ordering;
 use std::io::BufReader;
@@ -28,20 +28,20 @@ use crate::store::rescue::{self, Tree};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Export {
     pub(super) range: Range,
-    /// Read instead of a cluster.
+    /// The directories to read instead of a cluster.
     pub(super) dirs: Vec<PathBuf>,
-    /// An export that broke off, to be completed instead of printing.
+    /// The file of an interrupted export, which is completed instead of printing.
     pub(super) file: Option<PathBuf>,
     /// The directories need not hold every key of the range.
     pub(super) partial: bool,
-    /// Values that have expired since the backup was made are printed too.
+    /// Also print the values that have expired since the backup was made.
     pub(super) as_of_backup: bool,
 }
 
-/// Where the lines go.
+/// The destination of an export: standard output, or the file of `-continue`.
 struct Output {
     file: Option<(PathBuf, Appended)>,
-    /// The rows that were in it.
+    /// The number of rows that the file already had.
     rows_before: u64,
     progress: Progress,
 }
@@ -108,7 +108,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     })?
 }
 
-/// Replaces each backup of a whole cluster by the copies in it.
+/// Replaces each cluster backup in `named` by the directories of its members.
 fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartError> {
     let mut dirs = Vec::new();
     for dir in named {
@@ -131,8 +131,8 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
     Ok(dirs)
 }
 
-/// Fails if some requested key may be in none of the directories. That happens before the first row, because
-/// `-continue` would take the rows for the beginning of a complete export.
+/// Fails if a requested key may be in none of the directories. The check comes before the first row, because
+/// `-continue` would treat the rows as the beginning of a complete export.
 fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), StartError> {
     const PARTIAL: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
@@ -160,7 +160,8 @@ fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), 
     Ok(())
 }
 
-/// The slices in which the keys of a range can lie. Keys are placed by their hash, so only a single key narrows them.
+/// Returns the slices that can contain keys of the range. Keys are placed by their hash, so only a range of a single
+/// key narrows the set.
 fn requested_slices(
     Range {
         prefix, start, end, ..
@@ -191,7 +192,7 @@ fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     Ok(earliest)
 }
 
-/// `now_ms`: the time by which expiry is judged.
+/// Exports the live rows of the given shards. Expiry times are compared with `now_ms`.
 async fn from_trees(
     rt: &Rt,
     trees: &[Tree],
@@ -227,7 +228,7 @@ async fn from_trees(
 }
 
 impl Output {
-    /// Moves the start of the range behind the rows that the file has.
+    /// Opens the output. With `-continue`, moves the start of the range past the rows that the file already has.
     fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
         let (mut file, mut rows_before) = (None, 0);
         if let Some(path) = export.file.take() {
@@ -245,7 +246,7 @@ impl Output {
         })
     }
 
-    /// Writes whole lines. Returns whether anybody still reads them.
+    /// Writes complete lines. Returns false if the reader has closed standard output.
     fn add(&mut self, text: &[u8], rows: u64) -> Result<bool, StartError> {
         match &mut self.file {
             None if print(text)? => {}
@@ -276,8 +277,8 @@ impl Output {
     }
 }
 
-/// Reads an export that broke off, cuts away half a line, and returns the number of its rows. `start` is raised to the
-/// first key that it lacks.
+/// Opens an interrupted export, truncates an incomplete last line, and returns the number of rows. `start` is raised to
+/// the first key that the file lacks.
 fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(Appended, u64)> {
     let file = Appended::open(path)?;
     let mut input = BufReader::new(file.content());

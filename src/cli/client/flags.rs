@@ -1,4 +1,4 @@
-//! Pure. The command lines of the client commands.
+//! Pure. Parses the command lines of the client commands.
 
 mod copies;
 mod orders;
@@ -25,24 +25,26 @@ use crate::cli::bench::url;
 use crate::cli::values::{duration, whole};
 use crate::node::client::terms::{BAD_TTL, ttl_of};
 
-/// What a command line asks for.
+/// A parsed command line: a request for help, or an action with its options.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Asked {
     Help,
     Do(Act, How),
 }
 
+/// The operation that a client command performs, with its arguments.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Act {
     Get {
         key: Vec<u8>,
         /// Print the version instead of the value.
         version: bool,
+        /// The oldest version that the read may return.
         after: Option<Version>,
     },
     Put {
         key: Vec<u8>,
-        /// `None`: it comes from standard input.
+        /// `None` if the value is read from standard input.
         value: Option<Vec<u8>>,
         terms: Terms,
         /// Print the version that was written.
@@ -51,7 +53,7 @@ pub(super) enum Act {
     Delete(Vec<Vec<u8>>, Terms),
     DeletePrefix {
         prefix: Vec<u8>,
-        /// Without a question.
+        /// Do not ask for confirmation.
         yes: bool,
     },
     Scan {
@@ -67,42 +69,44 @@ pub(super) enum Act {
     Members(Members),
 }
 
-/// What a write of one key may say besides.
+/// The optional condition and TTL of a write to one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Terms {
     pub(super) condition: Option<Condition>,
     pub(super) ttl: Option<Duration>,
 }
 
-/// Which keys a scan reads; what is empty does not count.
+/// The keys that a scan reads. An empty field sets no bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Range {
     pub(super) prefix: Vec<u8>,
     pub(super) start: Vec<u8>,
     pub(super) end: Vec<u8>,
-    /// From the last key down.
+    /// Scan in descending order.
     pub(super) reverse: bool,
 }
 
-/// What all commands can be told.
+/// The options that all client commands share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct How {
-    /// `host:port` of each node; empty: not said.
+    /// The `host:port` of each node, or empty if the command line names none.
     pub(super) nodes: Vec<String>,
-    /// Copies that a write waits for, and that a read asks.
+    /// The number of replicas that must store a write. `None` selects the default.
     pub(super) w: Option<u8>,
+    /// The number of replicas that must answer a read. `None` selects the default.
     pub(super) r: Option<u8>,
     pub(super) patience: Duration,
     pub(super) quiet: bool,
 }
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Of export, import and backup: a node may have to flush or compact first.
+/// The default timeout of `export`, `import`, `backup` and `cluster`. It is long because a node may have to flush or
+/// compact first.
 const BULK_PATIENCE: Duration = Duration::from_secs(60);
 const PATIENCE_MS_MAX: u64 = 3_600_000;
 
-/// Parses what follows the word of the command. `is_input_file` says whether a word that could be a host name is the
-/// file to import.
+/// Parses the arguments after the command's name. `is_input_file` tells whether an argument that could be a host name
+/// is the file to import.
 pub(super) fn parse(
     command: Command,
     argv: &[OsString],
@@ -162,11 +166,14 @@ pub(super) fn parse(
     Ok(Asked::Do(act, how))
 }
 
+/// The clap id of the positional arguments.
 const WORDS: &str = "words";
 
-/// Flags that select keys, set a condition or name the result. Of all others the last value wins, which wrappers use.
+/// Flags that select keys, set a condition or name the result, and therefore must not have two different values. For
+/// other flags the last value wins, so that wrapper scripts can supply defaults.
 const SELECTING: [&str; 8] = ["prefix", "start", "end", "key", "if", "after", "to", "into"];
 
+/// The flags and positional arguments as clap has split them, before their values are validated.
 struct Given<'a> {
     matches: &'a ArgMatches,
     hint: &'a str,
@@ -198,7 +205,7 @@ impl Given<'_> {
         Some(value.clone().into_vec())
     }
 
-    /// A value that `read` takes; its error is what would have been allowed.
+    /// Parses the value of a flag with `read`, whose error text describes the allowed values.
     fn value<T>(
         &self,
         name: &str,
@@ -290,7 +297,7 @@ fn delete(keys: &[Vec<u8>], given: &Given<'_>) -> Result<Act, StartError> {
     match (keys, given.bytes("prefix")) {
         _ if condition.is_some() && keys.len() != 1 => Err(given.refused("del -if takes one KEY")),
         ([], None) => Err(given.refused("del needs a KEY, or -prefix")),
-        // A variable that is not set must not cost all data.
+        // An unset shell variable must not delete all data.
         ([], Some(prefix)) if prefix.is_empty() => {
             Err(given.refused("-prefix is empty: that would be every key"))
         }
@@ -314,7 +321,7 @@ fn watch(words: &[Vec<u8>], given: &Given<'_>) -> Result<Watch, StartError> {
     let (prefix, exact) = match (words, given.bytes("key")) {
         _ if given.bytes("r").or(given.bytes("w")).is_some() => {
             return Err(
-                given.refused("watch follows one copy of each key: it takes neither -r nor -w")
+                given.refused("watch follows one replica of each key: it takes neither -r nor -w")
             );
         }
         ([] | [_], None) => (words.concat(), false),
@@ -339,7 +346,8 @@ fn condition(text: &str) -> Result<Condition, String> {
         .ok_or_else(|| "absent, present, any, or a version as get -version prints it".to_owned())
 }
 
-/// `absent`, as `get -version` prints it, asks for nothing.
+/// Parses the value of `-after`. The word `absent`, which `get -version` prints for a missing key, sets no minimum
+/// version.
 fn after(text: &str) -> Result<Option<Version>, String> {
     match (text, Version::parse(text.as_bytes())) {
         ("absent", _) => Ok(None),
@@ -351,7 +359,7 @@ fn after(text: &str) -> Result<Option<Version>, String> {
 fn how(act: &Act, given: &Given<'_>) -> Result<How, StartError> {
     let copies = |text: &str| whole(text, 1..=255);
     let patience = |text: &str| duration(text, 1, PATIENCE_MS_MAX, "5s");
-    // From which word on nodes are named.
+    // `first` is the index of the first positional argument that names a node.
     let (first, usual) = match act {
         Act::Export(_) | Act::Import(_) | Act::Backup(Backup::List | Backup::Download(_)) => {
             (0, BULK_PATIENCE)
@@ -384,7 +392,7 @@ fn how(act: &Act, given: &Given<'_>) -> Result<How, StartError> {
     })
 }
 
-/// The `host:port` of each node in a list separated by commas.
+/// Returns the `host:port` of each node in a comma-separated list of URLs.
 pub(super) fn nodes(urls: &str) -> Result<Vec<String>, StartError> {
     let hint = "nodes are named like http://localhost:8081, separated by commas";
     let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());

@@ -1,4 +1,5 @@
-//! `kvstore import`: the rows of a file become new writes. One wave is read while the one before is sent.
+//! `kvstore import`: stores the rows of a file as new writes. The next group of batches is read while the current one
+//! is sent.
 
 mod csv;
 mod format;
@@ -30,26 +31,28 @@ use crate::rt::tree;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
-    /// `None`: standard input.
+    /// The input file, or `None` for standard input.
     pub(super) file: Option<PathBuf>,
-    /// `None`: the beginning of the input shows it.
+    /// The input format, or `None` to detect it from the first bytes.
     pub(super) format: Option<Format>,
-    /// Lines of an export, or rows of another format, that an earlier run has dealt with.
+    /// The number of lines of an export, or rows of another format, that an earlier run has already processed.
     pub(super) skip: u64,
-    /// The input need not end as an export does.
+    /// Accept an export whose end marker is missing or has the wrong row count.
     pub(super) partial: bool,
-    /// Keys that have a value keep it.
+    /// Do not overwrite keys that have a value.
     pub(super) if_absent: bool,
 }
 
-/// Numbers of rows that were not stored.
+/// The numbers of rows that were not stored.
 #[derive(Default)]
 struct LeftOut {
-    /// Or about to end.
+    /// Rows that have expired or are about to expire.
     ended: u64,
+    /// Rows that `-if absent` did not apply.
     present: u64,
 }
 
+/// One item in the body of `POST /batch`.
 #[derive(Default, Serialize)]
 struct Item<'a> {
     key: &'a str,
@@ -98,7 +101,7 @@ pub(super) fn import(import: &Import, how: &How) -> Result<(), StartError> {
             |(nodes, rows)| send(nodes, rows, import.if_absent),
             || next = wave.end.is_none().then(|| Wave::read(&mut *rows)),
         );
-        // A doubt outweighs a refusal.
+        // An unknown outcome has a higher exit code than a refusal, and takes precedence.
         if let Some(failure) = sent
             .iter()
             .filter_map(|it| it.as_ref().err())
@@ -159,7 +162,8 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<LeftOut, Sta
                 put => drop(put?),
             }
         } else {
-            // A node that would ignore `ttl`, and keep the row for ever, refuses `base64`.
+            // An old node that would ignore `ttl`, and keep the row forever, rejects `base64`. So a row with a TTL is
+            // always sent as `base64`.
             let value = str::from_utf8(bytes).ok().filter(|_| ttl.is_none());
             items.push(Item {
                 key: &row.key,

@@ -1,4 +1,4 @@
-//! Pure. The lines of an export, and the rows that other formats of `kvstore import` have in common with them.
+//! Pure. The NDJSON lines of an export, and the row type that all formats of `kvstore import` share.
 //!
 //! ```text
 //! {"key":"a","value":"1","version":"01a20f70ca4e0000.00000001"}
@@ -19,18 +19,19 @@ use crate::base::limits::{IMPORT_LINE_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX}
 use crate::node::client::json::line_separators;
 use crate::node::client::terms::{BAD_TTL, ttl_of};
 
+/// One parsed line of an export, or one element of another import format.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Blank,
     Row(Row),
-    /// So many rows came before it.
+    /// The end marker, with the number of rows before it.
     End(u64),
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) key: String,
-    /// `None`: the key is to be deleted.
+    /// `None` if the key is to be deleted.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: Expiry,
 }
@@ -38,13 +39,13 @@ pub(super) struct Row {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expiry {
     Never,
-    /// Milliseconds since 1970.
+    /// An absolute time, in milliseconds since the Unix epoch.
     At(u64),
-    /// Counted from the write.
+    /// A TTL, counted from the write.
     After(Duration),
 }
 
-/// Other fields are refused: what they mean would be lost without a word.
+/// The JSON fields of a line. Unknown fields are rejected, because their meaning would otherwise be lost silently.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fields {
@@ -53,9 +54,11 @@ pub(super) struct Fields {
     pub(super) base64: Option<String>,
     pub(super) delete: Option<bool>,
     pub(super) ttl: Option<Value>,
+    /// The expiry time, in milliseconds since the Unix epoch.
     pub(super) ends: Option<u64>,
     #[serde(rename = "version")]
     pub(super) _version: Option<serde::de::IgnoredAny>,
+    /// True in the end marker, whose `rows` is the row count.
     pub(super) end: Option<bool>,
     pub(super) rows: Option<u64>,
 }
@@ -65,7 +68,8 @@ pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const EXPECTED: &str =
     r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
 
-/// Reads the next line with its line break, or as much of it as shows that it is too long. False: there is none.
+/// Reads the next line with its line break, and returns false at the end of the input. Fails as soon as the line is
+/// known to be too long.
 pub(super) fn read(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
     let read = input
@@ -79,7 +83,7 @@ pub(super) fn read(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<b
     Ok(read > 0)
 }
 
-/// Refuses a file that begins like one in another encoding than UTF-8, or like a compressed one.
+/// Rejects a file whose first bytes show that it is UTF-16 or compressed.
 pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
     match beginning {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..] => {
@@ -93,7 +97,7 @@ pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// The error says what is wrong.
+/// Parses one line. The error is a message for the user.
 pub(super) fn parse(line: &[u8]) -> Result<Line, Cow<'static, str>> {
     let text = line
         .strip_prefix(BYTE_ORDER_MARK)
@@ -117,7 +121,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Line, Cow<'static, str>> {
 }
 
 impl Fields {
-    /// The error says what is wrong.
+    /// Validates the fields and converts them to a row or an end marker. The error is a message for the user.
     pub(super) fn into_line(self) -> Result<Line, Cow<'static, str>> {
         let content = (self.value, self.base64, self.delete.unwrap_or(false));
         let (key, value) = match (self.key, content, self.end, self.rows) {
@@ -157,8 +161,8 @@ impl Expiry {
     }
 }
 
-/// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can stand only inside strings. Nodes before 0.9.0
-/// send them as they are, and readers such as Python's `splitlines` would split the line there.
+/// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can occur only inside strings. Nodes before 0.9.0
+/// send them unescaped, and readers such as Python's `splitlines` would split the line there.
 pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
     let (mut escaped, mut copied) = (Vec::new(), 0);
     for (at, length, escape) in line_separators(lines) {
@@ -173,7 +177,7 @@ pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
     escaped.into()
 }
 
-/// Whether this is the beginning of a line of an export, and no more.
+/// True if `line` is a truncated line of an export.
 pub(super) fn is_torn(line: &[u8]) -> bool {
     let begins = |with: &[u8]| line.starts_with(with) || with.starts_with(line);
     let is_open =
@@ -181,7 +185,7 @@ pub(super) fn is_torn(line: &[u8]) -> bool {
     !line.ends_with(b"\n") && (begins(b"{\"key\":") || begins(b"{\"end\":")) && is_open()
 }
 
-/// The key of a line that a node has sent, with a value or without.
+/// Returns the key of a line that a node has sent, whether or not the line has a value.
 pub(super) fn key(line: &[u8]) -> Option<String> {
     let rest = line.strip_prefix(b"{\"key\":")?;
     serde_json::Deserializer::from_slice(rest)

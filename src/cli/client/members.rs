@@ -1,10 +1,9 @@
-//! `kvstore cluster`: shows the members, orders a change of them, and follows it to its end.
+//! `kvstore cluster`: shows the members, requests a membership change, and reports its progress until it ends.
 //!
-//! ```text
-//!  POST /cluster ─▶ the plan ─▶ GET /cluster, again and again ─▶ calm, and a majority has that on disk ─▶ the last line
-//! ```
+//! A change is requested with `POST /cluster`, first as a dry run that returns the plan. The command then polls
+//! `GET /cluster` until a majority of the members has stored the stable epoch that follows.
 //!
-//! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 nobody reached. Ctrl-C ends the display, not the move.
+//! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached. Ctrl-C ends the command, but not the change.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -22,19 +21,20 @@ use crate::http::request::Method;
 use crate::remote::Request;
 use crate::rt::plain::Clock;
 
-/// Pause between two looks at a move, or attempts of an order that must wait.
+/// The pause between two polls of a running change, and between retries of a request that must wait.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// So many looks does the last line wait for a member that is up and has not heard of the end.
+/// The maximum number of polls spent waiting for a member that is up but has not yet stored the final epoch.
 const LOOKS_AT_END_MAX: u32 = 40;
-/// The least time between two lines of progress, on a terminal and in a log.
+/// The minimum time between two progress lines: on a terminal, and elsewhere.
 const TELL_EVERY: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
+/// The action of `kvstore cluster`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Members {
     Show {
         json: bool,
     },
-    /// `yes`: without a question. `waits`: until the move is over.
+    /// Changes the membership. `yes` skips the confirmation, and `waits` waits until the change is complete.
     Change {
         order: Box<Order>,
         yes: bool,
@@ -67,6 +67,7 @@ pub(super) fn members(act: Members, how: How) -> Result<(), StartError> {
     }
 }
 
+/// A client of the `/cluster` endpoint, which authenticates with the admin token.
 struct Talk {
     nodes: Nodes,
     quiet: bool,
@@ -80,7 +81,7 @@ impl Talk {
         }
     }
 
-    /// Repeats what is refused only for a while.
+    /// Sends a request and returns the JSON response. Retries for as long as the node answers `change_later`.
     fn ask(&mut self, request: Request) -> Result<Value, StartError> {
         let mut waited_for = String::new();
         loop {
@@ -123,7 +124,7 @@ impl Talk {
         self.ask(Request::new(Method::Get, "/cluster"))
     }
 
-    /// As [`Talk::look`], but passes over nodes that are no members while there are other URLs.
+    /// Like [`Talk::look`], but skips nodes that are not members as long as there are other URLs.
     fn look_at_member(&mut self) -> Result<Value, StartError> {
         for _ in 1..self.nodes.how().nodes.len() {
             let status = self.look()?;
@@ -160,7 +161,7 @@ impl Talk {
         if !order.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !agrees(&question) {
             return Err(StartError::new(
                 "nothing was changed",
-                "y goes on, and with -yes there is no question",
+                "answer y to continue, or use -yes to skip the question",
             ));
         }
         let decided = self.order(order)?;
@@ -197,8 +198,8 @@ impl Talk {
         ))
     }
 
-    /// Tells the progress of a move. Returns the cluster once a majority, and all that are up, have a later epoch on
-    /// disk: until then the members of before may be needed to vote, or for requests.
+    /// Prints the progress of a change. Returns the cluster status once a majority of the members, and all that are up,
+    /// have stored an epoch after `epoch`. Until then the previous members may still be needed for votes or requests.
     fn follow(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
         let (every, mut told_at) = (
             TELL_EVERY[usize::from(!std::io::stdout().is_terminal())],
@@ -218,7 +219,7 @@ impl Talk {
                 }
                 Err(failure) => return Err(failure),
             };
-            // The node that is asked may die, or leave.
+            // The polled node may crash or leave the cluster, so the other members are added as fallbacks.
             self.nodes.know(names(&now), now["not_member"].is_string());
             let has_it = |member: &&Value| member["epoch"].as_u64() > Some(epoch);
             let members = all(&now["members"]);
@@ -226,7 +227,7 @@ impl Talk {
             let is_known = 2 * members.iter().filter(has_it).count() > members.len();
             looks_at_end += u32::from(has_it(&&now) && is_known);
             if looks_at_end > 0 && !members.iter().any(lags) || looks_at_end > LOOKS_AT_END_MAX {
-                // For the requests that were planned during the move.
+                // Gives requests that were routed by the joint epoch time to finish.
                 self.nodes.rest(LOOK_EVERY);
                 return Ok(now);
             }
@@ -241,7 +242,7 @@ impl Talk {
     }
 }
 
-/// Whatever a node says stays text on a terminal.
+/// Returns a JSON string with its control characters escaped, so that a node's text cannot control the terminal.
 fn text(value: &Value) -> String {
     log::escape(value.as_str().unwrap_or_default()).to_string()
 }
@@ -265,7 +266,7 @@ fn span(span: Duration) -> String {
     }
 }
 
-/// A line for each member that gets rows.
+/// Formats the plan, with one line for each member that receives rows.
 fn plan_lines(plan: &Value) -> Vec<String> {
     let mut transfers: Vec<Transfer> =
         serde_json::from_value(plan["transfers"].clone()).unwrap_or_default();
@@ -292,7 +293,7 @@ fn plan_lines(plan: &Value) -> Vec<String> {
     transfers.chunk_by(|a, b| a.to == b.to).map(line).collect()
 }
 
-/// `took`: how long the move has lasted, if that is known.
+/// Formats the progress of the running change. `took` is how long it has been running, if that is known.
 fn progress(cluster: &Value, took: Option<Duration>) -> String {
     let change = &cluster["change"];
     let (bytes, left) = (
@@ -389,6 +390,7 @@ fn table(cluster: &Value) -> String {
     out
 }
 
+/// Returns the remark in the last column of a member's table row.
 fn note(member: &Value) -> String {
     match (text(&member["role"]), text(&member["why"])) {
         (_, why) if member["state"] != "up" && !why.is_empty() => why,

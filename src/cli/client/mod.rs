@@ -1,14 +1,16 @@
-//! `kvstore get`, `put`, `del` and `scan`: reads and writes through a node that runs, for people and for scripts.
-//! `export`, `import` and `backup` do the same with all of the data, `watch` prints changes, and `cluster` changes
-//! members.
+//! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del` and
+//! `scan` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints changes, and
+//! `cluster` changes the membership.
 //!
-//! ```text
-//!  flags ─▶ what to do, and whom to ask ─▶ nodes: one request after the other ─▶ answer: good, or which exit code
-//! ```
+//! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
+//! after the other, and each response is mapped to success or to an exit code.
 //!
-//! Data go to standard output, byte for byte, errors and hints to standard error. Exit codes: 0 done or found, 1 not
-//! found or the condition is false, 2 usage, 3 not done (refused, or nobody answers), 4 unknown: a write that may have
-//! been done or not.
+//! Data goes to standard output, byte for byte. Errors and hints go to standard error. The exit codes are:
+//! - 0: done, or found.
+//! - 1: not found, or the condition is false.
+//! - 2: usage error.
+//! - 3: not done, because the request was refused or no node answered.
+//! - 4: unknown outcome. The write may or may not have been applied.
 
 mod answer;
 mod backup;
@@ -44,6 +46,7 @@ const USAGE: u8 = 2;
 const NOT_DONE: u8 = 3;
 const UNKNOWN: u8 = 4;
 
+/// A client subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Get,
@@ -91,7 +94,7 @@ impl Command {
     }
 }
 
-/// The command that a command line begins with, if it is one of these, and what follows it.
+/// Returns the client command that `argv` begins with, if any, and the arguments after it.
 pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
     let (word, rest) = argv.split_first()?;
     Some((Command::named(word)?, rest))
@@ -99,7 +102,7 @@ pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
 
 /// Runs a command with the arguments after its name.
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
-    // With input from elsewhere the word stays a host: `kvstore import db1 < db1`.
+    // If standard input is redirected, a word that is also a file name is a host: `kvstore import db1 < db1`.
     let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
     let (act, how) = match flags::parse(command, argv, is_input_file)? {
         Asked::Help => {
@@ -115,7 +118,7 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
     }
 }
 
-/// Returns the exit code.
+/// Performs the action and returns the exit code.
 fn perform(act: Act, how: How) -> Result<u8, StartError> {
     let quiet = how.quiet;
     match act {
@@ -164,7 +167,7 @@ fn warn(quiet: bool, text: &str) {
     }
 }
 
-/// A failure of something that was begun: 1 would mean that there is no value.
+/// Gives a failure the exit code `NOT_DONE`. The default exit code, 1, would mean that the key has no value.
 fn not_done(failure: StartError) -> StartError {
     StartError {
         exit: NOT_DONE,
@@ -172,12 +175,12 @@ fn not_done(failure: StartError) -> StartError {
     }
 }
 
-/// Writes to standard output. Returns whether anybody still reads it.
+/// Writes to standard output. Returns false if the reader has closed it.
 fn print(bytes: &[u8]) -> Result<bool, StartError> {
     deliver_bytes(&mut std::io::stdout(), bytes).map_err(not_done)
 }
 
-/// Returns the exit code: without a value there is an answer to `-version` too.
+/// Prints the value or version of a key, and returns the exit code. With `-version`, a missing key prints `absent`.
 fn get(
     nodes: &mut Nodes,
     key: &[u8],
@@ -210,7 +213,7 @@ fn spelt(version: Option<Version>) -> String {
     version.map_or_else(String::new, |version| format!("{version}\n"))
 }
 
-/// The value on standard input. What is too long is not read to its end, which it may not have.
+/// Reads the value from standard input. Reading stops at the size limit, because the input may be endless.
 fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     let mut value = Vec::new();
     let input = std::io::stdin().lock();
@@ -242,6 +245,7 @@ fn delete(nodes: &mut Nodes, keys: &[Vec<u8>], terms: Terms) -> Result<(), Start
     Ok(())
 }
 
+/// Returns a function that adds to a failure's hint how many keys had already been deleted.
 fn after_deleting(done: usize, all: usize) -> impl FnOnce(StartError) -> StartError {
     move |failure| match done {
         0 => failure,
@@ -262,7 +266,8 @@ fn delete_prefix(
         prefix,
         ..Range::default()
     };
-    // All are known before the first is deleted: who agreed to a number of keys did not agree to later ones.
+    // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that are
+    // written later.
     let keys = keys_to_delete(nodes, &range, quiet)?;
     let count = match keys.len() {
         1 => "1 key".to_owned(),
@@ -275,7 +280,7 @@ fn delete_prefix(
     {
         return Err(not_done(StartError::new(
             "nothing was deleted",
-            "y deletes them, and with -yes there is no question",
+            "answer y to delete them, or use -yes to skip the question",
         )));
     }
     for (at, some) in keys.chunks(IMPORT_BATCH_ROWS).enumerate() {
@@ -289,8 +294,9 @@ fn delete_prefix(
     }
 }
 
-/// Lists a range with a majority of the replicas, because a single one may lack keys. `-r`, and an R of the node that
-/// is a majority already, are left as they are.
+/// Lists the keys of a range from a majority of the replicas, because a single replica may lack keys. An explicit `-r`
+/// is respected, and so is a configured R that is already a majority. If the majority read fails, the configured R is
+/// used, with a warning.
 fn keys_to_delete(
     nodes: &mut Nodes,
     range: &Range,
@@ -309,7 +315,7 @@ fn keys_to_delete(
     }
     let status = match nodes.cluster_status() {
         Err(failure) if !nodes.has_heard() => return Err(failure),
-        // The first release has no `/cluster`.
+        // The first release has no `/cluster` endpoint.
         status => status.unwrap_or_default(),
     };
     if status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64() {
@@ -326,6 +332,7 @@ fn keys_to_delete(
     })
 }
 
+/// Asks a yes-or-no question on standard error. Returns true only if the user answers yes.
 fn agrees(question: &str) -> bool {
     say(&mut std::io::stderr(), &format!("{question}? [y/N] "));
     let mut answer = String::new();

@@ -1,4 +1,5 @@
-//! The nodes a command asks: the first that answers gets all further requests.
+//! Sends a command's requests to a list of nodes, with failover and retries. The first node that answers gets all
+//! further requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -21,19 +22,21 @@ use crate::rt::linux::random_u64;
 use crate::rt::plain::Clock;
 use crate::rt::tls::is_tls_failure;
 
-/// The first and the longest pause before a request is repeated.
+/// The initial and the maximum backoff before a request is retried.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(super) struct Nodes {
     how: How,
-    /// The node in `how` that is asked next.
+    /// The index of the node that gets the next request.
     at: usize,
-    /// The address at which it has answered.
+    /// The address at which the current node has answered.
     found: Option<Server>,
     line: Line,
+    /// See [`Nodes::for_bulk`].
     is_bulk: bool,
-    /// Some node has answered.
+    /// True once any node has answered.
     has_heard: bool,
     credentials: Credentials,
 }
@@ -54,13 +57,13 @@ impl Nodes {
         })
     }
 
-    /// One for each node, which asks no other.
+    /// Returns a separate client for each node. These clients do not fail over.
     pub(super) fn each(how: How) -> Result<Vec<Nodes>, StartError> {
         let how = with_nodes(how)?;
         how.nodes.iter().map(|url| Nodes::only(&how, url)).collect()
     }
 
-    /// Asks no other node than `url`, which need not be one of those in `how`.
+    /// Returns a client that contacts only `url`, which need not be one of the nodes in `how`.
     pub(super) fn only(how: &How, url: &str) -> Result<Nodes, StartError> {
         let mut nodes = Nodes::new(How {
             nodes: vec![url.to_owned()],
@@ -72,22 +75,22 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// The command line, with the nodes that the settings name if it names none.
+    /// Returns the common options. If the command line names no nodes, the nodes come from the settings.
     pub(super) fn how(&self) -> &How {
         &self.how
     }
 
-    /// Whether some node has answered.
+    /// True once any node has answered.
     pub(super) fn has_heard(&self) -> bool {
         self.has_heard
     }
 
-    /// The node that has answered last, and is asked next.
+    /// Returns the node that answered last, which also gets the next request.
     pub(super) fn current(&self) -> &str {
         &self.how.nodes[self.at]
     }
 
-    /// The answer to `GET /cluster`, from a node that is a member if there is one.
+    /// Returns the response to `GET /cluster`, preferring a node that is a member.
     pub(super) fn cluster_status(&mut self) -> Result<Value, StartError> {
         let mut tries_left = self.how.nodes.len();
         loop {
@@ -101,7 +104,7 @@ impl Nodes {
         }
     }
 
-    /// Passes the body of an answer of any length to `take`, piece by piece.
+    /// Sends a GET and passes the response body, which may have any length, to `take` in chunks.
     pub(super) fn download(
         &mut self,
         target: String,
@@ -125,8 +128,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// For a run over all data: a majority of the copies takes part unless the command line says otherwise, and what
-    /// fails for a passing reason is repeated for as long as an answer is waited for.
+    /// Configures the client for an operation on all data. Requests use a majority of the replicas unless the command
+    /// line says otherwise, and transient failures are retried until the timeout has passed.
     pub(super) fn for_bulk(self) -> Nodes {
         Nodes {
             is_bulk: true,
@@ -134,7 +137,7 @@ impl Nodes {
         }
     }
 
-    /// Shows the token that changes the cluster, if there is one.
+    /// Makes the client send the admin token, if one is configured.
     pub(super) fn for_admin(self) -> Result<Nodes, StartError> {
         Ok(Nodes {
             credentials: self.credentials.for_admin()?,
@@ -142,7 +145,7 @@ impl Nodes {
         })
     }
 
-    /// Has these asked if the nodes so far do not answer. `turns`: and the next one from now on.
+    /// Adds nodes to fail over to. If `turns` is true, also switches to the next node.
     pub(super) fn know(&mut self, names: impl Iterator<Item = String>, turns: bool) {
         for name in names {
             if !self.how.nodes.contains(&name) {
@@ -154,12 +157,12 @@ impl Nodes {
         }
     }
 
-    /// A pause that fails is a short one.
+    /// Sleeps for `pause`. An error only ends the sleep early.
     pub(super) fn rest(&mut self, pause: Duration) {
         self.line.rest(pause).unwrap_or_default();
     }
 
-    /// Returns the answer whatever it says, and who gave it.
+    /// Sends a request without retries, and returns the node that answered and its response, whatever the status.
     pub(super) fn ask_once(&mut self, request: Request) -> Result<(&str, Answered), StartError> {
         let kind = if request.method == Method::Get {
             Kind::Read
@@ -178,7 +181,7 @@ impl Nodes {
         Ok((&self.how.nodes[self.at], answered))
     }
 
-    /// Sends a read. `target`: path and query, encoded.
+    /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version.
     pub(super) fn read(
         &mut self,
         target: String,
@@ -229,7 +232,7 @@ impl Nodes {
             return Ok(());
         }
         let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
-        let body = body.expect("items are words and numbers");
+        let body = body.expect("batch items always serialize");
         self.write(
             Method::Post,
             "/batch".to_owned(),
@@ -239,6 +242,7 @@ impl Nodes {
         .map(drop)
     }
 
+    /// Adds the consistency level to `target`: the given replica count or, in a bulk operation, a quorum.
     fn with_copies(&self, mut target: String, name: &str, copies: Option<u8>) -> String {
         match copies {
             Some(copies) => put_parameter(&mut target, name, copies.to_string().as_bytes()),
@@ -248,6 +252,7 @@ impl Nodes {
         target
     }
 
+    /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
     pub(super) fn ask(&mut self, request: Request, kind: Kind) -> Result<Answered, StartError> {
         let mut request = accepting_json(request);
         let (clock, mut pause, mut deadline) = (Clock::start(), PAUSE_MIN, None);
@@ -256,7 +261,7 @@ impl Nodes {
             let heard = self.hear(&mut request, kind, &mut is_in_doubt);
             let may_pass = match &heard {
                 Ok(answered) => matches!(answered.status, 502..=504),
-                // Where nobody has ever been, nobody is waited for.
+                // If no node has ever answered, the address is probably wrong, so the request is not retried.
                 Err(_) => self.has_heard || is_in_doubt,
             };
             let is_refused = heard.is_ok();
@@ -266,7 +271,7 @@ impl Nodes {
             };
             let deadline = *deadline.get_or_insert(clock.now() + self.how.patience);
             if !self.is_bulk || !may_pass || clock.now() >= deadline {
-                // To an import it is the same who has written a key that is there.
+                // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
                 let is_told = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
                 return Err(if is_in_doubt && !is_told {
                     after_doubt(failure)
@@ -283,7 +288,7 @@ impl Nodes {
         }
     }
 
-    /// Asks for an answer without end, and returns its first lines.
+    /// Requests an endless response stream, and returns its first lines.
     pub(super) fn open_stream(&mut self, target: String) -> Result<Vec<u8>, StartError> {
         self.line.stream();
         Ok(self
@@ -291,8 +296,8 @@ impl Nodes {
             .body)
     }
 
-    /// As [`Nodes::open_stream`], but tries until some node answers, however long that takes. `report` is told each
-    /// reason for failing once.
+    /// Like [`Nodes::open_stream`], but retries until a node answers, however long that takes. `report` is called once
+    /// for each distinct failure.
     pub(super) fn reopen_stream(
         &mut self,
         target: String,
@@ -304,7 +309,7 @@ impl Nodes {
             self.line.hang_up();
             self.rest(pause);
             pause = PAUSE_MAX.min(pause * 2);
-            // One node at a time, so that the reason of each is seen.
+            // The nodes are tried one at a time, so that each node's failure is reported.
             let node = self.current().to_owned();
             let failure = match self.ask_one(&node, &mut request) {
                 Ok(answered) => {
@@ -323,7 +328,7 @@ impl Nodes {
         }
     }
 
-    /// Its next lines, or why none will come.
+    /// Returns the next lines of the open stream, or the reason why it has ended.
     pub(super) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
         let lines = self.line.more_lines(WATCH_BEAT + self.how.patience);
         lines.map_err(|error| format!("{}: {error}", self.how.nodes[self.at]))
@@ -334,8 +339,8 @@ impl Nodes {
         self.at = (self.at + 1) % self.how.nodes.len();
     }
 
-    /// Gets an answer, whatever it says. A node that is silent or has declined the request is followed by the next one.
-    /// Sets `is_in_doubt` if a write was sent and got no answer.
+    /// Returns a response, whatever its status. If a node does not answer or declines the request, the next node is
+    /// tried, where that is safe. Sets `is_in_doubt` if a write was sent and got no response.
     fn hear(
         &mut self,
         request: &mut Request,
@@ -360,7 +365,8 @@ impl Nodes {
             *is_in_doubt |= trouble.sent && kind != Kind::Read;
             self.turn_to_next();
             if is_last || !may_go_on(&trouble, kind) {
-                // A refusal says more than the silence of another node, unless that node may have done the write.
+                // One node's 503 is more informative than another's silence, unless the silent node may have applied
+                // the write.
                 let Some((at, answered)) = declined.filter(|_| !*is_in_doubt) else {
                     return Err(silence(&trouble, kind, &asked.join(", ")));
                 };
@@ -370,7 +376,8 @@ impl Nodes {
         }
     }
 
-    /// Asks one node. During a rotation of tokens, a request that is refused for its token is repeated with the other.
+    /// Sends a request to one node. During a token rotation, a request that gets a 401 is repeated with the other
+    /// token.
     fn ask_one(&mut self, node: &str, request: &mut Request) -> Result<Answered, Trouble> {
         let is_connected = (self.found.as_ref()).is_some_and(|it| self.line.is_open_to(it));
         if !is_connected {
@@ -385,7 +392,7 @@ impl Nodes {
         self.send(node, request)
     }
 
-    /// Sends a request to one node, at each of its addresses until something could be sent.
+    /// Sends a request to one node, trying each of its addresses until any bytes could be sent.
     fn send(&mut self, node: &str, request: &Request) -> Result<Answered, Trouble> {
         let unsent = |error| Trouble { sent: false, error };
         let servers: Vec<Server> = match &self.found {
@@ -424,7 +431,7 @@ pub(super) fn spelt_ttl(ttl: Duration) -> String {
     format!("{}ms", ttl.as_millis())
 }
 
-/// Adds a parameter to a target, encoded.
+/// Appends a percent-encoded query parameter to a request target.
 pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
     target.push(if target.contains('?') { '&' } else { '?' });
     target.push_str(name);
@@ -432,7 +439,7 @@ pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
     put_query_value(target, value);
 }
 
-/// Finds out whom to ask: nodes that the command line names, else the settings around it.
+/// Fills in the nodes from the settings (`KVSTORE_URL`, or else the local node) if the command line names none.
 fn with_nodes(mut how: How) -> Result<How, StartError> {
     if how.nodes.is_empty() {
         let settings = status::settings_around()?;

@@ -1,4 +1,4 @@
-//! A scan, page by page.
+//! Runs a scan as a series of requests, one for each page.
 
 use super::flags::Range;
 use super::nodes::{Nodes, put_parameter};
@@ -6,26 +6,26 @@ use super::{lines, not_done};
 use crate::cli::StartError;
 use crate::http::client::put_query_value;
 
-/// Most rows of one request. The node ends a page earlier if it grows long.
+/// The maximum number of rows in one request. The node ends a page earlier if the page grows large.
 const PAGE_ROWS_MAX: u64 = 10_000;
 
-/// Where a scan is.
+/// The position of a paginated scan.
 pub(super) struct Pages {
-    /// The request, up to the `=` of the end of the range that moves.
+    /// The request target, up to the `=` of the range bound that advances with each page.
     target: String,
-    /// Where the next page begins, encoded; `None`: there is none.
+    /// The encoded key at which the next page begins, or `None` after the last page.
     next: Option<String>,
     rows_left: u64,
 }
 
-/// Rows, a line of JSON each.
+/// One page of rows, as one line of JSON for each row.
 pub(super) struct Page {
     pub(super) text: String,
     pub(super) rows: u64,
 }
 
 impl Pages {
-    /// `keys`: without values.
+    /// Starts a scan. If `keys` is true, the values are left out.
     pub(super) fn new(range: &Range, rows_max: Option<u64>, keys: bool) -> Pages {
         let mut ends = [("start", &range.start), ("end", &range.end)];
         if range.reverse {
@@ -45,13 +45,13 @@ impl Pages {
         }
     }
 
-    /// Reads from a majority of the replicas, whatever the node is set to.
+    /// Reads from a majority of the replicas, whatever R the node is configured with.
     pub(super) fn with_majority(mut self) -> Pages {
         self.target = self.target.replacen('?', "?consistency=quorum&", 1);
         self
     }
 
-    /// The next rows, in order; `None`: that was all.
+    /// Returns the next page, or `None` at the end of the scan.
     pub(super) fn next(&mut self, nodes: &mut Nodes) -> Result<Option<Page>, StartError> {
         let Some(next) = self.next.take().filter(|_| self.rows_left > 0) else {
             return Ok(None);
@@ -62,7 +62,7 @@ impl Pages {
         let mut text = String::from_utf8(body).map_err(|_| no_page())?;
         self.next = answered.next;
         if self.next.is_none() {
-            // Without this line, somebody on the way has dropped X-Kv-Next, and rows are missing.
+            // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.
             text.truncate(text.rfind("{\"end\":true,").ok_or_else(no_page)?);
         }
         let rows = text.lines().count() as u64;
@@ -93,7 +93,7 @@ impl Page {
 
 fn no_page() -> StartError {
     not_done(StartError::new(
-        "the answer to a scan is not one",
+        "the response to a scan is malformed",
         "a proxy must pass on the body and X-Kv-Next as they are",
     ))
 }

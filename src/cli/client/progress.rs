@@ -1,4 +1,4 @@
-//! How far a long command has come, on standard error: once a second, and on a terminal in one line.
+//! Reports the progress of a long command on standard error, once a second. On a terminal, one line is overwritten.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -8,14 +8,15 @@ use crate::cli::say;
 use crate::rt::plain::Clock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// With more of a key, the line would not fit a terminal.
+/// The number of characters shown of a key. With more, the line would not fit a terminal.
 const KEY_CHARS_SHOWN: usize = 28;
 
 pub(in crate::cli) struct Progress {
     quiet: bool,
     clock: Clock,
+    /// When progress was last printed.
     told: Instant,
-    /// The cursor stands behind a line that is to be overwritten.
+    /// True if the cursor is at the end of a progress line that will be overwritten.
     is_open: bool,
     pub(super) rows: u64,
     bytes: u64,
@@ -33,7 +34,7 @@ impl Progress {
         }
     }
 
-    /// Counts rows that are done, and the length of their lines. `key`: that of the last.
+    /// Counts finished rows and the bytes of their lines. `key` is the key of the last row.
     pub(in crate::cli) fn add(&mut self, rows: u64, bytes: usize, key: &str) {
         self.rows += rows;
         self.bytes += bytes as u64;
@@ -43,7 +44,7 @@ impl Progress {
         }
     }
 
-    /// Counts bytes of files, of about `total` in all. `verb`: what is done with them.
+    /// Counts transferred bytes, out of about `total`. `verb` describes the transfer, such as "downloaded".
     pub(in crate::cli) fn transfer(&mut self, verb: &str, bytes: u64, total: u64) {
         let is_first = self.bytes == 0;
         self.bytes += bytes;
@@ -57,7 +58,7 @@ impl Progress {
         !self.quiet && self.clock.now() >= self.told + INTERVAL
     }
 
-    /// Shows a line at once.
+    /// Prints a progress line immediately.
     pub(super) fn step(&mut self, line: &str) {
         if !self.quiet {
             self.wipe();
@@ -67,7 +68,7 @@ impl Progress {
         }
     }
 
-    /// The last line: what was done, the sums, and whatever else there is to say.
+    /// Prints the final line: the verb `done`, the totals, and the suffix `more`.
     pub(in crate::cli) fn end(&mut self, done: &str, more: &str) {
         self.wipe();
         if !self.quiet {
@@ -96,7 +97,7 @@ impl Progress {
 }
 
 impl Drop for Progress {
-    /// An error gets a line of its own.
+    /// Clears the progress line, so that an error message starts on an empty line.
     fn drop(&mut self) {
         self.wipe();
     }

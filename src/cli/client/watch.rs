@@ -1,4 +1,4 @@
-//! `kvstore watch`: prints the lines of `/watch`, and goes on at the last `next` whenever the stream breaks.
+//! `kvstore watch`: prints the lines of `/watch`. Whenever the stream breaks, it resumes from the last `next` token.
 
 use serde_json::Value;
 
@@ -10,14 +10,15 @@ use crate::cli::StartError;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Watch {
     pub(super) prefix: Vec<u8>,
-    /// Only the key that equals the prefix.
+    /// Watch only the key that equals the prefix.
     pub(super) exact: bool,
+    /// Print the current keys before the changes.
     pub(super) with_state: bool,
-    /// Empty: not said.
+    /// The resume token, or empty if there is none.
     pub(super) after: Vec<u8>,
 }
 
-/// Runs until nobody reads the output, or a node refuses for a reason that will not pass.
+/// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
 pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
     let mut heard = Ok(nodes.open_stream(watch.target())?);
     loop {
@@ -58,7 +59,8 @@ impl Watch {
         target
     }
 
-    /// Notes the last `next`. Returns the lines before an error, and its message.
+    /// Records the last resume token in `lines`. Returns the lines before the first error line, and that error's
+    /// message.
     fn read<'a>(&mut self, lines: &'a [u8]) -> (&'a [u8], Option<String>) {
         let mut shown = 0;
         for line in lines

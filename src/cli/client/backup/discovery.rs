@@ -1,4 +1,4 @@
-//! Finds every member of a cluster through the given URLs, and an address at which this machine reaches it.
+//! Finds every member of a cluster through the given URLs, and an address at which this host can reach it.
 
 use serde_json::Value;
 
@@ -10,16 +10,16 @@ use crate::cluster::ring::ring_name;
 use crate::node::backups::Replication;
 use crate::remote::{HTTPS, split_scheme};
 
-/// What must be the same on all members, from before the first backup is made until after the last.
+/// The epoch and member list. They must be the same on all members from before the first backup until after the last.
 #[derive(PartialEq, Eq)]
 pub(super) struct Membership {
     epoch: Option<u64>,
-    /// One empty name for a single node.
+    /// The member names. A standalone node has one empty name.
     names: Vec<String>,
 }
 
 impl Membership {
-    /// `status`: the answer to `GET /cluster`.
+    /// Extracts the membership from `status`, the response to `GET /cluster`.
     pub(super) fn of(status: &Value) -> Membership {
         let members = status["members"].as_array().into_iter().flatten();
         let names = members.filter_map(|member| member["name"].as_str());
@@ -30,7 +30,7 @@ impl Membership {
     }
 }
 
-/// Returns the membership, and the copies that a backup named `backup` consists of.
+/// Returns the membership, and a description of each member's part of the backup named `backup`.
 pub(super) fn discover(
     nodes: &mut Nodes,
     backup: &str,
@@ -74,7 +74,7 @@ pub(super) fn discover(
     Ok((membership, copies))
 }
 
-/// Returns the first URL that answers as the member `name`, with its answer to `GET /cluster`.
+/// Returns the first URL that answers as the member `name`, with its response to `GET /cluster`.
 fn locate(
     nodes: &Nodes,
     name: &str,
@@ -82,7 +82,8 @@ fn locate(
     membership: &Membership,
 ) -> Result<(String, Value), StartError> {
     let own = urls_of(name, first);
-    // One URL may be that of a load balancer. Several are the operator's way to reach members by other names.
+    // A single URL may be a load balancer, so it is tried last. Several URLs are how the operator reaches members under
+    // other names, so they are tried first.
     let candidates = match &nodes.how().nodes[..] {
         given @ [_] => [&own[..], given].concat(),
         given => [given, &own[..]].concat(),
@@ -114,8 +115,8 @@ fn locate(
     )))
 }
 
-/// The URLs that follow from a member's name, with the scheme of the URL `first`. A member named `localhost` runs on
-/// the machine of that URL.
+/// Returns the URLs derived from a member's name, with the scheme of the URL `first`. A member named `localhost` runs
+/// on the host of that URL.
 fn urls_of(name: &str, first: &str) -> Vec<String> {
     let (is_secure, authority) = split_scheme(first);
     let scheme = if is_secure { HTTPS } else { "" };

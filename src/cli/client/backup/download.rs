@@ -1,9 +1,9 @@
-//! `kvstore backup -to` and `-into`: backs up every member of a cluster to this machine.
+//! `kvstore backup -to` and `-into`: backs up every member of a cluster to this host.
 //!
 //! 1. Find the members, and have each make a backup.
 //! 2. Check that the membership has not changed meanwhile.
 //! 3. Download all backups into a hidden directory, make them durable, and read them back.
-//! 4. Give the directory its name.
+//! 4. Rename the directory to its final name.
 //! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there.
 
 use std::io::ErrorKind;
@@ -25,7 +25,7 @@ use crate::rt::linux;
 use crate::rt::plain::{threads, wall_ms};
 use crate::rt::stop::Stop;
 
-/// Begins the name of a backup on a node, by which later runs recognise what a failed one has left.
+/// The prefix of a backup's name on a node. Later runs recognise the leftovers of a failed run by it.
 const NAME_PREFIX: &str = "download-";
 
 const FAREWELL: &str = "error: a second signal ends the backup at once\n\
@@ -36,19 +36,20 @@ const FAREWELL: &str = "error: a second signal ends the backup at once\n\
 pub(in crate::cli::client) enum Target {
     /// In this new directory.
     New(PathBuf),
-    /// In a directory below `parent` that is named after the time. `keep`: how many such backups stay.
+    /// In a subdirectory of `parent` that is named after the time. `keep` is the number of such backups to retain.
     Dated {
         parent: PathBuf,
         keep: Option<usize>,
     },
 }
 
-/// What a download tells the thread that shows the progress.
+/// A message from a download thread to the thread that shows the progress.
 enum Event {
     Received(u64),
     Failed(StartError),
 }
 
+/// One backup of a cluster, from its creation on the nodes until its removal from them.
 struct Run {
     how: How,
     /// The name of the backup on the nodes.
@@ -120,7 +121,7 @@ pub(super) fn download(target: &Target, how: How) -> Result<(), StartError> {
 }
 
 impl Run {
-    /// Runs `work` for all members at once.
+    /// Runs `work` for all members in parallel.
     fn on_each<T: Send>(
         &self,
         work: impl Fn(&mut Nodes) -> Result<T, StartError> + Sync,
@@ -132,7 +133,7 @@ impl Run {
         threads::each(nodes, |node| work(&mut node?), || ())
     }
 
-    /// Has every member make its backup, and returns their total size.
+    /// Makes every member create its backup, and returns the total size.
     fn make_all(&self, membership: &Membership) -> Result<u64, StartError> {
         let name = &self.name;
         let mut bytes = 0;
@@ -146,7 +147,8 @@ impl Run {
                 })?
                 .bytes;
         }
-        // A change that began meanwhile may have moved rows from a member that was copied later to one copied earlier.
+        // A concurrent membership change may have moved rows from a member that was backed up later to one that was
+        // backed up earlier.
         for status in self.on_each(Nodes::cluster_status) {
             if Membership::of(&status?) != *membership {
                 return Err(not_done(StartError::new(
@@ -159,7 +161,7 @@ impl Run {
         Ok(bytes)
     }
 
-    /// Downloads and verifies all copies, and publishes them as `dir`.
+    /// Downloads and verifies the backups of all members, and publishes them as `dir`.
     fn store(&self, staging: Staging, dir: &Path, bytes: u64) -> Result<(), StartError> {
         let root = staging.path();
         let mut progress = Progress::start(self.how.quiet);
@@ -207,7 +209,8 @@ impl Run {
         first_failure.map_or(Ok(()), Err)
     }
 
-    /// Removes this run's backup from the nodes. `is_stored`: it has been downloaded, and what stays is warned of.
+    /// Removes this run's backup from the nodes. If `is_stored` is true, the download has succeeded, and a warning is
+    /// printed for each download backup that remains on a node.
     fn remove_all(&self, is_stored: bool) {
         let name = &self.name;
         let left = self.on_each(|node| {
@@ -231,6 +234,7 @@ impl Run {
         }
     }
 
+    /// Adds to a failure's hint how to remove the backups that remain on the nodes.
     fn with_leftovers(&self, failure: StartError) -> StartError {
         let urls: Vec<&str> = self.copies.iter().map(|copy| &*copy.url).collect();
         let hint = format!(

@@ -1,4 +1,4 @@
-//! Pure. The command lines of `export`, `import` and `backup`.
+//! Pure. Parses the arguments of `export`, `import` and `backup`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -21,7 +21,7 @@ fn path_of(word: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(word))
 }
 
-/// Whether a word names a file and cannot name a node.
+/// True if the argument looks like a file name and cannot name a node.
 fn is_file_name(word: &[u8]) -> bool {
     const EXTENSIONS: [&str; 8] = [
         ".json", ".ndjson", ".jsonl", ".csv", ".tsv", ".txt", ".gz", ".xlsx",
@@ -32,7 +32,7 @@ fn is_file_name(word: &[u8]) -> bool {
     !word.contains("://") && (is_path || EXTENSIONS.iter().any(|it| word.ends_with(it)))
 }
 
-/// Whether a word after `import` names its input instead of a node.
+/// True if an argument of `import` names the input rather than a node.
 pub(super) fn is_input(word: &[u8], given: &Given<'_>) -> bool {
     word == b"-" || is_file_name(word) || (given.is_input_file)(path_of(word))
 }

@@ -1,4 +1,4 @@
-//! Pure. The words after `kvstore cluster`.
+//! Pure. Parses the arguments of `kvstore cluster`.
 
 use super::Given;
 use crate::cli::StartError;
@@ -6,7 +6,7 @@ use crate::cli::client::members::Members;
 use crate::cluster::change::{Order, Setting};
 use crate::cluster::ring::ring_name;
 
-/// As they stand in -peers, or in the address of a page.
+/// Normalises member names, which may be written as in `-peers` or as URLs, and may be separated by commas.
 fn names(words: &[String]) -> Vec<String> {
     let bare = |name: &str| {
         let name = name.rsplit("//").next().unwrap_or(name);

@@ -11,7 +11,8 @@ use crate::cli::client::lines::{Fields, Line};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
-/// Columns that are refused instead of ignored, because their rows would stay although they were meant to go.
+/// Columns that are rejected instead of ignored, because ignoring them would keep rows that were meant to expire or be
+/// deleted.
 const MISLEADING: [&str; 6] = [
     "expires",
     "expiry",
@@ -21,11 +22,11 @@ const MISLEADING: [&str; 6] = [
     "deleted",
 ];
 
-/// Follows the input as a record of its own. The `csv` crate accepts a quote that is never closed, and this text then
-/// ends up inside a field. It is not UTF-8, so no valid file contains it.
+/// A sentinel record that is appended to the input. The `csv` crate accepts a quote that is never closed, and the
+/// sentinel then ends up inside a field. It is not UTF-8, so no valid file contains it.
 const END_RECORD: &[u8] = b"\n\xffend\n";
 
-/// The delimiter with which the first record that is not blank has a column `key`.
+/// Returns the delimiter with which the first non-blank record has a column `key`.
 pub(super) fn delimiter_of(sample: &[u8]) -> Option<u8> {
     DELIMITERS.into_iter().find(|delimiter| {
         let mut records = reader(sample, *delimiter)
@@ -49,7 +50,7 @@ fn is_blank(record: &ByteRecord) -> bool {
     record.as_slice().trim_ascii().is_empty()
 }
 
-/// Excel's `sep=;` above the header.
+/// True for the line `sep=;` that Excel writes above the header.
 fn is_delimiter_line(record: &ByteRecord) -> bool {
     record.as_slice().starts_with(b"sep=") && record.as_slice().len() <= "sep=;".len()
 }
@@ -61,8 +62,8 @@ fn column_name(cell: &[u8]) -> String {
         .to_lowercase()
 }
 
-/// Passes the input on, notes where its lines end, and limits the length of a record. The line numbers of the `csv`
-/// crate are off after CRLF and blank lines.
+/// A reader that records the offsets of line breaks and limits the length of a record. It is needed because the line
+/// numbers of the `csv` crate are wrong after CRLF and blank lines.
 struct Tracked<R> {
     input: R,
     offset: u64,
@@ -97,7 +98,7 @@ impl<R: Read> Read for Tracked<R> {
 }
 
 struct Column {
-    /// In lower case.
+    /// The column name in lower case.
     name: String,
     /// The header has a space after the delimiter, so a space in front of a field may not belong to it.
     is_padded: bool,
@@ -133,7 +134,7 @@ impl<R: Read> CsvParser<R> {
         }
     }
 
-    /// `index`: that of the field, from 0.
+    /// Returns an error for the current record. `index` is the zero-based index of the field.
     fn fault(&self, index: usize, why: impl Into<String>) -> Fault {
         Fault {
             line: self.first_line,
@@ -232,7 +233,7 @@ impl<R: Read> CsvParser<R> {
                 }
             }
         }
-        // Of the columns value and base64, a row uses one.
+        // If both the columns `value` and `base64` exist, a row uses only one of them.
         if fields.value.is_some() && fields.base64.is_some() {
             match fields.base64.as_deref() {
                 Some("") => fields.base64 = None,

@@ -1,4 +1,4 @@
-//! Pure. The formats that `kvstore import` reads, and how the beginning of the input tells them apart.
+//! Pure. The formats that `kvstore import` reads, and their detection from the first bytes of the input.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
@@ -9,19 +9,19 @@ use super::rows::{CountedRows, Rows};
 use crate::cli::StartError;
 use crate::cli::client::lines::{self, BYTE_ORDER_MARK};
 
-/// So much of the input is examined to recognise its format.
+/// The number of bytes that are examined to detect the format.
 const SAMPLE_BYTES: u64 = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) enum Format {
-    /// A JSON object in each line, as `kvstore export` writes them.
+    /// One JSON object in each line, as `kvstore export` writes them.
     Ndjson,
     Json(Shape),
     Csv,
 }
 
 impl Format {
-    /// Reads the value of `-format`; `None` leaves the choice to the input. The error is what would have been allowed.
+    /// Parses the value of `-format`. `None` means automatic detection. The error lists the allowed values.
     pub(in crate::cli::client) fn named(word: &str) -> Result<Option<Format>, String> {
         Ok(Some(match &*word.to_ascii_lowercase() {
             "auto" | "json" => return Ok(None),
@@ -34,7 +34,8 @@ impl Format {
         }))
     }
 
-    /// A plain object is never recognised: the first line of an export that was cut off is one too.
+    /// Detects the format. A plain object is never detected, because an export truncated after its first line is one
+    /// too.
     fn of(sample: &[u8]) -> Format {
         match json::shape_of(sample) {
             Some(shape) => Format::Json(shape),
@@ -46,7 +47,7 @@ impl Format {
     }
 }
 
-/// Returns the rows of `input` after the first `skip`. `partial`: an export need not have its last line.
+/// Returns the rows of `input` after the first `skip`. If `partial` is true, an export need not have its end marker.
 pub(super) fn open<'a>(
     mut input: impl Read + 'a,
     format: Option<Format>,

@@ -1,6 +1,6 @@
 //! Pure. Rows inside a JSON document, read one at a time so that the document may be larger than memory.
 //!
-//! This file follows only the brackets and commas around the rows. `serde_json` parses each row.
+//! This file parses only the brackets and commas around the rows. `serde_json` parses each row.
 
 use std::collections::VecDeque;
 use std::io::BufRead;
@@ -18,15 +18,15 @@ pub(in crate::cli::client) enum Shape {
     Array,
     /// `{"items":[{"key":"a","value":"1"}]}`, the body of `/batch`.
     Batch,
-    /// `{"a":"1"}`, the answer of `/scan`.
+    /// `{"a":"1"}`, the response of `/scan`.
     Object,
 }
 
-/// The fields of a batch that say how it is written. `-w` says that for an import.
+/// The fields of a batch that set its consistency level. An import ignores them and uses `-w`.
 const CONSISTENCY_FIELDS: [&str; 2] = ["consistency", "w"];
 const EXPIRY_FIELDS: [&str; 2] = ["ttl", "ends"];
 
-/// Recognises an array of rows and the body of a batch by their beginning.
+/// Recognises an array of rows, or the body of a batch, from the first bytes of the input.
 pub(super) fn shape_of(sample: &[u8]) -> Option<Shape> {
     let mut scanner = Scanner::new(sample);
     if scanner.expect(b'[').is_ok() {
@@ -45,7 +45,7 @@ pub(super) fn shape_of(sample: &[u8]) -> Option<Shape> {
     }
 }
 
-/// Splits JSON into punctuation and values, and knows where they are.
+/// Splits JSON into punctuation and values, and tracks their line and column.
 struct Scanner<R> {
     input: R,
     /// The position of the next byte, counted from 1.
@@ -94,7 +94,7 @@ impl<R: BufRead> Scanner<R> {
         };
     }
 
-    /// Skips white space, and returns the next byte without taking it.
+    /// Skips white space, and returns the next byte without consuming it.
     fn peek(&mut self) -> Result<Option<u8>, Fault> {
         loop {
             match self.peek_byte()? {
@@ -115,7 +115,7 @@ impl<R: BufRead> Scanner<R> {
         }
     }
 
-    /// Takes the next value, which ends before the first `,`, `:` or closing bracket that is not inside of it.
+    /// Consumes the next value, which ends before the first `,`, `:` or closing bracket that is not inside it.
     fn value(&mut self) -> Result<Span, Fault> {
         self.peek()?;
         let mut span = Span {
@@ -152,7 +152,7 @@ impl<R: BufRead> Scanner<R> {
         }
     }
 
-    /// Takes the name of a field, and the colon after it.
+    /// Consumes the name of a field and the colon after it.
     fn name(&mut self) -> Result<String, Fault> {
         let name = self.value()?.parse()?;
         self.expect(b':').map(|()| name)
@@ -184,7 +184,7 @@ impl Span {
         })
     }
 
-    /// The element that this span is, given the fields in it.
+    /// Converts the fields that were parsed from this span into an element of the input.
     fn parsed(&self, fields: Result<Fields, Fault>) -> Parsed {
         Parsed {
             content: fields.and_then(|it| it.into_line().map_err(|why| self.fault(why))),
@@ -193,6 +193,7 @@ impl Span {
     }
 }
 
+/// The position of the parser in the structure of a document.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     BetweenDocuments,
@@ -205,12 +206,13 @@ pub(super) struct JsonParser<R> {
     scanner: Scanner<R>,
     shape: Shape,
     place: Place,
-    /// No comma comes before the next element.
+    /// True if the next element is the first of its array or object, so that no comma precedes it.
     is_first: bool,
     has_document: bool,
     /// The expiry that a batch gives to the items without one of their own.
     expiry: Expiry,
-    /// The first items of a batch, which wait here because that expiry may follow them.
+    /// Parsed items that have not been returned yet. The first items of a batch are held back, because the batch's
+    /// expiry field may come after them.
     held: VecDeque<Parsed>,
     held_bytes: usize,
     is_holding: bool,
@@ -278,7 +280,7 @@ impl<R: BufRead> JsonParser<R> {
         self.scanner.expect(bracket)
     }
 
-    /// Takes the comma before the next element, or else the closing bracket.
+    /// Consumes the comma before the next element and returns true, or consumes the closing bracket and returns false.
     fn has_element(&mut self, closing: u8) -> Result<bool, Fault> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.scanner.peek()? == Some(closing) {

@@ -1,4 +1,5 @@
-//! Pure. The rows of an export: one in each line, and a last line that counts them. `-skip` counts lines.
+//! Pure. Reads the rows of an export: one in each line, followed by an end marker with the row count. `-skip` counts
+//! lines.
 
 use std::io::BufRead;
 
@@ -12,16 +13,17 @@ const OTHER_FORMATS: &str = "a plain object as /scan returns it needs -format ob
 pub(super) struct NdjsonRows<R> {
     input: R,
     line: Vec<u8>,
-    /// Lines that are not to be stored.
+    /// The number of leading lines that are not stored.
     skip: u64,
-    /// The input need not end as an export does.
+    /// Accept an export whose end marker is missing or has the wrong row count.
     partial: bool,
-    /// Lines so far.
+    /// The number of lines read so far.
     lines: u64,
-    /// Rows since the last line that counted them, and skipped lines that may have been rows.
+    /// The number of rows since the last end marker.
     rows: u64,
+    /// The number of skipped lines since the last end marker that could not be parsed, and may have been rows.
     doubtful: u64,
-    /// The last line was such a one.
+    /// True if an end marker has been read, and no row after it.
     is_closed: bool,
 }
 
@@ -129,7 +131,8 @@ mod tests {
     use super::*;
     use crate::cli::client::import::waves::Wave;
 
-    /// `story`: `r` is a row, a digit the line that counts so many, `x` a bad line, a space an empty one.
+    /// Reads an input with one line for each character of `story`: `r` is a row, a digit is an end marker with that
+    /// count, `x` is a bad line, and a space is a blank line.
     fn read(story: &str, skip: u64, partial: bool) -> (usize, String) {
         let line = |letter| match letter {
             'r' => "{\"key\":\"k\",\"value\":\"\"}\n".to_owned(),

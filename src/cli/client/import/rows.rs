@@ -1,17 +1,17 @@
-//! Pure. The rows of an import, whatever their format, and `-skip` for the formats that are not made of lines.
+//! Pure. The row source of an import, independent of the format, and `-skip` for the formats that are not line-based.
 
 use crate::cli::StartError;
 use crate::cli::client::lines::{Line, Row};
 
 pub(super) trait Rows {
-    /// The next row to be stored, and its length in the input; `None`: the input has ended as it should.
+    /// Returns the next row to store and its length in the input, or `None` if the input has ended correctly.
     fn next(&mut self) -> Result<Option<(Row, usize)>, StartError>;
 
-    /// The value of `-skip` that goes on after the rows returned so far.
+    /// Returns the value of `-skip` that resumes after the rows returned so far.
     fn position(&self) -> u64;
 }
 
-/// What is wrong with the input, and where.
+/// An error in the input, with its position.
 #[derive(Debug)]
 pub(super) struct Fault {
     pub(super) line: u64,
@@ -19,25 +19,25 @@ pub(super) struct Fault {
     pub(super) why: String,
 }
 
-/// One element of the input. If it is bad, the elements after it can still be read.
+/// One element of the input. If it is invalid, the elements after it can still be read.
 pub(super) struct Parsed {
     pub(super) content: Result<Line, Fault>,
     pub(super) bytes: usize,
 }
 
 pub(super) trait Parser {
-    /// The next element. After an error nothing more can be read.
+    /// Returns the next element. After an error nothing more can be read.
     fn next(&mut self) -> Result<Option<Parsed>, Fault>;
 }
 
-/// The rows of a parser, of which `-skip` counts each, good or bad.
+/// Adapts a `Parser` to `Rows`. `-skip` counts every row, valid or not.
 pub(super) struct CountedRows<P> {
     parser: P,
     skip: u64,
-    /// An element that counts the rows of an export may be wrong.
+    /// Accept an end marker with the wrong row count.
     partial: bool,
     rows: u64,
-    /// The rows before the last element that counted some.
+    /// The number of rows before the last end marker.
     counted: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Pure. The input of `kvstore import`, divided into waves of batches that may be sent at once.
+//! Pure. Divides the input of `kvstore import` into groups of batches. The batches of one group are sent in parallel.
 //!
-//! A key always goes to the same batch of its wave, and a wave is stored before the next is sent. So of two rows for
-//! one key the later one wins, and after a failure one number says where to go on.
+//! Within a group, a key always goes to the same batch, and a group is stored before the next is sent. So the later of
+//! two rows with the same key wins, and after a failure a single number says where to resume.
 
 use super::rows::Rows;
 use crate::base::hash::KeyHash;
@@ -10,19 +10,21 @@ use crate::cli::StartError;
 use crate::cli::client::lines::Row;
 use crate::cli::client::not_done;
 
+/// Consecutive rows of the input, partitioned by key hash into batches.
 #[derive(Default)]
 pub(super) struct Wave {
     pub(super) batches: [Vec<Row>; IMPORT_BATCHES],
-    /// The `-skip` that leads to its first row, and the length of its rows in the input.
+    /// The value of `-skip` that resumes at the first row of this group.
     pub(super) after: u64,
+    /// The length of the group's rows in the input.
     pub(super) bytes: usize,
     pub(super) last_key: String,
-    /// How the input has ended, if this is the last wave. The error holds once the wave is stored.
+    /// How the input has ended, if this is the last group. An error is reported after the group has been stored.
     pub(super) end: Option<Result<(), StartError>>,
 }
 
 impl Wave {
-    /// Takes rows until a batch is full or the input ends.
+    /// Reads rows until one batch is full or the input ends.
     pub(super) fn read(rows: &mut dyn Rows) -> Wave {
         let mut wave = Wave {
             after: rows.position(),
