@@ -1,4 +1,4 @@
-//! Pure. What answers of the base API mean to a client that checks them: records of the history.
+//! Pure. Interprets the responses of the basic HTTP API as operations of a history.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,19 +13,20 @@ use crate::base::version::Version;
 use crate::http::client::Answer;
 use crate::remote::line::{Answered, Trouble};
 
-/// What became of a request.
+/// The response to a request, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
+    /// An HTTP response.
     Answer {
         status: u16,
         version: Option<Version>,
         body: Vec<u8>,
     },
-    /// It was handed to the socket but not answered: it may have been carried out.
+    /// The request was written to the socket but not answered, so it may have been applied.
     Lost,
-    /// It never touched the socket.
+    /// No byte of the request was sent.
     Unasked,
-    /// An answer that no node of kvstore gives.
+    /// A response that no kvstore node gives, with the reason.
     Nonsense(String),
 }
 
@@ -56,7 +57,7 @@ impl From<&Answer<'_>> for Reply {
 }
 
 impl Reply {
-    /// The reply as text for people.
+    /// Formats the reply for messages.
     #[must_use]
     pub fn show(&self) -> String {
         match self {
@@ -68,7 +69,7 @@ impl Reply {
     }
 }
 
-/// What a reply says about each key. Err: no correct server answers that.
+/// Returns the operation that a reply implies for each key. Fails if no correct server can give this reply.
 pub(super) fn acts(ask: &Ask, reply: &Reply, wording: &Wording) -> Result<Vec<(u16, Act)>, String> {
     match reply {
         Reply::Nonsense(text) => Err(text.clone()),
@@ -93,7 +94,7 @@ pub(super) fn acts(ask: &Ask, reply: &Reply, wording: &Wording) -> Result<Vec<(u
 fn written(ask: &Ask, outcome: Outcome) -> Vec<(u16, Act)> {
     let act = |(key, value, hidden)| {
         let outcome = match hidden {
-            // A later item of the same batch has the same key: nobody sees this one.
+            // A later item of the same batch has the same key, so this item is never visible.
             true => Outcome::NotApplied,
             false => outcome,
         };
@@ -128,7 +129,7 @@ fn seen(
     }
 }
 
-/// The keys that an answer to a scan says something about, each with its value; `None`: the key is absent.
+/// Returns each key that a scan response covers, with its value, or `None` if the key is absent.
 pub fn rows_in(
     body: &[u8],
     asked: Rows,
@@ -156,7 +157,7 @@ pub fn rows_in(
         .collect())
 }
 
-/// The outcome of a write, as its answer tells it. `success`: the body that says it was done.
+/// Returns the outcome of a write according to its response. `success` is the body of a successful response.
 pub fn write_outcome(
     success: &str,
     status: u16,
@@ -167,7 +168,7 @@ pub fn write_outcome(
     match status {
         200 if text == success => Ok(Outcome::Acked(version)),
         500.. => {
-            // Some items of a batch failed; this form of the answer does not say which.
+            // If only some items of a batch have failed, this form of the response does not say which.
             let whole = !text.contains("items failed");
             let nothing =
                 text.contains("outcome: not_applied") || text.contains("nothing was done");
@@ -180,7 +181,8 @@ pub fn write_outcome(
     }
 }
 
-/// The value that the answer to a get shows, `Some(None)` if the key is absent; `None`: the server cannot tell now.
+/// Returns the value in the response to a get. `Some(None)` means that the key is absent, and `None` that the read
+/// failed.
 pub fn value_got(
     status: u16,
     body: &[u8],

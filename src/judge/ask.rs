@@ -1,4 +1,4 @@
-//! Pure. What clients ask for, and the HTTP requests that say so.
+//! Pure. The operations that clients issue, and their HTTP requests.
 
 use super::history::How;
 use super::wording::{Wording, value_text};
@@ -8,14 +8,16 @@ use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::Request;
 
-/// One request.
+/// An operation together with its consistency level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asking {
+    /// The operation.
     pub ask: Ask,
-    /// How many replicas it wants.
+    /// The consistency level.
     pub level: Level,
 }
 
+/// A client operation. Keys and values are identified by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     Put { key: u16, value: u64 },
@@ -25,7 +27,7 @@ pub enum Ask {
     Scan(Rows),
 }
 
-/// The keys a scan asks about, both ends included, by number; their names sort like the numbers.
+/// The range of a scan, as key numbers, including both ends. Key names sort like their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rows {
     pub from: u16,
@@ -34,7 +36,7 @@ pub struct Rows {
 }
 
 impl Ask {
-    /// A get of any version.
+    /// Returns a get without a minimum version.
     #[must_use]
     pub fn get(key: u16, how: How) -> Ask {
         let after = Version::ZERO;
@@ -49,7 +51,7 @@ impl Ask {
         }
     }
 
-    /// The body that says a write was done.
+    /// Returns the body of a successful response to this write.
     pub(super) fn success(&self) -> &'static str {
         match self {
             Ask::Put { .. } => "OK",
@@ -59,7 +61,7 @@ impl Ask {
         }
     }
 
-    /// The keys it writes with their new values, and whether a later item of the same batch hides each.
+    /// Returns each written key with its new value, and whether a later item of the same batch overwrites it.
     pub(super) fn changes(&self) -> Vec<(u16, Option<u64>, bool)> {
         match self {
             Ask::Put { key, value } => vec![(*key, Some(*value), false)],
@@ -119,7 +121,7 @@ impl Asking {
         request
     }
 
-    /// What the query says about replicas.
+    /// Returns the query parameter for the consistency level.
     fn level_text(&self) -> String {
         match self.level {
             Level::Default => String::new(),

@@ -1,4 +1,4 @@
-//! Pure. One client: what it asks next, and the versions it has been told.
+//! Pure. The workload of one client: draws its next operation, and remembers the versions that it has received.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,34 +11,38 @@ use crate::base::level::Level;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
-/// What clients ask for, in percent; the rest are puts.
+/// The mix of operations, in percent. The remainder are puts.
 #[derive(Clone, Copy, Debug)]
 pub struct Odds {
     pub get: u8,
     pub delete: u8,
     pub batch: u8,
     pub scan: u8,
-    /// Of all requests: those that say how many replicas they want.
+    /// The percentage of all requests that set an explicit consistency level.
     pub explicit: u8,
-    /// Of all gets: those that demand at least the version that the client has seen before.
+    /// The percentage of gets that require at least the newest version that the client has seen.
     pub after: u8,
 }
 
-/// What all clients of a run know.
+/// The configuration that all clients of a run share.
 #[derive(Clone, Debug)]
 pub struct Terms {
+    /// The encoding of keys and values.
     pub wording: Wording,
-    /// Copies of each key (N), and how many of them a write and a read wait for (W and R) if they do not say.
+    /// The replication factor (N).
     pub copies: u16,
+    /// W for requests that set no consistency level.
     pub write_quorum: u16,
+    /// R for requests that set no consistency level.
     pub read_quorum: u16,
 }
 
+/// A generator of random operations, which also turns their responses into history records.
 pub struct Client {
     id: u16,
     terms: Terms,
     pub rng: fastrand::Rng,
-    /// The greatest version of each key that this client has been told.
+    /// The highest version of each key that this client has received.
     newest: BTreeMap<u16, Version>,
 }
 
@@ -53,9 +57,9 @@ impl Client {
         }
     }
 
-    /// The next request, about some of these keys. `new_value` returns a number that no other value has.
+    /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
     ///
-    /// The order of the draws is part of every simulated story: with another one, each seed tells another.
+    /// The order of the random draws is part of every simulation. Changing it changes the run of every seed.
     pub fn next(
         &mut self,
         odds: &Odds,
@@ -107,7 +111,7 @@ impl Client {
         Asking { ask, level }
     }
 
-    /// Turns a reply into records for the history. Err: no correct server answers that.
+    /// Turns a reply into history records. Fails if no correct server can give this reply.
     pub fn note(
         &mut self,
         asking: &Asking,
@@ -142,13 +146,13 @@ impl Client {
         Ok(records)
     }
 
-    /// Replicas that this request waits for.
+    /// Returns the number of replicas that this request waits for.
     fn quorum(&self, asking: &Asking) -> u16 {
         let default = match asking.ask.is_write() {
             true => self.terms.write_quorum,
             false => self.terms.read_quorum,
         };
-        // Who asks for more than there are is refused.
+        // A request for more replicas than there are is refused by the server.
         let needed = asking.level.needed(default, self.terms.copies);
         needed.unwrap_or(default)
     }
@@ -192,7 +196,7 @@ mod tests {
         }
     }
 
-    /// The verdict on what one client was told, in order: (ask, from, to, answer).
+    /// Checks the history of one client. Each entry is an operation, its start and end time, and its reply.
     fn verdict(story: &[(Ask, u64, u64, Reply)]) -> Result<(), String> {
         let mut client = client();
         let mut history = Vec::new();
@@ -228,9 +232,9 @@ mod tests {
             text.contains("[client 0 5..6 us Get k3 r=2 saw #1"),
             "{text}"
         );
-        // It is no lie if the read began while the second put was in flight.
+        // The old value is valid if the read began while the second put was in flight.
         assert_eq!(with((get(How::Get), 3_500, 6_000, stale())), Ok(()));
-        // Single copies are read once all are said to be equal: each must be the newest one.
+        // The final reads come after convergence, so each single replica must have the newest value.
         assert!(with((get(How::Last), 5_000, 6_000, stale())).is_err());
         let gone = answer(404, 0, "Not Found\n");
         assert!(with((get(How::Get), 5_000, 6_000, gone)).is_err());
@@ -283,7 +287,7 @@ mod tests {
         assert_eq!(note(get(), Reply::Lost), Ok(Vec::new()));
     }
 
-    /// Else a node could forget what it has told this client, and nobody would ask for it.
+    /// Otherwise no read would check that a node still has a version that it has reported to this client.
     #[test]
     fn a_client_demands_what_it_was_told() {
         let mut client = client();

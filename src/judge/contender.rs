@@ -1,4 +1,5 @@
-//! Pure. A client that mixes conditional writes, plain ones, values that end and reads on a few keys, all with majorities.
+//! Pure. The compare-and-set workload: a mix of conditional writes, plain writes, expiring values and reads on a few
+//! keys, all with majority quorums.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,17 +15,18 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::remote::Request;
 
-/// The number of the first key that contenders use: other clients stay below it.
+/// The number of the first key of this workload. Other workloads use only lower numbers.
 pub const FIRST_KEY: u16 = 60_000;
 
+/// One client of the compare-and-set workload.
 pub struct Contender {
     pub rng: fastrand::Rng,
     wording: Wording,
-    /// The version of each key that it was told last.
+    /// The version of each key that this client received last.
     known: BTreeMap<u16, Version>,
 }
 
-/// One request.
+/// One request of the compare-and-set workload.
 #[derive(Clone, Debug)]
 pub struct Bid {
     key: u16,
@@ -53,7 +55,7 @@ impl Contender {
         }
     }
 
-    /// The next request for a key. `value`: a number that no other value has.
+    /// Draws the next request for a key. `value` must be a unique number.
     pub fn next(&mut self, key: u16, value: u64) -> Bid {
         let known = self.known.get(&key).filter(|it| **it > Version::ZERO);
         let condition = match self.rng.u8(..20) {
@@ -105,7 +107,8 @@ impl Contender {
         request
     }
 
-    /// What a reply tells of the key; `None`: nothing. Err: no correct server answers that.
+    /// Turns a reply into a history entry, or `None` if the reply says nothing about the key. Fails if no correct
+    /// server can give this reply.
     pub fn note(
         &mut self,
         bid: &Bid,

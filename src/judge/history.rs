@@ -1,25 +1,24 @@
-//! Pure. What many clients did to the keys of a cluster, and whether one register per key explains it.
+//! Pure. Checks a history of client operations against the guarantees of quorum replication, with one register per key.
 //!
-//! ```text
-//! per key:  absent ── put#1 v3 ── delete v5 ── put#7 v9        what the key may be: one state per write
-//!              ≤         ≤           ≤                          known versions order states
-//!           put#1 acked before read#9 began, which saw v9       v3 ≤ v9: a read meets what was there before it
-//! ```
+//! A key has one possible state for each write, and the initial state of absence. Known versions order these states.
+//! Real time orders them too: if a put with version 3 was acknowledged before a read began, and their quorums overlap,
+//! the read must return version 3 or a newer one.
 //!
-//! Every promise is an edge "the version of A is at most that of B" between two states; the history is explained if the
-//! edges have no cycle. So a write whose version no client was told (a batch, a broken connection) takes part like any
-//! other, and a violation is a cycle that can be shown to people. The promises:
+//! Every guarantee adds edges of the form "the version of A is at most that of B" between two states. The history is
+//! valid if this graph has no cycle. So a write whose version no client received (in a batch, or on a broken
+//! connection) takes part like any other, and a violation is a cycle that can be printed. The guarantees are:
 //!
-//! - A read shows absence, or exactly the value of a write to its key that began before the read ended and was not
-//!   refused, always under the same version. No two writes of a key share a version.
-//! - A read of R replicas shows what W of them have acknowledged, or something newer, if R + W > N. The same goes for
-//!   what an earlier read has seen: it is on one replica at least, or on half of them if a `get` of a majority saw it
-//!   (N - R + 1 unless [`Rules::ordered`]).
-//! - A write to a majority is newer than all that a majority has acknowledged before it began ([`Rules::ordered`]).
-//! - Once everything is healed, each replica by itself holds all that was acknowledged or ever seen, and all hold the
-//!   same. A deletion has a version too, so a deleted key stays deleted until somebody writes it again.
+//! - A read returns absence, or exactly the value of a write to its key that began before the read ended and was not
+//!   refused. A value always has the same version, and no two writes of a key share a version.
+//! - If R + W > N, a read of R replicas returns what W replicas have acknowledged, or something newer. The same holds
+//!   for a value that an earlier read has returned: it is on at least one replica, or on half of the replicas if a
+//!   majority `get` returned it (on N - R + 1 unless [`Rules::ordered`]).
+//! - A write to a majority is newer than every write that a majority acknowledged before it began ([`Rules::ordered`]).
+//! - Once all faults are healed, each replica holds everything that was acknowledged or ever read, and all replicas are
+//!   equal. A deletion has a version too, so a deleted key stays deleted until it is written again.
 //!
-//! An absence without a version may be any of the deletions, so only what holds for all of them is demanded of it.
+//! An absence without a version may stem from any of the deletions, so the checker requires only what holds for all of
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,35 +39,39 @@ pub fn check(history: &[Record], rules: &Rules) -> Result<(), Unexplained> {
     Ok(())
 }
 
-/// What is known of one key.
+/// The operations on one key, and the order constraints derived from them.
 struct Register<'h> {
     records: Vec<&'h Record>,
     rules: Rules,
-    /// The first one is absence.
+    /// The possible states of the key. The first is the initial absence.
     states: Vec<State>,
+    /// The index in `states` of each written value.
     by_value: BTreeMap<u64, usize>,
-    /// Why the version of one state is at most that of another.
+    /// The constraints between the versions of states, each with its reason.
     order: Order<Why>,
 }
 
-/// A state the key may be in.
+/// A state that the key may be in.
 #[derive(Clone, Copy, Debug)]
 struct State {
-    /// The record of the write; `None`: absence, or a deletion that was seen and belongs to some open delete.
+    /// The index of the write's record. `None` for the initial absence, and for a tombstone that was read and belongs
+    /// to some delete with an unknown version.
     write: Option<usize>,
     version: Option<Version>,
     deleted: bool,
 }
 
+/// The reason for an order constraint.
 #[derive(Clone, Copy, Debug)]
 enum Why {
+    /// The known versions are in this order, or the first state is the initial absence.
     Versions,
     /// The later record began after the earlier one had ended.
     Began {
         earlier: usize,
         later: usize,
     },
-    /// The read demanded it.
+    /// The read required this minimum version with `X-KV-After`.
     Demanded {
         later: usize,
     },
@@ -76,7 +79,7 @@ enum Why {
 
 const ABSENT: usize = 0;
 
-/// What a read reveals about the state it has seen.
+/// What a read reveals about the state that it returned.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sight {
     /// The state is no newer than this one.
@@ -185,7 +188,8 @@ impl<'h> Register<'h> {
         )
     }
 
-    /// Checks that every deletion read with a version is an acknowledged one, or can be that of an open delete.
+    /// Checks that every tombstone that was read with a version belongs to an acknowledged delete, or can belong to a
+    /// delete with an unknown version.
     fn learn_deletions(&mut self) -> Result<(), String> {
         let mut strange: BTreeMap<Version, &Record> = BTreeMap::new();
         for (_, record, seen) in self.reads() {
@@ -227,7 +231,7 @@ impl<'h> Register<'h> {
         states.position(|state| state.version == Some(version))
     }
 
-    /// Deletes whose version no client was told.
+    /// Returns the deletes that may have been applied, and whose version no client received.
     fn open_deletes(&self) -> impl Iterator<Item = &'h Record> {
         self.records.iter().copied().filter(|record| {
             matches!(
@@ -344,13 +348,13 @@ impl<'h> Register<'h> {
         }
     }
 
-    /// Whether the later read must have met what the earlier operation wrote or saw.
+    /// True if the later read must reach a replica that holds what the earlier operation wrote or read.
     fn meets(&self, earlier: &Record, later: &Record) -> bool {
         let copies = self.rules.copies;
         let is_write = matches!(earlier.act, Act::Write { .. });
         let held_by = match earlier.act {
             Act::Write { .. } => earlier.quorum,
-            // A get of a majority answers only once this many replicas hold what it shows.
+            // A majority `get` responds only once this many replicas hold the row that it returns.
             Act::Read { how: How::Get, .. } if 2 * earlier.quorum > copies => {
                 match self.rules.ordered {
                     true => copies.div_ceil(2),
@@ -369,7 +373,7 @@ impl<'h> Register<'h> {
         }
     }
 
-    /// Checks that all replicas answer alike in the end.
+    /// Checks that all replicas return the same row in the final reads.
     fn compare_last(&self) -> Result<(), String> {
         let last = |record: &Record| matches!(record.act, Act::Read { how: How::Last, .. });
         let mut reads = self
@@ -379,7 +383,7 @@ impl<'h> Register<'h> {
         let Some((_, first, seen)) = reads.next() else {
             return Ok(());
         };
-        // Replicas purge a tombstone at different times, and then no longer tell its version.
+        // Replicas purge a tombstone at different times, and then no longer report its version.
         let is_purged = |seen: &Seen| seen.version.is_none() && !self.rules.deletions_told;
         let differs = |other: &Seen| match seen.value.or(other.value) {
             None if is_purged(&seen) || is_purged(other) => false,
@@ -400,6 +404,7 @@ impl<'h> Register<'h> {
         }
     }
 
+    /// Describes a cycle of constraints for the violation report.
     fn tell(&self, cycle: &[usize]) -> String {
         let mut text = "no order explains this:".to_owned();
         for (at, &a) in cycle.iter().enumerate() {

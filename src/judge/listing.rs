@@ -1,6 +1,6 @@
-//! Pure. The body of an answer to a scan: a JSON object with a member for each row, in the order of the keys.
+//! Pure. Parses the body of a scan response: a JSON object with one member for each row, in key order.
 
-/// The rows, each with its key and value. Err: it is no such object, or the rows are out of order.
+/// Returns the key and value of each row. Fails if the body is not such an object, or the rows are out of order.
 pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
     let Members(rows) = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     match rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
@@ -9,7 +9,7 @@ pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
     }
 }
 
-/// The members of a JSON object of strings, in the order in which they stand there.
+/// The members of a JSON object of strings, in their original order.
 struct Members(Vec<(String, String)>);
 
 impl<'de> serde::Deserialize<'de> for Members {

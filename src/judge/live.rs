@@ -1,11 +1,10 @@
-//! `kvstore verify`: threads of clients against a live cluster, and what they have seen.
+//! `kvstore verify`: runs client threads against a live cluster, and collects their history.
 //!
-//! ```text
-//! clients ask, nodes die as they please ──▶ records ──▶ Plan::judge ──▶ all promises kept, or which was not
-//! then every key is read from each node by itself ──▶ records
-//! ```
+//! Nodes may fail at any time while the clients run. Afterwards every key that was written is read from each node
+//! separately. [`Plan::judge`] then checks the records: the result is `all promises kept`, or the violated guarantee.
 //!
-//! A client leaves a node that does not answer for another one; a write that was sent there has an unknown outcome.
+//! If a node does not answer, the client switches to another one. A write that was sent to the silent node has an
+//! unknown outcome.
 
 mod caller;
 mod copies;
@@ -32,31 +31,31 @@ pub use crate::remote::Server as Node;
 use crate::rt::plain::{Clock, threads};
 use crate::rt::stop::Stop;
 
-/// Pause between two requests of a client: the cluster is to be watched, not loaded.
+/// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
 const PACE: Duration = Duration::from_millis(3);
-/// Pause after a request without an answer.
+/// The pause after a request that got no response.
 const REST: Duration = Duration::from_millis(50);
-/// How many wrong answers are kept.
+/// The maximum number of invalid responses that are kept.
 const WRONG_MAX: usize = 5;
 
-/// What the clients have seen.
+/// Everything that the clients have observed.
 #[derive(Debug, Default)]
 pub struct Watched {
     pub history: Vec<Record>,
-    /// What was done to the keys with conditional writes.
+    /// The operations on the keys with conditional writes.
     pub calls: Vec<Call>,
-    /// Reads that were not answered or that failed, and requests that could not be sent.
+    /// The number of reads that failed or were not answered, and of requests that could not be sent.
     pub unanswered: u64,
-    /// The first answers that no correct server gives.
+    /// The first few responses that no correct server gives.
     pub wrong: Vec<String>,
-    /// A node refused the token or its own name, so nothing can be said about its promises.
+    /// Set if a node rejected the token, the host name or conditional writes, so that its guarantees cannot be checked.
     pub refused: Option<String>,
-    /// The run ended early because no more observations can be kept.
+    /// True if the run ended early because the limit on records was reached.
     pub full: bool,
 }
 
 impl Watched {
-    /// Keeps an answer that no correct server gives, if it is one of the first.
+    /// Records a response that no correct server gives, unless the limit has been reached.
     fn lie(&mut self, what: String) {
         if self.wrong.len() < WRONG_MAX {
             self.wrong.push(what);
@@ -64,6 +63,7 @@ impl Watched {
     }
 }
 
+/// A message from a client thread to the thread that collects the history.
 enum Told {
     Observed(Vec<Record>),
     Unanswered,
@@ -73,14 +73,14 @@ enum Told {
     Wrong(String),
 }
 
-/// Lets the clients work until the time is over or `stop` is raised.
+/// Runs the clients until the plan's duration has passed or `stop` is raised.
 #[must_use]
 pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Watched {
     watch(plan, nodes, clock, stop, false)
 }
 
-/// The same, and they also write a few further keys under conditions and with ends. Afterwards programs before 0.5.0 no
-/// longer open the data of the nodes.
+/// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
+/// before 0.5.0 can no longer open the data of the nodes.
 #[must_use]
 pub fn work_with_conditions(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Watched {
     watch(plan, nodes, clock, stop, true)
@@ -88,7 +88,7 @@ pub fn work_with_conditions(plan: &Plan, nodes: &[Node], clock: Clock, stop: &St
 
 fn watch(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop, contends: bool) -> Watched {
     let mut watched = Watched::default();
-    // Not the caller's flag: reaching the limit must end this work and nothing else.
+    // This flag is separate from the caller's, because reaching the limit must stop only these clients.
     let enough = Stop::default();
     let body = |id: usize, tell: &dyn Fn(Told)| {
         let over = || stop.is_raised() || enough.is_raised();
@@ -128,7 +128,7 @@ fn client(
     let mut caller = Caller::new(plan, clock)?;
     let number = u16::try_from(id).unwrap_or(u16::MAX);
     let mut client = Client::new(number, plan.seed, plan.terms());
-    // Each client has numbers of its own.
+    // Each client has its own sequence of value numbers.
     let mut values = (1..).map(|nth| nth * u64::from(plan.clients) + u64::from(number));
     let mut new_value = || values.next().expect("numbers do not end");
     let mut contender = contends.then(|| Contender::new(number, plan.seed, plan.terms().wording));
@@ -139,7 +139,7 @@ fn client(
         if over() || passed >= plan.duration {
             return Ok(());
         }
-        // Changes the node now and then, so that every client meets all nodes.
+        // The node changes now and then, so that every client uses all nodes.
         if client.rng.u8(..20) == 0 {
             node = client.rng.usize(..nodes.len());
         }
@@ -175,7 +175,7 @@ fn client(
     }
 }
 
-/// Sends one request for a key that all clients write under conditions.
+/// Sends one request of the compare-and-set workload, for the key that all clients compete for.
 fn contend(
     mind: &mut Contender,
     caller: &mut Caller<'_>,
@@ -193,7 +193,7 @@ fn contend(
     }
 }
 
-/// An answer that no correct server gives, for people.
+/// Describes a response that no correct server gives.
 fn wrong(node: &Node, asking: &impl Debug, what: &str, reply: &Reply) -> String {
     format!("{}, {asking:?}: {what}: {}", node.host, reply.show())
 }

@@ -1,13 +1,13 @@
-//! One judge of what clients have seen: of simulated ones, and of those that `kvstore verify` sends to a live cluster.
+//! The consistency checker. It checks the operations that clients have observed, both in the simulator and in the live
+//! cluster that `kvstore verify` tests.
 //!
-//! ```text
-//! client: what to ask ─▶ ask: the request ─▶ a node ─▶ answer: what it says ─▶ record ─▶ history: does one register
-//!                        (spelt as wording says)                                          per key explain them all?
-//! ```
+//! [`client`] draws an operation, and [`ask`] turns it into an HTTP request, with keys and values encoded by
+//! [`wording`]. [`answer`] interprets the response as entries of a history ([`record`]). [`history`] then checks that
+//! one register per key explains all entries.
 //!
-//! Keys with conditional writes have clients and a check of their own: [`contender`] and [`register`].
+//! Keys with conditional writes have their own workload, [`contender`], and a linearizability check, [`register`].
 //!
-//! All of it is pure but for [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
+//! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
 pub mod answer;
 pub mod ask;

@@ -1,10 +1,10 @@
-//! Pure. Things of which some must not come after others, and why; finds those that contradict each other.
+//! Pure. A directed graph of order constraints, each with a reason. A cycle is a set of contradictory constraints.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Things are known by small numbers.
+/// A graph whose vertices are small integers, and whose edges carry a reason of type `W`.
 pub(super) struct Order<W> {
-    /// The first is at most the second.
+    /// An edge `(a, b)` means that `a` is at most `b`.
     edges: BTreeMap<(usize, usize), W>,
 }
 
@@ -16,7 +16,7 @@ impl<W> Default for Order<W> {
 }
 
 impl<W> Order<W> {
-    /// `from` is at most `to`. The first reason is kept.
+    /// Adds the constraint that `from` is at most `to`. If the edge exists, its first reason is kept.
     pub(super) fn add(&mut self, from: usize, to: usize, why: W) {
         if from != to {
             self.edges.entry((from, to)).or_insert(why);
@@ -27,10 +27,10 @@ impl<W> Order<W> {
         self.edges.get(&(from, to))
     }
 
-    /// A shortest cycle: things that cannot be in any order.
+    /// Returns the vertices of a shortest cycle, or `None` if the constraints are consistent.
     pub(super) fn cycle(&self) -> Option<Vec<usize>> {
         let mut left: BTreeSet<(usize, usize)> = self.edges.keys().copied().collect();
-        // What nothing precedes is in no cycle, nor is what only such things precede.
+        // A topological sort removes the vertices that are in no cycle and cannot be reached from one.
         let count = left.iter().map(|(from, to)| from.max(to) + 1).max();
         let mut before = vec![0_usize; count.unwrap_or(0)];
         for edge in &left {
@@ -51,7 +51,7 @@ impl<W> Order<W> {
     }
 }
 
-/// The things on a shortest path, both ends included.
+/// Returns the vertices on a shortest path, including both ends.
 fn path(edges: &BTreeSet<(usize, usize)>, from: usize, to: usize) -> Option<Vec<usize>> {
     let mut came_from = BTreeMap::from([(from, from)]);
     let mut waiting = VecDeque::from([from]);

@@ -1,4 +1,4 @@
-//! Pure. The words of a history: what one client did to one key, and what was promised.
+//! Pure. The types of a history: one client operation on one key, and the guarantees that it is checked against.
 
 use std::fmt;
 
@@ -10,24 +10,27 @@ use crate::base::version::Version;
 pub struct Record {
     pub client: u16,
     pub key: u16,
-    /// The number of replicas it asked for.
+    /// The number of replicas that the request required (W or R).
     pub quorum: u16,
+    /// When the request was sent.
     pub invoke: Instant,
-    /// When the answer had arrived. Meaningless for a write of unknown outcome, which never ends.
+    /// When the response arrived. Meaningless for a write with an unknown outcome, which may take effect at any later
+    /// time.
     pub complete: Instant,
     pub act: Act,
 }
 
+/// An operation together with its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Act {
     Write {
-        /// Unique; `None`: a delete.
+        /// A number that is unique to this write, or `None` for a delete.
         value: Option<u64>,
         outcome: Outcome,
     },
     Read {
         how: How,
-        /// The client demanded to see this version or a newer one.
+        /// The minimum version that the client required.
         after: Version,
         seen: Seen,
     },
@@ -36,46 +39,49 @@ pub enum Act {
 /// How a write ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// As many replicas as it asked for have it, under this version if the answer named it.
+    /// The required number of replicas have stored the write. The version is known if the response named it.
     Acked(Option<Version>),
-    /// No replica has it, or ever will.
+    /// No replica has stored the write, or ever will.
     NotApplied,
+    /// The write may or may not have been applied.
     Unknown,
 }
 
+/// The kind of a read, which determines the guarantees that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
     Get,
-    /// Repairs nothing before it answers, and names no versions.
+    /// A scan, which does no read repair before it responds, and returns no versions.
     Scan,
-    /// A read of one replica alone, once all hints for it must have been delivered.
+    /// A read of a single replica, after all hints for it must have been delivered.
     Healed,
-    /// A read of one replica alone, once all replicas have been compared.
+    /// A final read of a single replica, after all replicas must have converged.
     Last,
 }
 
-/// What a read has seen.
+/// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub value: Option<u64>,
-    /// The version of the value or of the deletion, if the answer named it.
+    /// The version of the value or of the tombstone, if the response named it.
     pub version: Option<Version>,
 }
 
-/// What was promised.
+/// The guarantees that a history is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Replicas of each key (N).
+    /// The replication factor (N).
     pub copies: u16,
-    /// A write to a majority has a greater version than all that a majority has acknowledged before it began.
+    /// A write to a majority has a higher version than every write that a majority acknowledged before it began.
     pub ordered: bool,
-    /// A `get` that finds a deletion tells its version.
+    /// A `get` that finds a tombstone reports its version.
     pub deletions_told: bool,
-    /// Members change: what only a read of a minority or a scan has seen may be on a copy that is given up.
+    /// The membership may change. A row that only a minority read or a scan has returned may then be on a replica that
+    /// is dropped.
     pub moves: bool,
 }
 
-/// A key whose history no register explains.
+/// A consistency violation: a key whose history no register explains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unexplained {
     pub key: u16,

@@ -1,14 +1,14 @@
-//! Pure. Whether the calls on keys with conditional writes are linearizable.
+//! Pure. Checks that the operations on keys with conditional writes are linearizable.
 //!
-//! Nearly every answer names a version, so the order need not be searched for: it is that of the versions.
+//! Nearly every response names a version, so no search for a linearization is needed: the versions give the order.
 //!
-//! - Each version is of one write that was not refused, and each write has one version.
-//! - A call sees no less than any that was over before it began, and a write exceeds it.
-//! - A condition was true of the version right before its write, or false of the one that its `412` names.
-//! - A value is gone when its time is over, and not earlier.
+//! - Each version belongs to one write that was not refused, and each write has one version.
+//! - A call observes at least the version of every call that completed before it began, and a write gets a higher one.
+//! - A condition was true for the version directly before its write, or false for the version that its `412` names.
+//! - A value disappears when it expires, and not earlier.
 //!
-//! One kind of write may stand elsewhere than its version says: a plain one that nobody has seen, right before another
-//! plain one that was under way at the same time.
+//! One kind of write may be linearized elsewhere than its version says: a plain write that no call has observed may
+//! take effect directly before another plain write that was concurrent with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,42 +19,48 @@ use crate::base::condition::Condition;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
-/// One request to a majority, as its client saw it.
+/// One request with a majority quorum, as its client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     pub key: u16,
     pub invoke: Instant,
     pub complete: Instant,
-    /// `None`: a read.
+    /// The requested write, or `None` for a read.
     pub write: Option<Change>,
+    /// The result that the client received.
     pub told: Told,
 }
 
+/// The parameters of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Unique; `None`: a delete.
+    /// A number that is unique to this write, or `None` for a delete.
     pub value: Option<u64>,
     pub condition: Option<Condition>,
     pub ttl: Option<Duration>,
 }
 
-/// Versions are zero where the answer named none.
+/// The result of a call. A version is zero if the response named none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
+    /// A write ended with this outcome.
     Wrote(Outcome),
+    /// The condition was false for this version.
     Unmet(Version),
+    /// A read returned this value, or absence, with this version.
     Saw(Option<u64>, Version),
 }
 
-/// What the nodes are allowed.
+/// The deviations that the check tolerates.
 #[derive(Clone, Copy, Debug)]
 pub struct Leeway {
-    /// How far their clocks may be off; `None`: by any amount.
+    /// The maximum error of the nodes' clocks, or `None` if it is unbounded.
     pub clocks: Option<Duration>,
-    /// They may have forgotten deletions.
+    /// True if the nodes may have purged tombstones.
     pub forgets: bool,
 }
 
+/// Checks that the calls on each key are linearizable.
 pub fn check(calls: &[Call], leeway: Leeway) -> Result<(), Unexplained> {
     let mut by_key: BTreeMap<u16, Vec<&Call>> = BTreeMap::new();
     for call in calls {
@@ -69,6 +75,7 @@ pub fn check(calls: &[Call], leeway: Leeway) -> Result<(), Unexplained> {
 }
 
 impl Call {
+    /// Returns the version that a read or a failed condition has observed.
     fn seen(&self) -> Option<Version> {
         match self.told {
             Told::Unmet(version) | Told::Saw(_, version) => Some(version),
@@ -84,7 +91,7 @@ impl Call {
         self.write?.value
     }
 
-    /// When it has taken effect at the latest.
+    /// Returns the latest time at which the call can have taken effect.
     fn end(&self) -> Instant {
         match self.told {
             Told::Wrote(Outcome::Unknown) => Instant(u64::MAX),
@@ -93,12 +100,14 @@ impl Call {
     }
 }
 
+/// The calls on one key.
 struct Key<'c> {
     leeway: Leeway,
-    /// Every version that was named, with its write if that is known.
+    /// Every version that a response has named, with its write if that is known.
     writes: BTreeMap<Version, Option<&'c Call>>,
-    /// Writes that may have taken effect, under a version that is not known.
+    /// The writes that may have taken effect under an unknown version.
     open: Vec<&'c Call>,
+    /// The calls that have observed a version, with that version.
     sights: Vec<(Version, &'c Call)>,
 }
 
@@ -163,7 +172,7 @@ impl<'c> Key<'c> {
             .filter_map(|(version, call)| Some((*version, (*call)?)))
     }
 
-    /// Whether a call can have been told what it was, of this version.
+    /// True if this version can explain the result that the call received.
     fn explains(&self, version: Version, call: &Call) -> bool {
         let may_be = |present| self.may_be(version, present, call);
         match (call.told, call.condition()) {
@@ -177,7 +186,7 @@ impl<'c> Key<'c> {
         }
     }
 
-    /// Whether this version can have been a value, or none, during a call.
+    /// True if the key can have been present at this version during the call or, if `present` is false, absent.
     fn may_be(&self, version: Version, present: bool, during: &Call) -> bool {
         match self.writes[&version] {
             _ if version == Version::ZERO => !present,
@@ -189,6 +198,8 @@ impl<'c> Key<'c> {
         }
     }
 
+    /// True if `write` can have left the key present during the call or, if `present` is false, absent. Expiry is taken
+    /// into account.
     fn may_leave(&self, write: &Call, present: bool, during: &Call) -> bool {
         let fits = match (
             write.write.and_then(|change| change.ttl),
@@ -202,10 +213,12 @@ impl<'c> Key<'c> {
         fits && write.invoke < during.end()
     }
 
+    /// Checks that the order of the versions agrees with real time.
     fn check_times(&self) -> Result<(), String> {
         let mut all: Vec<_> = self.known().chain(self.sights.iter().copied()).collect();
         all.sort_by_key(|(version, _)| *version);
-        // Of the calls with lower versions, the one that began last. Nor may a whole write lie between the two.
+        // `last` is the call that began last among those with lower versions. In addition, no complete write may lie
+        // between two calls with the same version.
         let mut last: Option<&Call> = None;
         for same in all.chunk_by(|a, b| a.0 == b.0) {
             let calls = same.iter().map(|(_, call)| *call);
@@ -233,6 +246,7 @@ impl<'c> Key<'c> {
         Ok(())
     }
 
+    /// Checks that the condition of a successful write was true for a version that can directly precede it.
     fn check_condition(
         &self,
         version: Version,
@@ -320,7 +334,7 @@ mod tests {
         }
     }
 
-    /// Value and version are the same number.
+    /// Returns an acknowledged put whose value and version are the same number.
     fn put(seconds: (u64, u64), value: u64, condition: Option<Condition>) -> Call {
         let change = Change {
             value: Some(value),

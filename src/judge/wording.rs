@@ -1,25 +1,24 @@
-//! Pure. How the clients that are judged spell keys and values, which they know by number.
+//! Pure. Encodes keys and values, which the checker identifies by number, as the strings that clients send.
 //!
-//! ```text
-//! key     k3 | k3&+ %/"é | k3 and a long tail    simulated clients: names need every kind of escape
-//!         prefix00003                            a live cluster: nobody else has keys with this prefix
-//! value   17.aaaa..    its number and as many letters as follow from that: known by its first digits, checked to the
-//!                      last byte
-//! ```
+//! - In the simulator, key names need every kind of escaping, and some are long: `k0`, `k1&+ %/"é`, `k2-long-long..`.
+//! - In a live cluster, keys have a prefix that no other client uses: `prefix00003`.
+//! - A value is its number followed by letters that are derived from the number: `17.rrrr..`. So the first digits
+//!   identify a value, and every byte of it can be checked.
 
-/// How all clients of a run spell what they write.
+/// The encoding of keys and values that all clients of a run share.
 #[derive(Clone, Debug)]
 pub struct Wording {
     pub keys: Keys,
-    /// The most letters after the number in a value.
+    /// The maximum number of letters after the number in a value.
     pub value_bytes_max: usize,
 }
 
-/// The names of keys. They sort like the numbers.
+/// A naming scheme for keys. The names sort in the same order as the numbers.
 #[derive(Clone, Debug)]
 pub enum Keys {
-    /// For numbers of one digit.
+    /// Names with unusual characters and lengths. They sort correctly only for numbers of one digit.
     Odd,
+    /// The given prefix, followed by the number in five digits.
     Prefixed(String),
 }
 
@@ -37,6 +36,7 @@ impl Keys {
     }
 }
 
+/// Returns the text of the value with this number.
 #[must_use]
 pub fn value_text(value: u64, bytes_max: usize) -> String {
     let spread = value.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33;
@@ -45,7 +45,7 @@ pub fn value_text(value: u64, bytes_max: usize) -> String {
     format!("{value}.{}", String::from(letter).repeat(bytes))
 }
 
-/// The number of the value with this text.
+/// Returns the number of the value with this text. Fails if the text is not exactly that of a generated value.
 pub fn value_in(text: &[u8], bytes_max: usize) -> Result<u64, String> {
     let text = std::str::from_utf8(text).map_err(|_| "a value nobody has made".to_owned())?;
     let digits = text.split_once('.').map(|(digits, _)| digits);

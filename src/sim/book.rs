@@ -1,4 +1,4 @@
-//! What all parts of one story write down: operations for the checker, steps for people, sums for the tests.
+//! Records one simulation: operations for the checker, a log of steps for failure reports, and counters for the tests.
 
 use std::cell::{Cell, Ref, RefCell};
 
@@ -8,55 +8,66 @@ use crate::base::time::Instant;
 use crate::judge::history::{Outcome, Record};
 use crate::judge::register::{Call, Told};
 
-/// How many steps a failure reports.
+/// The number of steps in a failure report.
 const STEPS_TOLD: usize = 80;
 
-/// What a story consisted of: tests use it to show that they tested something.
+/// The counts of what happened in a simulation. Tests use them to show that they exercised something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Writes that were acknowledged, that were refused for certain, and all others. Each key of a batch counts.
+    /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
     pub acked: u64,
+    /// Writes that were certainly not applied.
     pub not_applied: u64,
+    /// Writes with an unknown outcome.
     pub unknown: u64,
-    /// Conditional writes that were done, whose condition was false, and whose outcome is unknown.
+    /// Conditional writes that were applied.
     pub decided: u64,
+    /// Conditional writes whose condition was false.
     pub unmet: u64,
+    /// Conditional writes with an unknown outcome.
     pub undecided: u64,
     pub gets: u64,
     pub scans: u64,
-    /// Reads that got an error, or no answer.
+    /// Reads that got an error or no response.
     pub unread: u64,
-    /// Reads of one replica that must show whatever was kept for it.
+    /// Reads of a single replica that must have received all its hints.
     pub healed: u64,
-    /// Faults that took place: directions cut, connections reset, SIGKILLs, power losses, orderly stops, processes
-    /// paused, wall clocks set.
+    /// Network partitions between two hosts.
     pub cuts: u64,
+    /// Connections that were reset.
     pub resets: u64,
+    /// Processes that were killed.
     pub kills: u64,
+    /// Power losses.
     pub crashes: u64,
+    /// Graceful shutdowns.
     pub stops: u64,
+    /// Processes that were paused.
     pub pauses: u64,
+    /// Wall clocks that were set to a wrong time.
     pub skews: u64,
     /// Nodes that came back with a new disk.
     pub new_disks: u64,
+    /// Bits that were permanently flipped on a disk.
     pub flips: u64,
-    /// Changes of members that were completed, and cancelled.
+    /// Membership changes that were completed.
     pub changes: u64,
+    /// Membership changes that were cancelled.
     pub cancelled: u64,
-    /// Nodes that were restarted in their turn, as an orchestrator does it.
+    /// Nodes that were restarted in a rolling restart.
     pub rolled: u64,
-    /// Answers 507: the disk was full.
+    /// Responses with status 507, which means that the disk was full.
     pub full: u64,
-    /// Nodes that ended of their own accord because their disk failed.
+    /// Nodes that exited by themselves because their disk failed.
     pub failures: u64,
-    /// Reads of tables that had a wrong bit.
+    /// Reads of tables that returned a flipped bit.
     pub rotten: u64,
-    /// Hash of the whole history.
+    /// A hash of the whole run, which is the same in every replay of a seed.
     pub trace: u64,
 }
 
 impl Report {
-    /// Adds up the counts; traces are left out.
+    /// Adds the counts of `other`. The trace hash is not changed.
     pub fn add(&mut self, other: &Report) {
         self.acked += other.acked;
         self.not_applied += other.not_applied;
@@ -88,12 +99,12 @@ impl Report {
 
 struct Step {
     now: Instant,
-    /// The key of an operation; `None`: any other step.
+    /// The key of an operation, or `None` for any other step.
     key: Option<u16>,
     text: String,
 }
 
-/// One per story, shared by its clients and its town.
+/// The record of one simulation, shared by its clients and its cluster.
 #[derive(Default)]
 pub(super) struct Book {
     records: RefCell<Vec<Record>>,
@@ -102,13 +113,13 @@ pub(super) struct Book {
     sums: RefCell<Report>,
     broken: RefCell<Option<Violation>>,
     last_value: Cell<u64>,
-    /// Clients that have not finished.
+    /// The number of clients that have not finished.
     pub(super) busy: Cell<usize>,
-    /// Nodes are restarted one after the other; clients go on until this is over.
+    /// True during a rolling restart. The clients keep working until it is over.
     pub(super) rolling: Cell<bool>,
-    /// While members change: those that are members before and after.
+    /// The nodes that are members both before and after the current membership change.
     pub(super) stayers: RefCell<Vec<u16>>,
-    /// Until then a change of members may be under way, or not be known to all.
+    /// The time until which a membership change may be in progress, or not yet known to all members.
     pub(super) changing_until: Cell<Instant>,
 }
 
@@ -145,7 +156,7 @@ impl Book {
         self.steps.borrow_mut().push(step);
     }
 
-    /// The last steps. With a `key`, operations on other keys are left out.
+    /// Formats the last steps. With a `key`, operations on other keys are left out.
     pub(super) fn steps(&self, key: Option<u16>) -> String {
         let steps = self.steps.borrow();
         let wanted = |step: &&Step| key.is_none() || step.key.is_none() || step.key == key;
@@ -163,12 +174,13 @@ impl Book {
         *self.sums.borrow()
     }
 
-    /// Notes a promise that was broken before the checker has even looked; only the first is reported.
+    /// Records a violation that was found without the checker. Only the first is reported.
     pub(super) fn broken(&self, text: String) {
         self.broken.borrow_mut().get_or_insert(Violation(text));
     }
 
-    /// The node that a client asks in place of `node`. Where no request may fail, that is a member which stays one.
+    /// Returns the node that gets a request meant for `node`. In plans where no request may fail, that is a node that
+    /// remains a member.
     pub(super) fn asked(&self, plan: &Plan, node: u16) -> u16 {
         let stayers = self.stayers.borrow();
         match stayers.len() {
@@ -179,11 +191,12 @@ impl Book {
         }
     }
 
+    /// Returns the first recorded violation, if there is one.
     pub(super) fn verdict(&self) -> Result<(), Violation> {
         self.broken.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// A number for a value, never used before.
+    /// Returns a value number that has not been used before.
     pub(super) fn next_value(&self) -> u64 {
         self.last_value.set(self.last_value.get() + 1);
         self.last_value.get()

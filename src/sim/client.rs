@@ -1,11 +1,9 @@
-//! A client of the cluster: asks for random things at random nodes and writes down what it is told.
+//! A simulated client, which sends random requests to random nodes and records the responses.
 //!
-//! ```text
-//! draw a burst ─▶ one node ─▶ replies in order ─▶ a Record per key ─▶ think ─▶ ..
-//! ```
+//! The client draws a burst of requests, pipelines it to one node, records one entry for each key, and pauses.
 //!
-//! Each value is unique and its bytes follow from its number, so that a value read is known by its first digits and
-//! checked to the last byte. What no server may ever answer is reported at once; the rest is left to the checker.
+//! Each value is unique and its bytes are derived from its number, so the first digits identify a value and every byte
+//! can be checked. A response that no server may ever give is reported at once. The rest is left to the checker.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +20,7 @@ use crate::judge::history::{Act, How, Outcome, Record};
 use crate::judge::wording::Wording;
 use crate::rt::Rt;
 
-/// The machine of a client, numbered far above the nodes.
+/// Returns the host number of a client, which is far above those of the nodes.
 pub(super) fn machine(client: u16) -> u16 {
     100 + client
 }
@@ -30,7 +28,7 @@ pub(super) fn machine(client: u16) -> u16 {
 pub(super) struct Client {
     rt: Rt,
     id: u16,
-    /// Decides what to ask, and remembers versions.
+    /// Draws the operations, and remembers versions.
     mind: client::Client,
     wording: Wording,
     plan: Rc<Plan>,
@@ -64,7 +62,7 @@ impl Client {
             let count = self.mind.rng.usize(1..=self.plan.burst_max);
             let burst: Vec<Asking> = (0..count).map(|_| self.draw()).collect();
             if !self.carry_out(self.node, &burst).await {
-                // As people do: wait a little, perhaps ask another node.
+                // After a failure, the client backs off as a real one would.
                 let pause_ms = self.mind.rng.u64(1..500);
                 self.rest(Duration::from_millis(pause_ms)).await;
             }
@@ -75,7 +73,7 @@ impl Client {
         self.book.busy.set(self.book.busy.get() - 1);
     }
 
-    /// Asks nodes that call themselves ready, for as long as nodes are restarted.
+    /// Sends requests only to nodes that report themselves ready, until the rolling restart is over.
     pub(super) async fn follow_ready(mut self) {
         while self.book.rolling.get() {
             self.node = self.mind.rng.u16(1..=self.plan.nodes);
@@ -100,14 +98,14 @@ impl Client {
         self.mind.next(&plan.odds, 0..plan.keys, new_value)
     }
 
-    /// Sends a burst and records what came of it. True if every request was carried out.
+    /// Sends a burst and records the results. Returns true if every request succeeded.
     pub(super) async fn carry_out(&mut self, node: u16, burst: &[Asking]) -> bool {
         let requests: Vec<Vec<u8>> = burst
             .iter()
             .map(|asking| asking.request(&self.wording).bytes("node"))
             .collect();
         let invoke = self.rt.now();
-        // Longer than the node may take, so that its answer is not missed.
+        // The timeout is longer than the node's own, so that its response is not missed.
         let patience = self.plan.timeout * 2 + Duration::from_secs(1);
         let replies = self.line.ask(node, &requests, patience).await;
         let mut well = true;
@@ -124,7 +122,7 @@ impl Client {
         well
     }
 
-    /// Writes down what a reply says. True if the request was carried out.
+    /// Records a reply. Returns true if the request succeeded.
     fn note(
         &mut self,
         asking: &Asking,
@@ -160,7 +158,7 @@ impl Client {
             if let Reply::Answer { status: 507, .. } = reply {
                 sums.full += 1;
             }
-            // The last item of a batch is never hidden by another, so its outcome is that of the whole.
+            // The last item of a batch is never overwritten by another, so its outcome is that of the whole batch.
             match records.last().map(|record| &record.act) {
                 None if asking.ask.is_write() => {}
                 None => sums.unread += 1,

@@ -1,4 +1,5 @@
-//! A client that writes under conditions (`judge::contender`), beside the others and on keys of its own kind.
+//! A simulated client that runs the compare-and-set workload (`judge::contender`), beside the other clients and on
+//! separate keys.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,9 +14,9 @@ use crate::judge::contender::{self, Bid, FIRST_KEY};
 use crate::judge::wording::{Keys, Wording};
 use crate::rt::Rt;
 
-/// The number of the first, above those of all other clients.
+/// The id of the first such client, which is above those of the ordinary clients.
 const FIRST_ID: u16 = 300;
-/// Requests for each burst of the other clients.
+/// The number of requests in each burst. This client sends as many bursts as the ordinary clients.
 const BIDS_PER_BURST: usize = 2;
 const KEYS: std::ops::Range<u16> = FIRST_KEY..FIRST_KEY + 2;
 
@@ -27,7 +28,7 @@ struct Contender {
     line: Line,
 }
 
-/// Starts all of the plan.
+/// Starts all compare-and-set clients of the plan.
 pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) {
     for id in 0..plan.contenders {
         let it = Contender::new(town, id, plan, book);
@@ -35,7 +36,8 @@ pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) {
     }
 }
 
-/// Starts one that reads their keys through every node. By now that must succeed.
+/// Starts a client that reads the workload's keys through every node. All faults are healed, so every read must
+/// succeed.
 pub(super) fn audit(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) {
     let mut it = Contender::new(town, plan.contenders, plan, book);
     it.rt.clone().spawn(async move {
@@ -70,7 +72,7 @@ impl Contender {
             let node = self
                 .book
                 .asked(&self.plan, self.mind.rng.u16(1..=self.plan.nodes));
-            // Mostly the first, or they would seldom meet.
+            // The first key is preferred, so that the clients often conflict.
             let key = self.mind.rng.u16(KEYS).min(self.mind.rng.u16(KEYS));
             for _ in 0..BIDS_PER_BURST {
                 let bid = self.mind.next(key, self.book.next_value());
@@ -83,7 +85,7 @@ impl Contender {
                         .await;
                 }
             }
-            // All begin their bursts at the same moments.
+            // All clients begin their bursts at the same instants.
             let period_ns = self.plan.think_ms_max * 500_000;
             self.rt
                 .sleep(Duration::from_nanos(
@@ -99,7 +101,8 @@ impl Contender {
         self.book.busy.update(|busy| busy - 1);
     }
 
-    /// Returns whether it was carried out. `is_calm`: it must be.
+    /// Sends and records one request, and returns true if it was carried out. If `is_calm` is true, a failure is a
+    /// violation.
     async fn carry_out(&mut self, node: u16, bid: &Bid, is_calm: bool) -> bool {
         let (request, invoke) = (self.mind.request(bid).bytes("node"), self.rt.now());
         let patience = self.plan.timeout * 2 + Duration::from_secs(1);
@@ -111,7 +114,7 @@ impl Contender {
                 ..
             }
         );
-        // With new replicas a key gets another leader, and for a moment it has two.
+        // When its replicas change, a key gets another proposer, and for a moment it has two.
         let is_excused =
             invoke < self.book.changing_until.get() && reply.show().contains("were disturbed");
         let noted = match self.mind.note(bid, (invoke, complete), &reply) {

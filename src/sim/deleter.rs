@@ -23,13 +23,14 @@ use crate::judge::answer::Reply;
 use crate::node::peer::purge_file;
 use crate::rt::Rt;
 
-/// Its number among the clients.
+/// The id of this client.
 const ID: u16 = 600;
-/// Faults go on for this long, which is several times `GC_GRACE`.
+/// How long this client works, and so how long faults continue. It is several times `GC_GRACE`.
 const WORKS_FOR: Duration = Duration::from_secs(30);
-/// In a healed cluster, the passes that allow purging complete within this time.
+/// In a healed cluster, the anti-entropy passes that allow purging must complete within this time.
 const PURGEABLE_WITHIN: Duration = Duration::from_secs(120);
-/// This many keys have a value at a time, so that a member that leaves holds some that are deleted in its absence.
+/// The number of keys that have a value at a time. A member that goes down thus holds some keys that are deleted in its
+/// absence.
 const LIVE_KEYS: usize = 6;
 const VALUE_BYTES: usize = 1_500;
 /// A value with `ttl=1s` has expired this long after its write was answered.
@@ -96,7 +97,7 @@ pub(super) fn until_purgeable(
     Ok(())
 }
 
-/// The prefix keeps the key out of the ranges that the other clients scan and watch.
+/// Returns the name of a key. The prefix keeps it out of the ranges that the other clients scan and watch.
 fn name(key: u32) -> String {
     format!("deleted{key}")
 }
@@ -161,7 +162,7 @@ impl Deleter {
         matches!(reply, Reply::Answer { status: 200, .. })
     }
 
-    /// Reports the key if it has a value. Returns whether the read was answered.
+    /// Reports a violation if the key has a value. Returns whether the read was answered.
     async fn expect_absent(&mut self, key: u32, consistency: &str) -> bool {
         let target = format!("{}?consistency={consistency}", name(key));
         match self.ask(Method::Get, &target).await {

@@ -1,7 +1,7 @@
-//! One client's connection to one node at a time: requests out in one piece, answers back in order.
+//! A simulated client's HTTP connection, to one node at a time. Requests are pipelined, and responses arrive in order.
 //!
-//! A request that was handed to the socket and is not answered, because the connection broke or patience ended, may
-//! have been done: [`Reply::Lost`]. One that never touched the socket was not asked at all: [`Reply::Unasked`].
+//! A request that was written to the socket but not answered, because the connection broke or timed out, may have been
+//! applied: [`Reply::Lost`]. A request of which no byte was sent is [`Reply::Unasked`].
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::rt::net::{Net, Token};
 
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// A client's end of the network.
+/// A client's connection, which is opened on demand.
 pub(super) struct Line {
     rt: Rt,
     net: Net,
     call: Option<Call>,
 }
 
-/// The connection.
+/// An open socket to a node, with the state of its response parser.
 struct Call {
     node: u16,
     token: Token,
@@ -31,7 +31,7 @@ struct Call {
     input: Vec<u8>,
 }
 
-/// The replies so far, each with the time it arrived.
+/// The replies so far, each with its arrival time.
 type Replies = Vec<(Reply, Instant)>;
 
 impl Line {
@@ -43,7 +43,8 @@ impl Line {
         }
     }
 
-    /// Sends the requests to `node` and waits for their answers, not longer than `patience`. One reply for each.
+    /// Sends the requests to `node`, and waits at most `patience` for the responses. Returns one reply for each
+    /// request.
     pub(super) async fn ask(
         &mut self,
         node: u16,
@@ -89,7 +90,8 @@ impl Line {
         replies
     }
 
-    /// Returns the lines that an endless answer brings within `span`. The request is sent if no connection is open.
+    /// Returns the lines that an endless response delivers within `span`. The request is sent only if no connection is
+    /// open.
     pub(super) async fn listen(&mut self, node: u16, request: &[u8], span: Duration) -> Vec<u8> {
         let (deadline, mut lines) = (self.rt.now() + span, Vec::new());
         let mut sent = if self.is_open() { request.len() } else { 0 };
@@ -124,7 +126,7 @@ impl Line {
         self.call.is_some()
     }
 
-    /// Writes what the socket takes, reads what it has.
+    /// Writes as much as the socket accepts, and reads whatever has arrived.
     fn turn(
         &mut self,
         node: u16,
@@ -190,7 +192,7 @@ impl Line {
     }
 }
 
-/// A request for `/kv/` and this `rest`. Only a put has a `value`.
+/// Builds a request for the path `/kv/` followed by `rest`. `value` is called only for a put.
 pub(super) fn plain_request(
     method: Method,
     rest: &str,
@@ -206,17 +208,17 @@ pub(super) fn plain_request(
     [head.into_bytes(), body].concat()
 }
 
-/// What to do next.
+/// The result of one round of socket I/O.
 enum Turn {
     Wait(Token),
-    /// Everything is answered.
+    /// All requests are answered.
     Over,
-    /// No more answers will come this way.
+    /// No more responses will arrive on this connection.
     Broken,
 }
 
 impl Call {
-    /// The next reply, and whether another may follow.
+    /// Returns the next reply, and whether the connection stays open after it.
     fn next(&mut self) -> Option<(Reply, bool)> {
         let (next, consumed) = match self.answers.next(&self.input, Method::Get) {
             Got::NeedMore { consumed } => (None, consumed),

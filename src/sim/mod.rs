@@ -1,20 +1,20 @@
-//! A whole cluster in one thread under a seed: nodes, clients, faults, and in the end an audit.
+//! The deterministic simulator. It runs a whole cluster in one thread from a seed, with nodes, clients, injected faults
+//! and a final audit.
 //!
-//! ```text
-//! Plan(seed) ─▶ town: N nodes of C cores        clients ── HTTP over the simulated net ──▶ nodes
-//!                 ▲                                │ every answer
-//!               nemesis: cut, kill, crash, ..      ▼
-//!               operator: add, remove, ..          book ─▶ history::check
+//! A run has these phases:
 //!
-//! clients and nemesis ─▶ heal ─▶ wait ─▶ read every key at every node, once and, after a read of all, again
-//!                                  ─▶ in some worlds, restart node by node under load: `rolling`
-//!                                  ─▶ in some, use up memory and disks: `shortage`
-//! ```
+//! 1. A [`Plan`] is drawn from the seed, and the nodes start.
+//! 2. Clients send HTTP requests over the simulated network, and every response is recorded. Meanwhile the nemesis
+//!    injects faults, and the operator changes the membership.
+//! 3. All faults are healed. After a wait, every key is read at every node, before and after a read of all replicas.
+//! 4. Some seeds continue with a rolling restart under load, and some with exhausted memory and disks.
+//! 5. The checker validates the recorded history.
 //!
-//! The nodes are the production server, `node::run` on each core. A seed replays exactly; a failure reports the seed,
-//! the plan, the violation, and the last steps that led there.
+//! The nodes run the production server, `node::run` on each core. A seed replays exactly. A failure reports the seed,
+//! the plan, the violation, and the last steps before it.
 //!
-//! What it does not cover: real time, real sockets, one slow core beside fast ones (only whole processes are paused).
+//! The simulator does not cover real time, real sockets, or one slow core beside fast ones (only whole processes are
+//! paused).
 
 mod book;
 mod client;
@@ -46,28 +46,28 @@ use crate::judge::history::{self, How};
 use crate::judge::register;
 use crate::rt::sim::wall_ms_at;
 
-/// A broken promise, described so that it can be understood without the run.
+/// A violated guarantee, described so that it can be understood without repeating the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
-/// How often nodes are looked at.
+/// The interval at which the nodes are polled.
 const TICK: Duration = Duration::from_millis(10);
-/// How long nodes that nothing disturbs may take until all of them serve.
+/// The time within which all nodes must serve, in the absence of faults.
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
-/// How long running nodes may take to know each other.
+/// The time that running nodes are given to connect to each other.
 const MEET_WITHIN: Duration = Duration::from_secs(5);
-/// How long the clients may take to finish.
+/// The time within which the clients must finish.
 const WORKS_WITHIN: Duration = Duration::from_secs(600);
-/// How long hints may take to reach their targets, and replicas to be compared, after all is healed.
+/// The time that hinted handoff and anti-entropy are given after all faults are healed.
 const HEALS_WITHIN: Duration = Duration::from_secs(30);
-/// How long all changes of members may take that are left to do after that.
+/// The time within which the remaining membership changes must complete after all faults are healed.
 const RESTS_WITHIN: Duration = Duration::from_secs(120);
-/// How long a repair that nobody waits for may take.
+/// The time that an asynchronous read repair is given.
 const REPAIRS_WITHIN: Duration = Duration::from_secs(2);
-/// A damaged table is put right, and its rows come from the others, within this time.
+/// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const MENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Lives through one plan and judges what its clients saw.
+/// Runs one plan and checks the history of its clients.
 pub fn run(plan: &Plan) -> Result<Report, Violation> {
     let book = Rc::new(Book::default());
     let plan = Rc::new(plan.clone());
@@ -166,7 +166,7 @@ fn until_whole(town: &mut Town) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Lets time pass.
+/// Advances the simulation by `span`.
 fn pass(town: &mut Town, span: Duration) -> Result<(), Violation> {
     let until = town.world.now() + span;
     while town.world.now() < until {
@@ -176,7 +176,7 @@ fn pass(town: &mut Town, span: Duration) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Lets the world run until every client is done.
+/// Advances the simulation until every client is done. `meanwhile` is called before each tick.
 fn until_idle(
     town: &mut Town,
     book: &Book,
@@ -195,20 +195,20 @@ fn until_idle(
     Ok(())
 }
 
-/// Reads everything everywhere. By now every request must succeed.
+/// Reads every key at every node. All faults are healed, so every request must succeed.
 async fn audit(mut client: Client, plan: Rc<Plan>, book: Rc<Book>) {
     let get = |key, how, level| Asking {
         ask: Ask::get(key, how),
         level,
     };
     if plan.faults.flip {
-        // Whoever reads a damaged block finds it, and it is put right in the background.
+        // Reading a corrupt block makes the node detect it and repair it in the background.
         client.carry_out(1, &[scan_of_all(&plan)]).await;
         client.rest(MENDS_WITHIN).await;
     }
     let mut asked = Vec::new();
-    // What a replica has missed was kept for it as hints, which have arrived; or it was found when replicas were
-    // compared, which are then equal even in keys that nobody has read.
+    // Single replicas can be checked before any read repair in two cases. With anti-entropy, they must be equal even in
+    // keys that no client has read. Otherwise, if no hint can be lost, they must have all acknowledged writes.
     let unread = match plan.repair_every {
         Some(_) => Some(How::Last),
         None => plan.keeps_all_hints().then_some(How::Healed),
@@ -229,7 +229,7 @@ async fn audit(mut client: Client, plan: Rc<Plan>, book: Rc<Book>) {
         asked.push((node, scan_of_all(&plan)));
         let level = Level::All;
         let ask = Ask::Put {
-            // No key of the clients.
+            // This key is outside the range that the clients use.
             key: plan.keys,
             value: book.next_value(),
         };
@@ -248,7 +248,7 @@ async fn audit(mut client: Client, plan: Rc<Plan>, book: Rc<Book>) {
     book.busy.set(0);
 }
 
-/// Reads all rows of all replicas.
+/// Returns a scan of all keys on all replicas.
 fn scan_of_all(plan: &Plan) -> Asking {
     let ask = Ask::Scan(Rows {
         from: 0,
@@ -259,6 +259,7 @@ fn scan_of_all(plan: &Plan) -> Asking {
     Asking { ask, level }
 }
 
+/// Returns every pair of a key and a node.
 fn each(plan: &Plan) -> impl Iterator<Item = (u16, u16)> + use<> {
     let nodes = plan.nodes;
     (0..plan.keys).flat_map(move |key| (1..=nodes).map(move |node| (key, node)))

@@ -1,14 +1,13 @@
-//! What goes wrong, and when: one fault after the other, of the kinds that the plan allows.
+//! The nemesis, which injects one fault after another, of the kinds that the plan allows.
 //!
-//! ```text
-//! cut one way ─ cut both ways ─ cut one node off ─ heal the net ─ reset connections
-//! kill ─ power loss now ─ at a disk operation ─ stop in order ─ stand still and go on ─ set a wall clock
-//! full disk ─ room again ─ failing disk ─ wrong bits in tables ─ right ones again
-//! a new disk, once ─ or a wrong bit that stays, once
-//! stay away for longer than GC_GRACE ─ a quiet time, in which tombstones can be purged
-//! ```
+//! - Network: partitions in one or both directions, isolation of a node, and connection resets.
+//! - Processes: kills, power losses (at once or during a disk operation), graceful stops, pauses and clock skew.
+//! - Disks: full disks, I/O errors, corrupt reads of tables, and once in a run a lost disk or a flipped bit.
+//! - Purging: downtime longer than `GC_GRACE`, and quiet periods in which tombstones can be purged.
 //!
-//! `town` starts nodes again by itself. Nothing here is spared: all nodes may be down at once.
+//! Other actions heal the network, free disk space and end the corrupt reads.
+//!
+//! The simulated cluster restarts nodes by itself. The nemesis preserves no quorum: all nodes may be down at once.
 
 use std::time::Duration;
 
@@ -18,42 +17,48 @@ use super::plan::Plan;
 use super::town::Town;
 use crate::base::time::Instant;
 
-/// Draws faults.
+/// Draws faults and injects them.
 pub(super) struct Nemesis {
     rng: fastrand::Rng,
     allowed: Vec<Act>,
     clients: u16,
-    /// The only node that ends or has a sick disk; `None`: any may.
+    /// The only node that may terminate or have disk faults, or `None` if any node may.
     victim: Option<u16>,
     has_operator: bool,
     pause_ms: u64,
     next_at: Instant,
 }
 
+/// An action of the nemesis. The names of the variants appear in the log of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act {
     CutOneWay,
     CutBothWays,
+    /// Isolates one node from all others.
     CutOff,
     HealNet,
+    /// Resets the connections between two hosts.
     Sever,
     Kill,
     LosePower,
-    /// In the middle of some operation of the disk.
+    /// A power loss in the middle of one of the next disk operations.
     LosePowerSoon,
     Stop,
     Pause,
     SetClock,
     FillDisk,
+    /// Removes the capacity limits of all disks.
     MakeRoom,
     FailDisk,
+    /// Makes reads of tables return flipped bits.
     Rot,
     EndRot,
     LoseDisk,
+    /// Permanently flips one bit on a disk.
     Flip,
-    /// For longer than `GC_GRACE`.
+    /// Keeps a node down for longer than `GC_GRACE`.
     StayAway,
-    /// Faults end, and no new one begins for some seconds.
+    /// Heals the network and frees disk space, and injects no fault for some seconds.
     Quiet,
 }
 
@@ -100,7 +105,7 @@ impl Nemesis {
         }
     }
 
-    /// Causes the next fault, if its time has come.
+    /// Injects the next fault, if it is due.
     pub(super) fn act(&mut self, town: &mut Town, book: &Book) {
         let now = town.world.now();
         if self.allowed.is_empty() || now < self.next_at {
@@ -141,7 +146,7 @@ impl Nemesis {
             }
             _ => {
                 let node = self.victim.unwrap_or(node);
-                // The rest is for nodes that run and are not ending already.
+                // The remaining faults apply only to nodes that run and are not already stopping.
                 if town.is_running(node) {
                     self.hurt(act, node, town, book);
                 }
@@ -152,7 +157,7 @@ impl Nemesis {
     fn cut(&mut self, act: Act, node: u16, town: &Town, book: &Book) {
         let others: Vec<u16> = match act {
             Act::CutOff => town.names().filter(|other| *other != node).collect(),
-            // Now and then it is a client that the node loses, not another node.
+            // Now and then the node is cut off from a client instead of from another node.
             _ if self.rng.u8(..8) == 0 => vec![client::machine(self.rng.u16(..self.clients))],
             _ => {
                 let others: Vec<u16> = town.names().filter(|other| *other != node).collect();
@@ -211,7 +216,7 @@ impl Nemesis {
             Act::FailDisk => town.fail_disk(node, self.rng.u64(..30), self.rng.bool()),
             Act::Rot => town.rot_disk(node, [1, 4, 20][self.rng.usize(..3)]),
             Act::LoseDisk => {
-                // Losing a second disk could take what only these two nodes had.
+                // Losing a second disk could lose rows that only these two nodes had.
                 self.allowed.retain(|act| *act != Act::LoseDisk);
                 match self.has_operator && self.rng.u8(..3) == 0 {
                     true => town.doom(node),
@@ -220,7 +225,7 @@ impl Nemesis {
                 book.count(|sums| sums.new_disks += 1);
             }
             Act::Flip => {
-                // A second one could take what only these two nodes had.
+                // A second flipped bit could lose rows that only these two nodes had.
                 if self.rng.bool() {
                     town.stop_and_flip(node);
                     self.allowed.retain(|act| *act != Act::Flip);

@@ -1,8 +1,10 @@
-//! Changes the members while all else goes on: adds, removes, replaces, sets N, cancels, and gives two orders at once.
-//! Once all is healed it brings every node in, and the cluster must come to rest.
+//! A simulated operator, which changes the membership amid all other activity. It adds, removes and replaces members,
+//! sets N, cancels changes, and sometimes requests two at once. Once all faults are healed it adds every node, and the
+//! cluster must reach a stable epoch.
 //!
-//! It gives its orders over HTTP, but reads what was decided off the disks. There it also sees that no epoch has two
-//! texts, that no disk goes back, and that no two members stamp with one number.
+//! The operator sends its requests over HTTP, but reads the decided epochs from the disks. There it also checks that no
+//! epoch number has two different contents, that no disk goes back to an older epoch, and that no two members have the
+//! same number for their versions.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -22,14 +24,14 @@ use crate::judge::answer::Reply;
 use crate::node::peer::epoch_file::{FILE, Kept};
 use crate::rt::Rt;
 
-/// Its number among the clients.
+/// The operator's client id.
 const ID: u16 = 500;
 const PATIENCE: Duration = Duration::from_secs(20);
-/// So long after a move do requests that were planned during it last, if nothing disturbs them.
+/// How long requests that were routed by a joint epoch can outlast it, in the absence of faults.
 const NEEDED_FOR: Duration = Duration::from_millis(250);
-/// Without faults, all members plan by an epoch so long after it was decided.
+/// The time within which all members route by a newly decided epoch, in the absence of faults.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
-/// A move that lasts longer is cancelled.
+/// A membership change that lasts longer than this is cancelled.
 const MOVES_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) struct Operator {
@@ -37,14 +39,14 @@ pub(super) struct Operator {
     rng: fastrand::Rng,
     plan: Rc<Plan>,
     book: Rc<Book>,
-    /// By node: which of its disks, and the file on it.
+    /// For each node: the UUID of its disk, and the raw and decoded content of its epoch file.
     disks: BTreeMap<u16, (u128, Vec<u8>, Kept)>,
-    /// All that were decided; the first is by the flags.
+    /// All decided epochs by number. The first is derived from the nodes' flags.
     epochs: BTreeMap<u64, Epoch>,
-    /// When the last of them was first seen.
+    /// When the latest epoch was first seen.
     since: Instant,
     next_at: Instant,
-    /// Orders without an answer.
+    /// The number of requests that have not been answered.
     open: Rc<Cell<usize>>,
 }
 
@@ -72,6 +74,7 @@ impl Operator {
             .expect("the first is always there")
     }
 
+    /// Reads the epoch files from all disks, and checks their invariants.
     fn look(&mut self, town: &Town) {
         let latest = self.latest().number;
         for node in town.names() {
@@ -87,7 +90,7 @@ impl Operator {
                 continue;
             }
             let kept: Kept = sealed::decode(&bytes, u32::MAX).unwrap_or_default();
-            // A write that has failed may be on the disk all the same. The node has told nobody of it.
+            // A failed write may have reached the disk nevertheless, but the node has told no peer about it.
             let is_sound = !self.plan.faults.failing_disks && !self.plan.faults.full_disks;
             if is_sound && known.is_some_and(|known| known.2.number() > kept.number()) {
                 self.book.broken(format!(
@@ -145,7 +148,7 @@ impl Operator {
         }
     }
 
-    /// The members whose disks are gone, and the one that is given up for lost.
+    /// Returns the members whose disks are gone, and the member that is to be declared lost.
     fn lost(&self, town: &Town) -> Vec<u16> {
         let is_lost = |node: &u16| {
             let seat = self.latest().seat(&town.name(*node));
@@ -157,7 +160,7 @@ impl Operator {
         town.names().filter(is_lost).collect()
     }
 
-    /// Gives the next order, if its time has come.
+    /// Sends the next change request, if it is due.
     pub(super) fn act(&mut self, town: &mut Town) {
         self.look(town);
         let Some(changes) = self
@@ -180,7 +183,7 @@ impl Operator {
         }
     }
 
-    /// Nodes that are members, and those that are not.
+    /// Returns the nodes that are members, and those that are not.
     fn parted(&self, town: &Town) -> (Vec<u16>, Vec<u16>) {
         town.names()
             .partition(|node| self.latest().seat(&town.name(*node)).is_some())
@@ -232,7 +235,7 @@ impl Operator {
         order
     }
 
-    /// Gives a node that is no member an empty disk, if it may be stopped. Returns its name.
+    /// Prepares a non-member for joining by giving it an empty disk, if it may be stopped. Returns its name.
     fn ready(&mut self, town: &mut Town, node: u16) -> String {
         let epoch = self.latest();
         let has_it = |node: &u16| {
@@ -242,7 +245,7 @@ impl Operator {
         };
         let members = self.parted(town).0;
         let may_stop = match self.plan.faults.are_none() {
-            // No request may fail for it.
+            // Without faults, stopping the node must not make any request fail.
             true => members.iter().all(has_it) && town.world.now().since(self.since) > NEEDED_FOR,
             false => {
                 2 * members.iter().filter(|node| has_it(node)).count() > epoch.list.seats.len()
@@ -255,7 +258,7 @@ impl Operator {
         town.name(node)
     }
 
-    /// `None`: to cancel.
+    /// Sends a change request to a random member, or a cancellation if `order` is `None`.
     fn send(&mut self, town: &Town, order: Option<Order>) {
         let node = self.rng.choice(self.parted(town).0).unwrap_or(1);
         let (method, what) = order
@@ -294,7 +297,8 @@ impl Operator {
         });
     }
 
-    /// Takes a step towards a calm cluster of all nodes with the plan's N; true once it is there, and clean.
+    /// Takes one step towards a stable cluster of all nodes with the plan's N. Returns true once that is reached and
+    /// cleanup has finished.
     pub(super) fn conclude(&mut self, town: &mut Town) -> bool {
         self.look(town);
         let now = town.world.now();
@@ -312,7 +316,7 @@ impl Operator {
         let mut order = Order::default();
         if let Some(node) = lost.first() {
             order.replace = [(town.name(*node), town.name(*node))].into();
-            // It may have rows from an attempt that was cancelled.
+            // The node may have rows from an attempt that was cancelled.
             order.force = true;
         } else if !spares.is_empty() {
             order.add = spares

@@ -1,7 +1,7 @@
-//! Pure. The shape of one simulated cluster and of what happens to it, drawn from its seed.
+//! Pure. The configuration, workload and faults of one simulated cluster, drawn from its seed.
 //!
-//! Each seed turns some features and faults off altogether, and sizes are tiny. About one seed
-//! in eight is calm: nothing goes wrong, so nothing may be refused.
+//! Each seed turns some features and faults off entirely, and all sizes are tiny. About one seed in eight has no
+//! faults, so no request may fail in it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,116 +14,128 @@ use crate::judge::wording::{Keys, Wording};
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 
-/// The most nodes of a cluster, wherever a seed is reported or replayed: the same seed must draw the same plan.
+/// The maximum number of nodes wherever a seed is reported or replayed. It is fixed so that a seed always draws the
+/// same plan.
 pub const NODES_MAX: u16 = 5;
 
-/// Sizes, odds and faults of one cluster's life.
+/// The sizes, operation mix and faults of one simulation.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
     pub nodes: u16,
-    /// Each start of a node draws its number of cores up to here.
+    /// The maximum number of cores. A node draws its number of cores at each start.
     pub cores_max: usize,
     pub shards: u16,
-    /// Copies of each key (N), and how many of them a write and a read wait for (W and R).
+    /// The replication factor (N).
     pub copies: u16,
+    /// The nodes' default W.
     pub write_quorum: u16,
+    /// The nodes' default R.
     pub read_quorum: u16,
     pub virtual_nodes: u32,
-    /// Members lie in two zones.
+    /// True if the members are spread over two zones.
     pub zones: bool,
+    /// True if the members authenticate each other with a shared secret.
     pub secret: bool,
-    /// NETWORK_TIMEOUT.
+    /// The setting `NETWORK_TIMEOUT`.
     pub timeout: Duration,
-    /// REPAIR_INTERVAL.
+    /// The setting `REPAIR_INTERVAL`, or `None` without anti-entropy.
     pub repair_every: Option<Duration>,
     pub clients: u16,
-    /// Further clients, which write under conditions.
+    /// The number of additional clients that run the compare-and-set workload.
     pub contenders: u16,
     pub keys: u16,
-    /// Bursts of requests of one client.
+    /// The number of request bursts that each client sends.
     pub bursts: usize,
+    /// The maximum number of pipelined requests in a burst.
     pub burst_max: usize,
-    /// Longest pause of a client between bursts.
+    /// The maximum pause of a client between bursts.
     pub think_ms_max: u64,
     pub value_bytes_max: usize,
+    /// The mix of operations.
     pub odds: Odds,
     pub faults: Faults,
-    /// If there is one, no other node ends or has a sick disk, and clients ask this one nothing until all is healed. So
-    /// whatever was kept for it must have reached it in the end, without a read that repairs.
+    /// If set, only this node terminates or has disk faults, and clients send it no requests until all faults are
+    /// healed. So the writes that it missed must reach it by hinted handoff, without read repair.
     pub victim: Option<u16>,
-    /// Mean pause between two faults.
+    /// The mean pause between two faults.
     pub fault_ms: u64,
-    /// In the end the nodes are restarted one after the other, and no client may notice.
+    /// True if the run ends with a rolling restart, which no client may notice.
     pub rolling: bool,
+    /// The membership changes, if there are any.
     pub changes: Option<Changes>,
-    /// Block cache of each core.
+    /// The size of the block cache of each core.
     pub cache_bytes: u64,
-    /// Of nodes with one core, so that some restarts change it.
+    /// The table compression of nodes that run on one core. Others do not compress, so that some restarts change the
+    /// setting.
     pub compression: Compression,
     pub options: Options,
 }
 
-/// How members change while clients work.
+/// How the membership changes while the clients work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// So many nodes are members at first; the others wait.
+    /// The number of initial members. The other nodes wait to be added.
     pub founders: u16,
-    /// N changes too, and there may be fewer members than that.
+    /// True if N changes too. There may then be fewer members than N.
     pub varies_copies: bool,
-    /// Longest pause between two orders.
+    /// The maximum pause between two change requests.
     pub pause_ms: u64,
-    /// Bytes a second that a node hands over.
+    /// The rate at which a node streams rows, in bytes per second.
     pub move_rate: u64,
 }
 
-/// Which faults there are.
+/// The kinds of faults that are injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
+    /// Network partitions.
     pub cuts: bool,
+    /// Processes are killed (SIGKILL).
     pub kills: bool,
+    /// Power losses.
     pub crashes: bool,
-    /// Orderly stops (SIGTERM).
+    /// Graceful shutdowns (SIGTERM).
     pub stops: bool,
+    /// Wall clocks are set to wrong times.
     pub skews: bool,
     pub full_disks: bool,
     pub failing_disks: bool,
-    /// Tables are read with wrong bits.
+    /// Reads of tables return flipped bits, while the disk content stays intact.
     pub rot: bool,
-    /// A process stands still for a while (SIGSTOP) and goes on.
+    /// A process is suspended for a while (SIGSTOP), and then resumed.
     pub pauses: bool,
-    /// Connections are reset by something between their ends.
+    /// The network resets connections.
     pub resets: bool,
-    /// One node comes back with a new disk, once, and the others accept it.
+    /// Once in the run, a node comes back with an empty disk, and the others accept it.
     pub new_disk: bool,
-    /// A bit of a shard changes on one disk, once.
+    /// Once in the run, a bit of a shard is permanently flipped on one disk.
     pub flip: bool,
 }
 
 impl Faults {
-    /// Nothing at all goes wrong.
+    /// True if no fault is injected.
     #[must_use]
     pub fn are_none(self) -> bool {
         self == Faults::default()
     }
 
-    /// Whether processes may end, and what they kept for others may be lost with them.
+    /// True if processes may terminate, and may lose the hints that they hold.
     #[must_use]
     pub fn end_nodes(self) -> bool {
-        // A table that cannot be opened ends its node.
+        // A node terminates if it cannot open a table.
         let sick = self.full_disks || self.failing_disks || self.rot;
         self.kills || self.crashes || self.stops || sick || self.new_disk
     }
 }
 
 impl Plan {
-    /// Drawn from `seed` alone, with at most `nodes_max` nodes.
+    /// Draws a plan with at most `nodes_max` nodes from `seed` alone.
     #[must_use]
     pub fn draw(seed: u64, nodes_max: u16) -> Plan {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x636c_7573);
         let nodes = [1, 2, 3, 3, 3, 4, 5][rng.usize(..7)].min(nodes_max);
         let copies = nodes.min([1, 2, 3, 3, 3, 4][rng.usize(..6)]);
-        // Mostly quorums that overlap.
+        // Most plans have quorums that overlap.
         let (write_quorum, read_quorum) = match rng.u8(..4) {
             0 => (rng.u16(1..=copies), rng.u16(1..=copies)),
             1 => (copies, 1),
@@ -144,7 +156,7 @@ impl Plan {
             timeout: Duration::from_millis([300, 2_000][rng.usize(..2)]),
             repair_every: None,
             clients: rng.u16(2..=6),
-            // From a generator of its own, so that all else is as without them.
+            // A separate generator is used, so that the other draws are not affected.
             contenders: [0, 0, 2, 4][fastrand::Rng::with_seed(seed ^ 0x636f_6e74).usize(..4)],
             keys: rng.u16(1..=8),
             bursts: rng.usize(10..30),
@@ -168,7 +180,7 @@ impl Plan {
             .with_changes()
     }
 
-    /// Has the members change in a third of the clusters without a victim, by a generator of its own.
+    /// Adds membership changes to a third of the clusters without a victim. It uses a separate generator.
     fn with_changes(self) -> Plan {
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6d6f_7665);
         match self.nodes > 1 && self.victim.is_none() && rng.u8(..3) == 0 {
@@ -177,7 +189,7 @@ impl Plan {
         }
     }
 
-    /// The same cluster with members that change.
+    /// Returns the same plan with membership changes.
     #[must_use]
     pub fn changing(mut self, rng: &mut fastrand::Rng) -> Plan {
         self.nodes = self.nodes.max(NODES_MAX.min(self.copies + rng.u16(1..=2)));
@@ -192,15 +204,15 @@ impl Plan {
         changes.founders = rng.u16(self.copies_min()..=self.nodes);
         self.changes = Some(changes);
         if varies_copies {
-            // A number of copies means something else for each N.
+            // An explicit replica count would have a different meaning for each N.
             self.odds.explicit = 0;
         }
-        // Long enough for several changes.
+        // The run must last long enough for several changes.
         self.think_ms_max = self.think_ms_max.max(200);
         self
     }
 
-    /// The fewest copies, and members, that there ever are.
+    /// Returns the lower bound for the replication factor and for the number of members during the run.
     pub(super) fn copies_min(&self) -> u16 {
         let is_safe = !self.faults.new_disk && !self.faults.flip;
         match self.changes.is_some_and(|it| it.varies_copies) && is_safe {
@@ -209,11 +221,12 @@ impl Plan {
         }
     }
 
+    /// Returns the number of initial members.
     pub(super) fn founders(&self) -> u16 {
         self.changes.map_or(self.nodes, |it| it.founders)
     }
 
-    /// Has a third of all clusters compress tables. It draws from a generator of its own too.
+    /// Enables table compression in a third of the plans. It uses a separate generator.
     fn with_compression(mut self) -> Plan {
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6c7a_3434);
         if rng.u8(..3) == 0 {
@@ -222,8 +235,8 @@ impl Plan {
         self
     }
 
-    /// Adds a rolling restart to a third of the plans in which one replica can be spared, and no other has lost rows.
-    /// It draws from a generator of its own, so that all else is as without it.
+    /// Adds a rolling restart to a third of the plans in which one replica can be spared and no replica is corrupted.
+    /// It uses a separate generator, so that the other draws are not affected.
     fn with_rolling(mut self) -> Plan {
         let quorum = self.write_quorum.max(self.read_quorum);
         let is_damaged = self.faults.rot || self.faults.flip;
@@ -233,21 +246,22 @@ impl Plan {
         self
     }
 
-    /// Adds pauses and resets, each to a third of the plans in which anything goes wrong, and comparisons of replicas
-    /// to half of all plans without a victim.
+    /// Adds process pauses and connection resets, each to a third of the plans with faults. Adds anti-entropy to half
+    /// of the plans without a victim.
     fn with_disturbance(mut self, rng: &mut fastrand::Rng) -> Plan {
         if !self.faults.are_none() {
             self.faults.pauses = rng.u8(..3) == 0;
             self.faults.resets = rng.u8(..3) == 0;
         }
-        // What was kept for a victim must reach it as hints.
+        // A victim must receive its missed writes as hints, not by anti-entropy.
         if self.victim.is_none() && rng.bool() {
             self.repair_every = Some(Duration::from_millis([300, 2_000][rng.usize(..2)]));
         }
         self.with_new_disk(rng)
     }
 
-    /// Adds a lost disk to a fifth of the plans that can bear it: whatever is acknowledged, or seen, is on two.
+    /// Adds a lost disk to a fifth of the plans that can tolerate it. Majority quorums put every acknowledged or read
+    /// row on at least two replicas.
     fn with_new_disk(mut self, rng: &mut fastrand::Rng) -> Plan {
         let able = self.copies >= 3 && self.victim.is_none() && !self.faults.are_none();
         if able && rng.u8(..5) == 0 {
@@ -255,13 +269,14 @@ impl Plan {
             self.write_quorum = self.copies / 2 + 1;
             self.read_quorum = self.write_quorum;
             self.odds.explicit = 0;
-            // Scans show what one replica has and bring it to no other.
+            // A scan can return a row that only one replica has, without repairing the others.
             self.odds.scan = 0;
         }
         self.with_flip(rng)
     }
 
-    /// Adds a damaged table to a quarter of the other plans that can bear it, for the same reason.
+    /// Adds a permanently flipped bit to a quarter of the plans that can tolerate it and lose no disk. Like a lost
+    /// disk, it needs majority quorums and no scans.
     fn with_flip(mut self, rng: &mut fastrand::Rng) -> Plan {
         let able = self.copies >= 3 && self.victim.is_none() && !self.faults.are_none();
         if able && !self.faults.new_disk && rng.u8(..4) == 0 {
@@ -270,21 +285,21 @@ impl Plan {
             self.read_quorum = self.write_quorum;
             self.odds.explicit = 0;
             self.odds.scan = 0;
-            // Or tables would never be made.
+            // Small memtables and large values ensure that tables are written.
             self.options.memtable_bytes = 2 << 10;
             self.value_bytes_max = 2_000;
         }
         self
     }
 
-    /// Adds wrong bits to some of the plans in which anything goes wrong, and a single victim to others.
+    /// Adds corrupt reads to some of the plans with faults, and a single victim to some others.
     fn with_damage(mut self, rng: &mut fastrand::Rng) -> Plan {
         if self.faults.are_none() {
             return self;
         }
         if rng.u8(..3) == 0 {
             self.faults.rot = true;
-            // Otherwise blocks would come from memory, where nothing is wrong, and tables would never be made.
+            // Otherwise blocks would come intact from the cache, and no tables would be written.
             self.cache_bytes = 0;
             self.options.memtable_bytes = 2 << 10;
             self.value_bytes_max = 2_000;
@@ -293,20 +308,22 @@ impl Plan {
             self.faults.full_disks = true;
             // Writes that the victim misses must still be acknowledged.
             self.write_quorum = self.write_quorum.min(self.copies - 1);
-            // Reads bring replicas up to date: after many of them nobody would notice that a hint is missing.
+            // Read repair updates replicas, so many reads would hide a lost hint.
             self.odds.get = 5;
         }
         self
     }
 
-    /// Whether clients use up memory and disks in the end: in one of a hundred plans, as that takes many megabytes.
+    /// True if the run ends by exhausting memory and disks. Only one plan in a hundred does, because it takes many
+    /// megabytes.
     #[must_use]
     pub fn has_shortage(&self) -> bool {
         self.seed % 100 == 99
     }
 
-    /// `GC_GRACE` of a cluster in which members stay away for longer than that; `None` in most plans. A clock that is
-    /// off by more than `GC_GRACE`, or damage to a tombstone, may bring a key back, so these plans have neither.
+    /// Returns the `GC_GRACE` of a cluster whose members stay down for longer than that, or `None` in most plans. A
+    /// clock that is off by more than `GC_GRACE`, or a corrupt tombstone, may resurrect a key, so these plans have
+    /// neither.
     pub(super) fn short_grace(&self) -> Option<Duration> {
         let faults = self.faults;
         let is_spared = faults.are_none() || faults.skews || faults.flip || self.has_shortage();
@@ -316,7 +333,7 @@ impl Plan {
         seconds.filter(|_| is_able).map(Duration::from_secs)
     }
 
-    /// The settings of the shards. With a short `GC_GRACE`, compactions are frequent and anti-entropy is quick.
+    /// Returns the options of the shards. With a short `GC_GRACE`, compactions are frequent and anti-entropy is quick.
     pub(super) fn store_options(&self) -> Options {
         let mut options = self.options.clone();
         if let Some(grace) = self.short_grace() {
@@ -326,18 +343,19 @@ impl Plan {
         options
     }
 
-    /// Whether tombstones may be purged while clients work.
+    /// True if tombstones may be purged while the clients work.
     fn purges(&self) -> bool {
         self.nodes == 1 || self.short_grace().is_some()
     }
 
-    /// Whether no hint is lost: a hint is lost with the node that keeps it or leaves, and a victim keeps none.
+    /// True if no hint can be lost. Hints are lost when the node that holds them terminates or leaves, but a victim
+    /// holds none.
     #[must_use]
     pub fn keeps_all_hints(&self) -> bool {
         self.victim.is_some() || !self.faults.end_nodes() && self.changes.is_none()
     }
 
-    /// The node that is asked in place of `node`.
+    /// Returns the node that gets a request meant for `node`. It differs only if `node` is the victim.
     #[must_use]
     pub fn asked(&self, node: u16) -> u16 {
         match self.victim == Some(node) {
@@ -346,7 +364,7 @@ impl Plan {
         }
     }
 
-    /// What the clients know of the cluster.
+    /// Returns the configuration of the clients.
     #[must_use]
     pub(super) fn terms(&self) -> Terms {
         Terms {
@@ -362,13 +380,13 @@ impl Plan {
 
     pub(super) fn leeway(&self) -> Leeway {
         Leeway {
-            // A core reads its clock once in a turn, and in whole milliseconds.
+            // A core reads its clock once per iteration of its event loop, and in whole milliseconds.
             clocks: (!self.faults.skews).then_some(Duration::from_millis(5)),
             forgets: self.purges(),
         }
     }
 
-    /// What the clients may hold the cluster to.
+    /// Returns the guarantees that the history is checked against.
     #[must_use]
     pub fn rules(&self) -> Rules {
         Rules {
@@ -414,7 +432,7 @@ impl Faults {
     }
 }
 
-/// Settings of the shards; `node_uuid` is filled in for each node.
+/// Draws the options of the shards. `node_uuid` is filled in for each node.
 fn options(rng: &mut fastrand::Rng, nodes: u16) -> Options {
     // Clusters purge tombstones only in the plans that have a `short_grace`.
     let gc_grace = match nodes {

@@ -1,12 +1,8 @@
-//! A cluster that starts under load and is then restarted node by node, as an orchestrator does it: the next node only
-//! when the last is ready.
+//! Scenario: a cluster starts under load, and is then restarted node by node, as an orchestrator does it. The next node
+//! is stopped only when `/ready` of all nodes returns 200.
 //!
-//! ```text
-//! all stop ─▶ all start ─▶ each in turn: stop ─▶ start ─▶ /ready says 200
-//!     clients ── /ready? ── 200: a request ── else: another ──▶ no request may fail
-//! ```
-//!
-//! Nothing else goes wrong meanwhile. Clients keep to nodes that call themselves ready, as a balancer sees to it.
+//! No faults are injected meanwhile. As behind a load balancer, clients use only nodes that report themselves ready,
+//! and no request may fail.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,41 +15,41 @@ use super::town::Town;
 use super::{STARTS_WITHIN, Violation, pass, until_idle};
 use crate::judge::answer::Reply;
 
-/// How often the orchestrator asks whether a node is ready.
+/// The interval at which the orchestrator probes the nodes' readiness.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
-/// A probe may take this long.
+/// The timeout of a readiness probe.
 const PROBE_PATIENCE: Duration = Duration::from_secs(1);
-/// A scan needs several nodes until its end, so it is what a restart disturbs most.
+/// The percentage of scans. A scan needs several nodes until it ends, so a restart affects it most.
 const SCAN_PERCENT: u8 = 20;
-/// Longest pause of a client between requests.
+/// The maximum pause of a client between requests.
 const THINK_MS_MAX: u64 = 200;
 
-/// Whether this node calls itself ready.
+/// True if the node reports itself ready.
 pub(super) async fn is_ready(line: &mut Line, node: u16) -> bool {
     let probe = b"GET /ready HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
     let replies = line.ask(node, &[probe], PROBE_PATIENCE).await;
     matches!(replies[..], [(Reply::Answer { status: 200, .. }, _)])
 }
 
-/// Restarts everything once, with clients that must not notice.
+/// Restarts all nodes at once and then one by one, while clients check that no request fails.
 pub(super) fn roll(town: &mut Town, plan: &Plan, book: &Rc<Book>) -> Result<(), Violation> {
     let mut calm = Plan {
-        // A request that is refused breaks a promise then.
+        // In a plan without faults, a refused request is a violation.
         faults: Faults::default(),
         victim: None,
-        // An answer that is the last of its connection leaves unanswered what was sent behind it.
+        // A response that closes its connection would leave the requests pipelined behind it unanswered.
         burst_max: 1,
         think_ms_max: THINK_MS_MAX,
         ..plan.clone()
     };
-    // One replica is away at times.
+    // An explicit consistency level could fail, because one replica is down at times.
     calm.odds.explicit = 0;
     calm.odds.scan = SCAN_PERCENT;
     let calm = Rc::new(calm);
     town.restart_all()?;
     book.rolling.set(true);
     for id in 0..plan.clients {
-        // The machine of the auditor is in use.
+        // The ids up to that of the auditor are in use.
         let id = id + plan.clients + 1;
         let rt = town.world.boot(machine(id), 1).remove(0);
         rt.spawn(Client::new(&rt, id, &calm, book).follow_ready());
@@ -71,7 +67,7 @@ pub(super) fn roll(town: &mut Town, plan: &Plan, book: &Rc<Book>) -> Result<(), 
     until_idle(town, book, |_| {})
 }
 
-/// Waits until all nodes run and call themselves ready.
+/// Waits until all nodes run and report themselves ready.
 fn until_ready(town: &mut Town, book: &Book) -> Result<(), Violation> {
     let until = town.world.now() + STARTS_WITHIN;
     let rt = town.world.boot(machine(u16::from(u8::MAX)), 1).remove(0);

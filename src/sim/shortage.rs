@@ -1,11 +1,11 @@
-//! A cluster with little memory and small disks, which its own clients use up: there is always a way out.
+//! Scenario: clients exhaust the memory and the small disks of a cluster, which must always be able to recover.
 //!
-//! ```text
-//! a crowd puts large values until each is refused ─▶ all nodes are killed, and start on their full disks
-//!     ─▶ what was acknowledged is read ─▶ all is deleted ─▶ puts work again, at every node and by themselves
-//! ```
+//! 1. Many clients put large values until each is refused.
+//! 2. All nodes are killed, and restart on their full disks.
+//! 3. The acknowledged values are read, and all keys are deleted.
+//! 4. Puts must work again at every node, without intervention.
 //!
-//! All the while no node may give up, and requests may hold no more memory than they are given.
+//! Throughout, no node may exit, and requests may hold no more memory than their budget.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,25 +22,25 @@ use crate::http::request::Method;
 use crate::judge::answer::Reply;
 use crate::rt::Rt;
 
-/// So long that a request has to take room for it.
+/// The value size, which is large enough that a request must reserve memory from the budget.
 const VALUE_BYTES: usize = HELD_BYTES_FREE + 4096;
-/// Room for two such requests at a time.
+/// The memory budget, which is enough for two such requests at a time.
 const REQUEST_BYTES: u64 = 4 << 20;
 const DISK_BYTES_PER_SHARD: u64 = 10 << 20;
 const CLIENTS: u16 = 8;
-/// A client stops filling the disks when it has been refused so often.
+/// A client stops filling the disks after this many refusals.
 const REFUSALS: u32 = 3;
-/// How long a request may be put off, and deleted values may keep their space.
+/// How long a request is retried, and so how long deleted values may keep their disk space.
 const PATIENCE: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Lives through a shortage in a new cluster of the plan's shape.
+/// Runs the scenario in a new cluster with the plan's configuration.
 pub(super) fn live(plan: &Plan, book: &Rc<Book>) -> Result<(), Violation> {
     let mut plan = plan.clone();
     plan.shards = plan.shards.min(2);
-    // A comparison every moment would read the whole disk as often.
+    // Frequent anti-entropy passes would read the whole disk each time.
     (plan.repair_every, plan.changes) = (None, None);
-    // The disk makes them smaller, as it does with the defaults.
+    // The node reduces these sizes to fit the small disk, as it does with the defaults.
     plan.options.memtable_bytes = 1 << 20;
     plan.options.wal_segment_bytes = 256 << 10;
     let small = Machine {
@@ -63,7 +63,7 @@ pub(super) fn live(plan: &Plan, book: &Rc<Book>) -> Result<(), Violation> {
 /// The keys that were put, each with whether that was acknowledged.
 type Keys = Rc<RefCell<Vec<(String, bool)>>>;
 
-/// Lets all clients do their `work`.
+/// Waits until all nodes serve, then runs `work` on all clients concurrently.
 fn together<F: Future<Output = Result<(), String>> + 'static>(
     town: &mut Town,
     book: &Rc<Book>,
@@ -79,7 +79,7 @@ fn together<F: Future<Output = Result<(), String>> + 'static>(
             line: Line::new(&rt),
             rt: rt.clone(),
             id,
-            // One for each node; the rest crowds the last.
+            // Each node gets one client, and the last node gets all remaining ones.
             node: (id + 1).min(*town.names().end()),
             keys: Rc::clone(keys),
             book: Rc::clone(book),
@@ -112,7 +112,7 @@ impl Customer {
         let mut refusals = 0;
         for n in 0.. {
             let key = format!("{n}-{}", self.id);
-            // Where only some replicas are full, the outcome is unknown.
+            // If only some replicas are full, the outcome is unknown.
             let (status, _) = self.ask(Method::Put, &key, &[200, 503, 507]).await?;
             self.keys.borrow_mut().push((key, status == 200));
             self.book
@@ -145,7 +145,8 @@ impl Customer {
         self.ask(Method::Put, &key, &[200]).await.map(drop)
     }
 
-    /// Asks all replicas, again and again while it is put off, until the answer has a status that is `wanted`.
+    /// Sends a request with consistency `all`, and retries transient failures until the response has a status in
+    /// `wanted`.
     async fn ask(
         &mut self,
         method: Method,
@@ -175,7 +176,7 @@ impl Customer {
     }
 }
 
-/// Bytes that cannot be compressed.
+/// Returns the value of a key, which is random and therefore incompressible.
 fn value_of(key: &str) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     fastrand::Rng::with_seed(crc32fast::hash(key.as_bytes()).into()).fill(&mut value);

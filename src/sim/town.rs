@@ -1,11 +1,8 @@
-//! The nodes of a simulated cluster: they start, end in every possible way, and start again.
+//! The nodes of a simulated cluster, and their life cycle.
 //!
-//! ```text
-//!          boot ──▶ running ──▶ killed | power lost | stopped | given up (its disk fails) ──▶ down ──▶ boot ..
-//!                      ▲                                        │
-//!                      └── tend looks at each ──────────────────┘  a node that ends without a reason, or does not
-//!                                                                  end when it should, has broken a promise
-//! ```
+//! A running node may be killed, lose power, be stopped gracefully, or exit because its disk fails. After some
+//! downtime it is started again. [`Town::tend`] polls every node, and reports a violation if a node exits without a
+//! reason, or does not exit when it should.
 
 mod seats;
 
@@ -35,24 +32,25 @@ use crate::store::format::{RESERVE, newborn};
 use crate::store::options::Options;
 
 const PORT: u16 = 8081;
-/// A node that still runs this long after `SHUTDOWN_GRACE` is over hangs.
+/// A node that still runs this long after `SHUTDOWN_GRACE` has passed is considered hung.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Somebody always waits for a disk, a timer or the net in worlds as small as these. A world in which nobody has waited
-/// for this long has a node that spins.
+/// The longest time that the simulation may run without becoming idle. Clusters this small often wait for a disk, a
+/// timer or the network, so a longer busy period means that a node spins.
 const BUSY_MAX: Duration = Duration::from_millis(100);
 
-/// What each node runs on. `None`: more than it will ever need.
+/// The resources of each node's host. `None` means that there is no limit.
 pub(super) struct Machine {
-    /// Drawn at each start.
+    /// The range from which the number of cores is drawn at each start.
     pub(super) cores: RangeInclusive<usize>,
-    /// Memory for all requests together.
+    /// The memory budget of all requests together.
     pub(super) request_bytes: Option<u64>,
     pub(super) disk_bytes: Option<u64>,
 }
 
 impl Machine {
-    /// Every other plan has so little memory that queues of logs and links are short.
+    /// Returns the resources for a plan. Every other seed has so little memory that the queues of logs and links are
+    /// short.
     pub(super) fn of(plan: &Plan) -> Machine {
         Machine {
             cores: 1..=plan.cores_max,
@@ -62,7 +60,7 @@ impl Machine {
     }
 }
 
-/// All nodes, numbered from 1 as in the world.
+/// A simulated cluster. Its nodes are numbered from 1, like the hosts of the `World`.
 pub(super) struct Town {
     pub(super) world: World,
     plan: Rc<Plan>,
@@ -70,39 +68,41 @@ pub(super) struct Town {
     book: Rc<Book>,
     rng: fastrand::Rng,
     nodes: Vec<Node>,
-    /// The node, and the disk of it, that is given up for lost.
+    /// The node and the UUID of the disk that the operator is to declare lost.
     pub(super) doomed: Option<(u16, u128)>,
 }
 
 struct Node {
     cores: usize,
     room: Room,
-    /// When it starts again; `None` while it runs.
+    /// When the node starts again, or `None` while it runs.
     down_until: Option<Instant>,
-    /// When it was asked to stop, or a core of it gave up.
+    /// When the node was asked to stop, or one of its cores failed.
     ending_since: Option<Instant>,
+    /// True once the node has announced that it accepts connections.
     announced: Rc<Cell<bool>>,
-    /// It has left a damaged shard closed.
+    /// True if the node has left a corrupt shard closed.
     shut: Rc<Cell<bool>>,
-    /// How its cores ended.
+    /// The results of the cores that have exited.
     ends: Ends,
-    /// When it goes on; `None` while it is not paused.
+    /// When the node is resumed, or `None` if it is not paused.
     paused_until: Option<Instant>,
-    /// During this life its disk was too small or made to fail, so it may give up.
+    /// True if the node's disk has been made full or faulty, so that the node may exit with an error.
     excused: bool,
-    /// How many disks it had before this one.
+    /// The number of disks that the node had before the current one.
     disks_lost: u16,
-    /// The node with a new disk that it is to accept, until it has.
+    /// The peer whose new disk this node is configured to accept, until it has done so.
     accepts: Option<u16>,
-    /// A bit of its disk is to change once it has stopped in order.
+    /// True if a bit on the disk is to be flipped once the node has stopped gracefully.
     flips: bool,
+    /// True if the node is started with `-join`.
     waits: bool,
 }
 
 /// One entry for each core that has returned.
 type Ends = Rc<RefCell<Vec<Result<(), String>>>>;
 
-/// Where clients find the node.
+/// Returns the address at which clients reach the node.
 pub(super) fn address(node: u16) -> SocketAddr {
     SocketAddr::new(World::ip(node), PORT)
 }
@@ -140,7 +140,7 @@ impl Town {
         town
     }
 
-    /// Puts on a new disk what the command line would.
+    /// Initialises a new disk with the files that the command line would create.
     fn furnish(&self, node: u16) {
         for (path, bytes) in (0..self.plan.shards).map(newborn) {
             self.disk(node)
@@ -148,7 +148,7 @@ impl Town {
         }
     }
 
-    /// Ends a node, which comes back with a new disk.
+    /// Kills a node, which comes back with an empty disk.
     fn wipe(&mut self, node: u16) {
         self.end(node, false);
         self.disk(node).empty();
@@ -156,7 +156,8 @@ impl Town {
         self.node_mut(node).disks_lost += 1;
     }
 
-    /// The same; all others are started again to accept it, unless there is an operator to replace it.
+    /// Kills a node, which comes back with an empty disk. All other nodes are restarted to accept the new disk, unless
+    /// there is an operator to replace the member.
     pub(super) fn lose_disk(&mut self, node: u16) {
         self.wipe(node);
         let is_replaced = self.plan.changes.is_some();
@@ -174,7 +175,8 @@ impl Town {
             | u128::from(node)
     }
 
-    /// Whether a node knows the new disk of another: until then an operator leaves the flag.
+    /// True if `node` has stored the UUID of the new disk of `accepted`. Until then, the flag that accepts the disk
+    /// must stay set.
     fn has_accepted(&self, node: u16, accepted: u16) -> bool {
         let members = self.plan.options.dir.join("MEMBERS");
         let bytes = self.disk(node).read_durable(&members).unwrap_or_default();
@@ -190,13 +192,13 @@ impl Town {
         self.node(node).down_until.is_none() && self.node(node).ending_since.is_none()
     }
 
-    /// Every node runs and accepts connections.
+    /// True if every node runs and accepts connections.
     pub(super) fn is_whole(&self) -> bool {
         self.names()
             .all(|node| self.is_running(node) && self.node(node).announced.get())
     }
 
-    /// The most memory that the requests of any node hold.
+    /// Returns the largest amount of memory that the requests of any one node hold.
     pub(super) fn request_bytes_max(&self) -> u64 {
         let held = self.nodes.iter().map(|node| node.room.held());
         held.max().unwrap_or(0)
@@ -210,6 +212,7 @@ impl Town {
         &mut self.nodes[usize::from(node) - 1]
     }
 
+    /// Adds a line to the log of steps, at the current simulated time.
     pub(super) fn step(&self, text: &str) {
         self.book.step(self.world.now(), text);
     }
@@ -273,7 +276,7 @@ impl Town {
             shards: plan.shards,
             cache_bytes: plan.cache_bytes,
             table_bytes: 1 << 30,
-            // A restart with another number of cores changes it.
+            // A restart with another number of cores changes the compression.
             compression: match cores {
                 1 => plan.compression,
                 _ => Compression::Off,
@@ -285,7 +288,7 @@ impl Town {
         }
     }
 
-    /// Looks at all nodes, and starts or resumes those whose time has come.
+    /// Checks all nodes, and starts or resumes those that are due.
     pub(super) fn tend(&mut self) -> Result<(), Violation> {
         let now = self.world.now();
         if now.since(self.world.rested()) > BUSY_MAX {
@@ -313,7 +316,7 @@ impl Town {
         Ok(())
     }
 
-    /// Looks at a node whose process exists.
+    /// Checks whether a node whose process exists has exited, and whether that was allowed.
     fn look_at(&mut self, node: u16, now: Instant) -> Result<(), Violation> {
         let of = self.node(node);
         let ends = of.ends.borrow().clone();
@@ -328,7 +331,7 @@ impl Town {
                 return Ok(());
             }
             if fault.is_none() {
-                // The core with the fault asks the others to stop, and may be the last to end.
+                // The failing core asks the others to stop, and may be the last to exit.
                 if ends.len() < of.cores {
                     return Ok(());
                 }
@@ -353,7 +356,7 @@ impl Town {
         Ok(())
     }
 
-    /// Ends the process, by a power loss or by SIGKILL.
+    /// Terminates the process, by a power loss or by SIGKILL.
     pub(super) fn end(&mut self, node: u16, power_lost: bool) {
         match power_lost {
             true => self.world.crash(node),
@@ -362,12 +365,13 @@ impl Town {
         self.rest(node);
     }
 
-    /// Kills the process, and starts it again only after this time.
+    /// Kills the process, and keeps the node down for `span`.
     pub(super) fn keep_away(&mut self, node: u16, span: Duration) {
         self.end(node, false);
         self.node_mut(node).down_until = Some(self.world.now() + span);
     }
 
+    /// Marks the node as down, and draws the time of its restart.
     fn rest(&mut self, node: u16) {
         let rest_ms = match self.rng.u8(..4) {
             0 => self.rng.u64(1..4_000),
@@ -379,7 +383,7 @@ impl Town {
         self.node_mut(node).paused_until = None;
     }
 
-    /// Stops all nodes in order and, when the last has ended, starts them again almost together.
+    /// Stops all nodes gracefully and, once the last has exited, starts them again almost simultaneously.
     pub(super) fn restart_all(&mut self) -> Result<(), Violation> {
         self.step("all nodes are restarted at once");
         let never = Instant(u64::MAX);
@@ -427,14 +431,14 @@ impl Town {
         self.world.disk(node)
     }
 
-    /// Leaves room for `free_bytes` more than the disk holds.
+    /// Limits the disk's capacity to its current content plus `free_bytes`.
     pub(super) fn cramp_disk(&mut self, node: u16, free_bytes: u64) {
         let used: u64 = self.disk(node).files().iter().map(|file| file.1).sum();
         self.disk(node).set_capacity(used + free_bytes);
         self.node_mut(node).excused = true;
     }
 
-    /// Makes the disk fail some operations from now, once or from then on.
+    /// Makes the disk fail after `operations` more operations: once or, if `lasting`, from then on.
     pub(super) fn fail_disk(&mut self, node: u16, operations: u64, lasting: bool) {
         let disk = self.disk(node);
         let at = disk.ops() + operations;
@@ -445,13 +449,13 @@ impl Town {
         self.node_mut(node).excused = true;
     }
 
-    /// Gives one in `one_in` reads of tables a wrong bit. The node may give up, as it needs all its tables.
+    /// Flips a bit in one of every `one_in` reads of tables. The node may exit, because it needs all its tables.
     pub(super) fn rot_disk(&mut self, node: u16, one_in: u32) {
         self.disk(node).rot_reads("/sst/", one_in);
         self.node_mut(node).excused = true;
     }
 
-    /// Changes a bit in the first block of some table of a node; false: there is none.
+    /// Flips a bit in the first block of a random table of the node. Returns false if there is no table.
     pub(super) fn flip_bit(&self, node: u16, rng: &mut fastrand::Rng) -> bool {
         let disk = self.disk(node);
         let files = disk.files().into_iter().map(|(path, _)| path);
@@ -462,8 +466,8 @@ impl Town {
         table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
     }
 
-    /// Stops a node in order, and then changes a bit that one of its shards needs to open. The end of a log that was not
-    /// sealed would only seem to be unfinished.
+    /// Stops a node gracefully, and then flips a bit that one of its shards needs in order to open. The stop must be
+    /// graceful, because corruption at the end of an unsealed log would look like an unfinished write.
     pub(super) fn stop_and_flip(&mut self, node: u16) {
         self.node_mut(node).flips = true;
         self.stop(node);
@@ -472,7 +476,7 @@ impl Town {
     fn flip_at_rest(&mut self, node: u16) {
         let disk = self.disk(node);
         let mut files = disk.files();
-        // Nobody would fill it again.
+        // A node that has not joined yet is spared, because no other node would refill its shard.
         if self.waits(node)
             && !files
                 .iter()
@@ -509,14 +513,14 @@ impl Town {
             .sum()
     }
 
-    /// Every disk has room again.
+    /// Removes the capacity limit of every disk.
     pub(super) fn make_room(&self) {
         for node in self.names() {
             self.disk(node).set_capacity(u64::MAX);
         }
     }
 
-    /// Nothing goes wrong from here on.
+    /// Heals all faults.
     pub(super) fn heal(&mut self) {
         self.step("all is healed");
         self.world.heal();
@@ -525,7 +529,7 @@ impl Town {
             self.resume(node);
             self.world.set_skew_ms(node, 0);
             self.disk(node).heal();
-            // As its operator does once the disk reads well again.
+            // A node with a closed shard is restarted, as its operator would do once the disk is healthy again.
             if self.node(node).shut.get() && self.is_running(node) {
                 self.end(node, false);
             }

@@ -1,5 +1,5 @@
-//! A client that watches all keys, hangs up now and then, and folds its lines into a map. Once all is healed, that must
-//! equal a scan.
+//! A simulated client that watches all keys, disconnects now and then, and applies the events to a map. Once all faults
+//! are healed, the map must equal a scan.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use crate::http::request::Method;
 use crate::judge::answer::Reply;
 use crate::rt::Rt;
 
-/// Its number among the clients.
+/// The id of this client.
 const ID: u16 = 400;
 const PAUSE: Duration = Duration::from_millis(300);
-/// So many pauses may pass until the map is right.
+/// The number of pauses within which the map must come to equal a scan.
 const ATTEMPTS: usize = 50;
 
 /// The last line of each key.
@@ -36,20 +36,23 @@ struct Watcher {
     book: Rc<Book>,
     line: Line,
     node: u16,
+    /// When the last line was received, or the stream was opened.
     heard_at: Instant,
+    /// The last resume token.
     next: String,
     lines: Lines,
 }
 
 impl Plan {
-    /// Every third world has a watcher.
+    /// True if the plan has a watcher, which every third seed has.
     #[must_use]
     pub fn is_watched(&self) -> bool {
         self.seed % 3 == 2
     }
 }
 
-/// Starts it, if there is one. It ends with its audit, once the flag is set, and then clears `Book::busy`.
+/// Starts the watcher, if the plan has one. Once the returned flag is set, the watcher runs its audit and then clears
+/// `Book::busy`.
 pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Option<Rc<Cell<bool>>> {
     if !plan.is_watched() {
         return None;
@@ -93,7 +96,7 @@ impl Watcher {
         self.book.busy.set(0);
     }
 
-    /// Takes in the lines of one pause.
+    /// Receives and applies the events of one `PAUSE`, reconnecting first if necessary.
     async fn listen(&mut self) {
         if !self.line.is_open() || self.rt.now().since(self.heard_at) > WATCH_BEAT + 4 * PAUSE {
             if self.rng.u8(..4) == 0 {
@@ -125,7 +128,7 @@ impl Watcher {
         if let Some(key) = line["key"].as_str()
             && let Some(before) = self.lines.insert(key.to_owned(), line.clone())
             && line["version"].as_str().is_some_and(|it| Some(it) < before["version"].as_str())
-            // A conditional write that no majority has taken may be undone.
+            // A conditional write that no majority has accepted may be undone.
             && !key.starts_with('c')
         {
             self.book

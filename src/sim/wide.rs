@@ -1,4 +1,5 @@
-//! A calm cluster with more cores or members than there are at hand, and what its requests cost: counted, not timed.
+//! Scenario: a fault-free cluster with more cores or members than the test host has. It measures the cost of requests
+//! by counting network operations, not by timing them.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,19 +15,20 @@ use crate::judge::answer::Reply;
 use crate::rt::sim::net::Traffic;
 
 const VALUE_BYTES: usize = 100;
-/// Requests of each connection, one after the other.
+/// The number of sequential requests on each connection.
 const TURNS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How exactly the end of a load is seen: what members say to each other meanwhile counts too.
+/// The precision with which the end of a load is detected. It is fine, because the members' background traffic is
+/// counted too.
 const STEP: Duration = Duration::from_millis(1);
 
-/// Nodes with three copies of each key, W = R = 2, and a shard for each core.
+/// A cluster with N = 3, W = R = 2, and one shard for each core.
 pub struct Wide {
     town: Town,
     book: Rc<Book>,
 }
 
-/// What all nodes together have done for each request.
+/// The mean network operations per request, summed over all nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
     pub sends: f64,
@@ -35,7 +37,7 @@ pub struct Cost {
 }
 
 impl Wide {
-    /// Starts at least three `nodes`, and lets them meet.
+    /// Starts `nodes` nodes, at least three, and gives them time to connect.
     #[must_use]
     pub fn start(nodes: u16, cores: u16) -> Wide {
         let mut plan = Plan {
@@ -64,7 +66,7 @@ impl Wide {
         Wide { town, book }
     }
 
-    /// Links of the node that has most, those it has dialled and those it has accepted.
+    /// Returns the highest number of links of any node, counting both outbound and inbound links.
     #[must_use]
     pub fn links(&self) -> u64 {
         self.traffic().map(|it| it.sockets).max().unwrap_or(0)
@@ -84,7 +86,7 @@ impl Wide {
         })
     }
 
-    /// Puts values over so many connections at once, or gets those that were put. Every request must succeed.
+    /// Puts values over this many concurrent connections, or gets the values that were put. Every request must succeed.
     pub fn load(&self, method: Method, connections: usize) -> Result<Cost, Violation> {
         let (world, before) = (&self.town.world, self.sums());
         let rt = world.boot(machine(*self.town.names().end()), 1).remove(0);
@@ -96,7 +98,7 @@ impl Wide {
             world.run_for(STEP);
         }
         let after = self.sums();
-        // Until the nodes have closed their ends.
+        // Gives the nodes time to close their ends of the connections.
         world.run_for(100 * STEP);
         self.book.verdict()?;
         let each = |at: usize| (after[at] - before[at]) as f64 / (connections * TURNS) as f64;

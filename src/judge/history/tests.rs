@@ -1,4 +1,4 @@
-//! Stories of one key, a line each, and whether a register explains them.
+//! Short histories of one key, written in a compact notation, and the checker's result for each.
 
 use super::*;
 
@@ -22,8 +22,10 @@ fn version(digits: &str) -> Version {
     }
 }
 
-/// `0-1 put #7 v5`, `0-1 put #7 no|open|ok`, `2-3 del v6`, `4-5 get #7 v5 >v4`, also scan, healed, last;
-/// `q1`: one replica instead of two.
+/// Parses one operation: its start and end time, its kind (`put`, `del`, `get`, `scan`, `healed` or `last`), and
+/// optional words. `#7` is the value, `v5` the version, `>v4` the minimum version of a read, and `q1` a quorum of one
+/// instead of two. A write is acknowledged unless it has `no` (not applied) or `open` (unknown outcome). Examples:
+/// `0-1 put #7 v5`, `2-3 del v6`, `4-5 get #7 v5 >v4`.
 fn record(line: &str) -> Record {
     let words: Vec<&str> = line.split_whitespace().collect();
     let tail = |mark: &str| words.iter().find_map(|word| word.strip_prefix(mark));
@@ -61,7 +63,7 @@ fn record(line: &str) -> Record {
     }
 }
 
-/// The verdict on records separated by commas.
+/// Checks a comma-separated history, and returns "fine" or the violation.
 fn judge(rules: &Rules, story: &str) -> String {
     let records: Vec<Record> = story.split(',').map(record).collect();
     match check(&records, rules) {
@@ -110,7 +112,7 @@ fn a_refused_write_is_never_seen_and_an_open_one_may_be() {
     broken(&THREE, "0-1 put #1 no, 2-3 get #1 v5", "was refused");
     fine(&THREE, "0-1 put #1 open, 2-3 get #1 v5");
     fine(&THREE, "0-1 put #1 open, 2-3 get");
-    // It may even be applied later.
+    // A write with an unknown outcome may even be applied later.
     fine(&THREE, "0-1 put #1 open, 2-3 get, 4-5 get #1 v5");
 }
 
@@ -125,9 +127,9 @@ fn overlapping_quorums_see_what_was_acknowledged_or_something_newer() {
         "0-1 put #1 v5, 2-3 put q1 #2 v6, 4-5 get q3 #1 v5",
         "was over when",
     );
-    // While the write is under way, both are right.
+    // While the write is in flight, either value is valid.
     fine(&THREE, "0-1 put #1 v5, 2-6 put #2 v6, 4-5 get #1 v5");
-    // Skewed clocks: the later write is the older one, and stays hidden.
+    // With clock skew, the later write has the older version and stays hidden.
     fine(&THREE, "0-1 put #1 v5, 2-3 put #2 v4, 4-5 get #1 v5");
     broken(&THREE, "0-1 put #1 v5, 2-3 get", "was over when");
     broken(&THREE, "0-1 put #1 v5, 2-3 scan", "was over when");
@@ -220,7 +222,8 @@ fn healed_replicas_hold_what_was_acknowledged_and_in_the_end_agree() {
         &format!("{two}, 8-9 healed q1 #1 v5"),
         "was over when",
     );
-    // What only a read has seen need not be on every replica after healing, but it must be in the end.
+    // A value that was only read, and never acknowledged, need not be on every replica after hinted handoff. It must be
+    // in the final reads.
     let seen = format!("{two}, 4-5 get #3 v7");
     fine(&THREE, &format!("{seen}, 8-9 healed q1 #2 v6"));
     broken(&THREE, &format!("{seen}, 8-9 last q1 #2 v6"), "was over");

@@ -1,4 +1,4 @@
-//! One thread's way to the nodes: a request out, its reply back, and when that was.
+//! The HTTP client of one thread, which records when each request was sent and when its reply arrived.
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use crate::remote::Request;
 use crate::remote::line::Line;
 use crate::rt::plain::Clock;
 
-/// The longest wait for an answer: a node gives up on its peers sooner, by default, and says so.
+/// The timeout of a request. By default, a node's own timeout for its peers is shorter, so it responds with an error
+/// first.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Caller<'p> {
@@ -22,7 +23,7 @@ pub(super) struct Caller<'p> {
     line: Line,
 }
 
-/// A reply. If the request was carried out, then between these two times.
+/// A reply, with the times at which the request was sent and the reply arrived.
 pub(super) struct Heard {
     pub(super) invoke: Instant,
     pub(super) complete: Instant,
@@ -61,7 +62,7 @@ impl<'p> Caller<'p> {
 }
 
 impl Heard {
-    /// What is needed before the node answers these clients at all; `None`: it does answer them.
+    /// If the node has rejected the client itself, returns what must be fixed before it serves the client.
     pub(super) fn refusal(&self) -> Option<&'static str> {
         match &self.reply {
             Reply::Answer {

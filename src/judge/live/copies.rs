@@ -1,4 +1,4 @@
-//! When nobody writes any more: reads every copy until all are equal, then deletes the keys.
+//! The end of a run, when all writes have stopped: reads every replica until all have converged, then deletes the keys.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,30 +15,30 @@ use crate::judge::history::{How, Record};
 use crate::rt::plain::Clock;
 use crate::rt::stop::Stop;
 
-/// Pause before copies that differ are read again.
+/// The pause before replicas that differ are read again.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The state of the copies once nobody writes any more.
+/// The result of waiting for the replicas to converge.
 #[derive(Debug, Default)]
 pub struct Settled {
-    /// Keys whose copies still differ.
+    /// The number of keys whose replicas still differ.
     pub unequal: usize,
-    /// Nodes that did not answer for some key, by index.
+    /// The indices of the nodes that did not answer for some key.
     pub silent: BTreeSet<usize>,
-    /// A signal ended the wait: whether the copies become equal is unknown.
+    /// True if a signal ended the wait, so that it is unknown whether the replicas converge.
     pub interrupted: bool,
     pub took: Duration,
 }
 
 impl Settled {
-    /// Whether every copy was seen, and all had the time to become equal.
+    /// True if every replica was read, and the wait was not interrupted.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.silent.is_empty() && !self.interrupted
     }
 }
 
-/// Who reads the copies of one node.
+/// The client that reads the replicas of one node.
 struct Reader<'n> {
     /// The index of the node.
     at: usize,
@@ -46,9 +46,9 @@ struct Reader<'n> {
     client: Client,
 }
 
-/// Reads every written key from each node by itself, until all copies are equal or `patience` is over. The last reads
-/// of each key are added to the history if all nodes were heard to the end. Otherwise a copy may be behind with good
-/// reason: what it lacks may be on its way, or be kept by the silent node.
+/// Reads every written key from each node separately, until all replicas are equal or `patience` has passed. The last
+/// reads of each key are added to the history only if all nodes answered until the end. Otherwise a replica may
+/// legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node.
 pub fn settle(
     plan: &Plan,
     nodes: &[Node],
@@ -75,7 +75,7 @@ pub fn settle(
             if (equal && silent.is_empty()) || over {
                 settled.interrupted |= stop.is_raised();
                 settled.unequal += usize::from(!equal && !settled.interrupted);
-                // Otherwise every further key would wait for them.
+                // Silent nodes are dropped, because every further key would wait for them.
                 readers.retain(|reader| !silent.contains(&reader.at));
                 settled.silent.extend(silent);
                 last.extend(copies);
@@ -91,7 +91,7 @@ pub fn settle(
     Ok(settled)
 }
 
-/// What each node by itself holds of a key, and the nodes that did not say.
+/// Reads a key from each node separately. Returns the records, and the nodes that did not answer.
 fn copies(
     readers: &mut [Reader<'_>],
     caller: &mut Caller<'_>,
@@ -122,9 +122,9 @@ fn copies(
     (copies, silent)
 }
 
-/// Deletes every key that was written, until a signal comes, and returns how many may still be there. Every node that
-/// is not `silent` is asked to delete: one that was restarted may have a clock ahead of the others'
-/// (docs/guarantees.md), and their deletions would then be older than its writes.
+/// Deletes every written key, until a signal arrives, and returns how many keys may still exist. Each deletion is sent
+/// to every node that is not in `silent`. A restarted node's clock may be ahead of the others (docs/guarantees.md), and
+/// their deletions would then be older than its writes.
 pub fn clear_up(
     plan: &Plan,
     nodes: &[Node],
@@ -139,7 +139,7 @@ pub fn clear_up(
         .filter(|at| !silent.contains(at))
         .map(|at| &nodes[at])
         .collect();
-    // An earlier signal has ended the observation; only a new one ends this.
+    // An earlier signal has ended the run. The cleanup is not stopped by that signal.
     let was_raised = stop.is_raised();
     let mut keys = written(&watched.history);
     keys.extend(watched.calls.iter().map(|call| call.key));
@@ -150,7 +150,7 @@ pub fn clear_up(
         }
         let delete = plan.asking(Ask::Delete { key });
         for node in &nodes {
-            // The reads below show whether it worked.
+            // The reads below show whether the deletion worked.
             caller.ask(node, &delete);
         }
         let get = plan.asking(Ask::get(key, How::Get));
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    /// Answers every request on one connection in the same way.
+    /// Gives the same response to every request on one connection.
     fn serve(listener: &TcpListener, answer: &str) {
         let (mut stream, _): (TcpStream, _) = listener.accept().unwrap();
         let mut heard = Vec::new();
@@ -199,7 +199,8 @@ mod tests {
         }
     }
 
-    /// Reads the copies after one write that two of three nodes have acknowledged. The first node answers `answer`.
+    /// Reads the replicas after one write that two of three nodes have acknowledged. The first node responds with
+    /// `answer`.
     fn settled(answer: &str, others_are_silent: bool, stop: &Stop) -> (Watched, Settled) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -209,7 +210,7 @@ mod tests {
         };
         let mut nodes = vec![node(address)];
         if others_are_silent {
-            // Nothing listens on the port of a listener that is gone.
+            // Nothing listens on the port of a dropped listener.
             let gone = TcpListener::bind("127.0.0.1:0").unwrap();
             nodes.push(node(gone.local_addr().unwrap()));
         }

@@ -1,4 +1,4 @@
-//! What nodes say of their cluster, before clients are sent there.
+//! Probes the nodes for their cluster's membership and replication factor before the clients start.
 
 use std::io;
 
@@ -15,16 +15,16 @@ use crate::remote::line::Line;
 use crate::remote::{Request, once};
 use crate::rt::plain::Clock;
 
-/// More replicas of a key than any cluster keeps.
+/// An upper bound for the replication factor of any cluster.
 const REPLICAS_MAX: u16 = 64;
 
 /// The number of a key outside all generations.
 const PROBE: u16 = u16::MAX;
 
-/// Finds two nodes of different clusters, by index: the second does not find a key that the first has just accepted.
-/// `None` also when no node accepts writes now.
+/// Returns the indices of two nodes that belong to different clusters: the second does not find a key that the first
+/// has just stored. Returns `None` if there are no such nodes, or if no node accepts writes now.
 pub fn strangers(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option<(usize, usize)>> {
-    // Majorities, whatever the run will ask for: any two of them overlap.
+    // The probe uses majorities, whatever the run's quorums are, because any two majorities overlap.
     let level = Level::Exactly(plan.copies / 2 + 1);
     let mut caller = Caller::new(plan, clock)?;
     let mut status = |ask: Ask, at: usize| {
@@ -39,24 +39,24 @@ pub fn strangers(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option
     let Some(first) = (0..nodes.len()).find(takes) else {
         return Ok(None);
     };
-    // 400: it keeps fewer copies than the first, and refuses this quorum.
+    // A 400 means that this node has a lower replication factor than the first, and rejects the quorum.
     let lacks = |at: &usize| matches!(status(Ask::get(key, How::Get), *at), Some(400 | 404));
     let other = (0..nodes.len()).filter(|at| *at != first).find(lacks);
     status(Ask::Delete { key }, first);
     Ok(other.map(|other| (first, other)))
 }
 
-/// How many members the cluster of a node has. `None`: it does not say.
+/// Returns the number of members in a node's cluster, or `None` if the node does not report it.
 #[must_use]
 pub fn members_of(node: &Node, authorization: Option<&str>) -> Option<usize> {
     let (_, body) = once::get(node, "/health", authorization, PATIENCE).ok()?;
     let health: Value = serde_json::from_slice(&body).ok()?;
     health["status"].as_str()?;
-    // A node alone has no list of peers.
+    // A standalone node has no list of peers.
     Some(1 + health["peers"].as_array().map_or(0, Vec::len))
 }
 
-/// The latest epoch that any of the nodes knows, and those of them that are members in it or may be.
+/// Returns the latest epoch that any of the nodes knows, and the nodes that are or may be members in it.
 #[must_use]
 pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) {
     let told = |node| -> Option<Value> {
@@ -92,7 +92,8 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
     )
 }
 
-/// How many replicas a node keeps of each key (N), found by reading from more until it refuses. `None`: unknown.
+/// Returns a node's replication factor (N), or `None` if it is unknown. It is found by raising R until the node rejects
+/// the read.
 pub fn copies_of(
     node: &Node,
     authorization: Option<&str>,

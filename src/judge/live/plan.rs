@@ -1,8 +1,8 @@
-//! Pure. What the clients of `kvstore verify` do, and to which keys.
+//! Pure. The workload of `kvstore verify`: its operations, its keys, and the guarantees that it checks.
 //!
-//! Keys come in generations of [`Plan::keys`]: clients work on the newest, and return to older ones now and then. So
-//! the history of a key stays short however long the run is, which matters because the checker's time grows with the
-//! square of it. All keys begin with a random prefix that nobody else uses.
+//! Keys come in generations of [`Plan::keys`] keys. Clients work on the newest generation, and return to older ones now
+//! and then. This keeps the history of each key short however long the run is, which matters because the checker's time
+//! is quadratic in that length. All keys begin with a random prefix that no other client uses.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,15 +16,15 @@ use crate::judge::history::{Record, Rules, Unexplained, check};
 use crate::judge::register::{self, Call, Leeway};
 use crate::judge::wording::{Keys, Wording};
 
-/// The most letters after the number in a value.
+/// The maximum number of letters after the number in a value.
 const VALUE_BYTES_MAX: usize = 100;
 /// Each key of a generation gets about as many requests as one client sends in this time.
 const PER_KEY: Duration = Duration::from_secs(1);
-/// The most keys of all generations together: their names have five digits.
+/// The maximum number of keys in all generations together. Key names have five digits.
 const KEYS_MAX: u64 = FIRST_KEY as u64;
-/// The most keys with conditional writes, which follow these.
+/// The maximum number of keys with conditional writes. Their numbers begin at `KEYS_MAX`.
 const CONTENDED_MAX: u32 = 5_000;
-/// The most keys that one request asks about.
+/// The maximum number of keys that one request covers.
 const NEIGHBOURS: u16 = 4;
 
 pub(super) const ODDS: Odds = Odds {
@@ -32,29 +32,31 @@ pub(super) const ODDS: Odds = Odds {
     delete: 12,
     batch: 4,
     scan: 10,
-    // Each request names its quorum: nobody knows how the nodes are configured.
+    // The plan sets the quorum of every request itself, because the nodes' configuration is unknown.
     explicit: 0,
     after: 20,
 };
 
-/// What to do. In the history, client numbers from `clients` on stand for the nodes whose copies are read in the end.
+/// The parameters of a run. In the history, client numbers from `clients` upwards denote the nodes whose replicas are
+/// read at the end.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub clients: u16,
     /// The number of keys in one generation.
     pub keys: u16,
-    /// Replicas of each key (N).
+    /// The replication factor (N).
     pub copies: u16,
     pub write_quorum: u16,
     pub read_quorum: u16,
     pub seed: u64,
     pub duration: Duration,
     pub prefix: String,
-    /// The value of the `Authorization` field, if the nodes ask for one.
+    /// The value of the `Authorization` header, if the nodes require one.
     pub authorization: Option<String>,
 }
 
 impl Plan {
+    /// Returns how long each generation of keys is the newest.
     fn generation(&self) -> Duration {
         let generations = KEYS_MAX / u64::from(self.keys.max(1));
         let share = self.duration / u32::try_from(generations.max(1)).unwrap_or(u32::MAX);
@@ -62,7 +64,8 @@ impl Plan {
         bounded.max(share)
     }
 
-    /// The keys that a client may ask about next, `passed` after the start: a few neighbours, so that scans are short.
+    /// Draws the keys for a client's next request, `passed` after the start. They are a few adjacent keys, so that
+    /// scans are short.
     pub(super) fn keys_at(&self, passed: Duration, rng: &mut fastrand::Rng) -> Range<u16> {
         let keys = self.keys;
         let generation = passed.as_nanos() / self.generation().as_nanos();
@@ -78,7 +81,7 @@ impl Plan {
         generation * keys + from..generation * keys + to
     }
 
-    /// The one key that clients write under conditions, `passed` after the start.
+    /// Returns the single key that the clients write conditionally, `passed` after the start.
     pub(super) fn contended_at(&self, passed: Duration) -> u16 {
         let each = PER_KEY.max(self.duration / CONTENDED_MAX);
         FIRST_KEY + (passed.as_nanos() / each.as_nanos()).min(CONTENDED_MAX.into()) as u16
@@ -107,10 +110,11 @@ impl Plan {
         }
     }
 
-    /// A request that names the quorum of this run.
+    /// Adds the quorum of this run to an operation.
     pub(super) fn asking(&self, mut ask: Ask) -> Asking {
         if let Ask::Batch { items } = &mut ask {
-            // Of equal keys the last counts. The others are stored nowhere, and would be told as refused.
+            // Only the last of equal keys is kept. The others are stored nowhere, and would be counted as refused
+            // writes.
             let last: BTreeMap<u16, u64> = items.drain(..).collect();
             items.extend(last);
         }
@@ -118,7 +122,7 @@ impl Plan {
             true => self.write_quorum,
             false => self.read_quorum,
         };
-        // A majority stays one when N changes.
+        // The level `quorum` remains a majority when N changes.
         let level = if quorum == self.copies / 2 + 1 {
             Level::Quorum
         } else {
@@ -127,19 +131,19 @@ impl Plan {
         Asking { ask, level }
     }
 
-    /// Checks whether the promises were kept.
+    /// Checks that the history satisfies the guarantees.
     pub fn judge(&self, history: &[Record]) -> Result<(), Unexplained> {
         self.judge_across(history, false)
     }
 
-    /// The same. `moves`: members have changed meanwhile.
+    /// Like [`Plan::judge`]. `moves` says that the membership has changed during the run.
     pub fn judge_across(&self, history: &[Record], moves: bool) -> Result<(), Unexplained> {
         let rules = Rules {
             moves,
             copies: self.copies,
-            // Members before 0.5.0 do not promise it. Of later ones `judge_calls` demands it.
+            // Members before 0.5.0 do not guarantee this order. For later members, `judge_calls` checks it.
             ordered: false,
-            // A node without peers does not name the versions of deletions.
+            // A standalone node does not report the versions of tombstones.
             deletions_told: self.copies > 1,
         };
         check(history, &rules)

@@ -1,10 +1,10 @@
-//! Pure. How much a history says.
+//! Pure. Statistics about a history.
 
 use std::collections::BTreeSet;
 
 use crate::judge::history::{Act, How, Outcome, Record};
 
-/// Keys that somebody has tried to write.
+/// Returns the keys that any client has tried to write.
 pub(super) fn written(history: &[Record]) -> BTreeSet<u16> {
     let writes = history
         .iter()
@@ -12,7 +12,7 @@ pub(super) fn written(history: &[Record]) -> BTreeSet<u16> {
     writes.map(|record| record.key).collect()
 }
 
-/// Whether there is anything to judge: a write that was answered, and a read.
+/// True if the history has something to check: at least one acknowledged write and one read.
 #[must_use]
 pub fn is_telling(history: &[Record]) -> bool {
     let is_acked = |of: &Record| {
@@ -33,7 +33,7 @@ pub fn is_telling(history: &[Record]) -> bool {
     history.iter().any(is_acked) && history.iter().any(is_read)
 }
 
-/// Counts the observations by kind, for people.
+/// Returns a line for the user that counts the observations by kind.
 #[must_use]
 pub fn summary(history: &[Record], unanswered: u64) -> String {
     let count = |what: fn(&Act) -> bool| history.iter().filter(|of| what(&of.act)).count();

@@ -1,5 +1,5 @@
-//! What the nodes of a simulated cluster are called, and the flags that they are started with. A founder always gets
-//! the first list of members, whatever has been decided since.
+//! The names of the simulated nodes, and the cluster settings that they are started with. An initial member always gets
+//! the initial member list, whatever has been decided since.
 
 use std::time::Duration;
 
@@ -12,25 +12,25 @@ use crate::rt::resolve::Book;
 use crate::wire::proof::Secret;
 
 impl Town {
-    /// All have the same length, so that they sort like numbers.
+    /// Returns the member name of a node. All names have the same length, so that they sort like the numbers.
     pub(in crate::sim) fn name(&self, node: u16) -> String {
         let digits = self.plan.nodes.to_string().len();
         format!("node{node:0digits$}:{PORT}")
     }
 
-    /// Whether it is started with `-join`, and is in no list.
+    /// True if the node is started with `-join`, instead of with the initial member list.
     pub(in crate::sim) fn waits(&self, node: u16) -> bool {
         self.node(node).waits
     }
 
-    /// Ends a node, which comes back with an empty disk and waits to be taken in.
+    /// Kills a node, which comes back with an empty disk and waits to be added.
     pub(in crate::sim) fn start_waiting(&mut self, node: u16) {
         self.step(&format!("node {node} is emptied to be added"));
         self.wipe(node);
         self.node_mut(node).waits = true;
     }
 
-    /// Cuts a node off, so that the operator gives its disk up for lost although it lives on.
+    /// Isolates a node, so that the operator declares its disk lost although the node is still running.
     pub(in crate::sim) fn doom(&mut self, node: u16) {
         self.doomed = Some((node, self.uuid(node)));
         for other in self.names().filter(|other| *other != node) {
@@ -81,7 +81,8 @@ impl Town {
             .node(node)
             .accepts
             .and_then(|node| topology.find(&self.name(node)));
-        // A short GC_GRACE needs passes that complete between two faults, although there are more keys.
+        // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
+        // keys.
         let page_rows = plan.short_grace().map_or(3, |_| 16);
         Cluster {
             me: topology
