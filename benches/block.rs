@@ -1,5 +1,5 @@
-//! What a lookup costs once its table is in memory: nanoseconds per filter probe, index search, block lookup,
-//! and per entry of a scan or a flush. Medians of slices short enough not to be interrupted.
+//! Measures a table that is in memory: nanoseconds per Bloom filter probe, index search and block lookup, and per entry
+//! of a scan or flush. Each figure is the median of batches that are short enough not to be interrupted.
 //!
 //! `cargo bench --bench block`. Budget: a filter probe is one cache line, some 20 ns; a hot get spends about 100 ns in
 //! the index and 250 ns in the block.
@@ -38,7 +38,7 @@ fn main() {
     println!("{:<44}{:>8}", "", "ns");
     filters(&keys, &absent, &order);
     let (blocks, index) = table(&keys);
-    // Laid out in the order of use, or fetching the keys would cost more than the lookups.
+    // The keys are laid out in the order of use. Otherwise fetching them would cost more than the lookups.
     let asked = |keys: &[String]| -> Vec<(usize, Box<[u8]>)> {
         let row = |&i: &usize| (i / KEYS_PER_BLOCK, keys[i].as_bytes().into());
         order.iter().map(row).collect()

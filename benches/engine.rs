@@ -12,9 +12,9 @@
 //!
 //! - `load`: random writes of 16 byte keys and 100 byte values in durable batches of 1000, one after the other;
 //!   of longer values a batch has as many bytes, or one
-//! - `settle`: waits until background work is done, and tells all bytes written for each one of the load
+//! - `settle`: waits until background work is done, and prints the write amplification of the load
 //! - `cold`, `absent`: reads of any key, and of keys that were never written
-//! - `scan10`, `scan100`: so many rows from anywhere
+//! - `scan10`, `scan100`: scans of 10 or 100 rows from a random key
 //! - `hot`, `hot10`, `hot100`: reads and scans within the first hundredth of the keys
 //!
 //! A folder that a `load` has filled can be measured again without it. Keys are those of RocksDB's `db_bench`, so that it
@@ -127,8 +127,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Runs `work` as a node runs its requests: whenever it can go on, the core's loop looks at its sockets first, and in
-/// between it waits for them and for the disk.
+/// Runs `work` as a node runs its requests. The event loop polls its sockets before each poll of `work`, and in between
+/// it waits for the sockets and the disk.
 async fn in_a_loop(rt: &Rt, work: impl Future<Output = ()>) -> std::io::Result<()> {
     let mut net = rt.net(&[])?;
     let mut work = pin!(work);
@@ -374,7 +374,8 @@ impl Bench<'_> {
         }
     }
 
-    /// Yields now and then: what finds everything in memory never waits, and the watchdog would end the process.
+    /// Yields periodically. Reads that are served from memory never wait, so the watchdog would otherwise end the
+    /// process.
     async fn breathe(&self, steps: u64) {
         if steps.is_multiple_of(4096) {
             self.rt.yield_now().await;
@@ -406,7 +407,7 @@ impl Bench<'_> {
     }
 }
 
-/// Values one after the other, each of random bytes that come twice.
+/// Returns concatenated values. Each is a random byte string repeated twice, so it compresses to about half.
 fn values(rng: &mut fastrand::Rng, bytes: usize) -> Vec<u8> {
     let half =
         |rng: &mut fastrand::Rng| -> Vec<u8> { (0..bytes / 2).map(|_| rng.u8(..)).collect() };
@@ -424,7 +425,8 @@ impl Meter {
     }
 }
 
-/// Key number `n` as `db_bench` has it. With another `last` byte than `0` it lies beside that, and does not exist.
+/// Returns key number `n` in the format of `db_bench`. If `last` is not `b'0'`, the result is an adjacent key that is
+/// never written.
 fn key(n: u64, last: u8) -> [u8; 16] {
     let mut key = [b'0'; 16];
     key[..8].copy_from_slice(&n.to_be_bytes());

@@ -1,7 +1,7 @@
 //! Memtable: nanoseconds per put, get and scanned entry, beside `BTreeMap<Vec<u8>, Vec<u8>>` doing the same.
 //!
-//! `cargo bench --bench memtable`. The map is the structure one would use without thinking; the ratio is what
-//! the arena and the key prefixes are worth.
+//! Run with `cargo bench --bench memtable`. The map is the obvious alternative, so the ratio shows what the arena and
+//! the key prefixes gain.
 #![expect(
     clippy::disallowed_methods,
     clippy::print_stdout,

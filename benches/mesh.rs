@@ -1,5 +1,5 @@
-//! What a hop to another core costs: request and answer over `rt::mesh` between two pinned cores, as the node
-//! does it (receive everything, answer everything, ship once, park when there is nothing).
+//! Measures a hop to another core: requests and replies over `rt::mesh` between two pinned cores. Like a node, each
+//! core receives all messages, replies to all, flushes once, and parks when it is idle.
 //!
 //! `cargo bench --bench mesh`. Prints, for 1 and 64 requests in flight: round trips per second, and CPU time of
 //! both cores per hop (half a round trip). On a shared machine read the CPU figure, not the rate.

@@ -1,4 +1,4 @@
-//! From the bytes of a request to its answer, without sockets or store: ns per request, best of several rounds.
+//! Measures request parsing and response encoding, without sockets or a store: ns per request, best of several rounds.
 //!
 //! Budget: parser and lookup together take 1.5 us of a 7-8 us request.
 

@@ -1,5 +1,5 @@
-//! What a scan of 100 rows costs below HTTP: microseconds per page read from the store, and per merge of that page into
-//! the rows of the answer. Medians of slices short enough not to be interrupted.
+//! Measures a scan of 100 rows below the HTTP layer: microseconds to read a page from the store, and to merge that page
+//! into the response. Each figure is the median of batches that are short enough not to be interrupted.
 //!
 //! `cargo bench --bench scan`. The disk is simulated, so that nothing but the processor is measured; all blocks are
 //! in the cache.

@@ -1,5 +1,5 @@
-//! What a request costs in simulated clusters with many cores or members: sends, receives and bytes, the same on any
-//! machine. Each core has 16 connections.
+//! Measures the cost of a request in simulated clusters with many cores or members: sends, receives and bytes. The
+//! figures do not depend on the host. Each core has 16 connections.
 //!
 //! `held` is the most that the heap has grown during the load, for each request in flight. Clients, network and disks are
 //! in the same heap, and so are the rows that puts have stored.
@@ -16,7 +16,7 @@ use kvstore::sim::wide::Wide;
 const CONNECTIONS_PER_CORE: usize = 16;
 
 thread_local! {
-    /// By how much the heap has grown, and the most of that.
+    /// The current and the peak growth of the heap, in bytes.
     static GROWN: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 

@@ -92,7 +92,7 @@ fn intensity() {
     }
 }
 
-/// The cluster for newcomers: the commands it suggests work, and when it is asked to end it stops all three nodes.
+/// The commands that `start_cluster.sh` suggests work, and SIGTERM makes it stop all three nodes.
 #[test]
 fn the_cluster_of_a_newcomer() {
     if curl_is_missing() {
@@ -117,7 +117,7 @@ fn the_cluster_of_a_newcomer() {
     let mut answer = || {
         let command = commands.next().expect("it says what to try");
         let run = |_| Command::new("sh").args(["-c", command]).output();
-        // A value takes a moment to reach the other nodes, and so does the news of a peer to reach all cores.
+        // A value takes a moment to reach the other nodes, and a peer's status takes a moment to reach all cores.
         let mut tries = (0..500).map(run).map(|it| it.expect("a shell").stdout);
         let is_early = |answer: &Vec<u8>| {
             answer == b"Not Found\n" || answer.starts_with(b"{\"status\":\"degraded\"")

@@ -1,4 +1,4 @@
-//! An authority that makes certificates when a test runs, and a TLS client that believes it.
+//! A certificate authority (CA) that issues certificates at test time, and a TLS client that trusts it.
 
 use std::fs::{self, Permissions};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-/// For a node in a folder that [`Authority::issue`] has written to.
+/// Returns the TLS settings for a node that runs in a directory to which [`Authority::issue`] has written.
 pub(crate) fn settings(mode: &str) -> Vec<(&str, &str)> {
     vec![
         ("TLS_MODE", mode),
@@ -20,7 +20,7 @@ pub(crate) fn settings(mode: &str) -> Vec<(&str, &str)> {
     ]
 }
 
-/// Replaces a file at once, by one that only its owner may read.
+/// Replaces a file atomically with one that only its owner may read.
 pub(crate) fn replace(path: &Path, bytes: impl AsRef<[u8]>) {
     let next = path.with_extension("next");
     fs::write(&next, bytes).expect("scratch is writable");
@@ -45,7 +45,7 @@ impl Authority {
         )
     }
 
-    /// An authority for which this one vouches.
+    /// Returns an intermediate CA that is signed by this CA.
     fn intermediate(&self) -> Authority {
         let (own, key) = (named("intermediate"), KeyPair::generate().expect("a key"));
         Authority(CertifiedIssuer::signed_by(own, key, &self.0).expect("signed"))

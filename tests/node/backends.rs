@@ -98,7 +98,8 @@ fn a_node_falls_back_to_epoll_with_little_locked_memory() {
     assert_eq!(warnings(&node, "locked-memory limit is 64 KiB").len(), 1);
 }
 
-/// Kernels before 5.11 lack the call in which a core dozes, and some sandboxes forbid pinning a thread.
+/// Kernels before 5.11 lack `epoll_pwait2`, which an idle core uses for short waits, and some sandboxes forbid pinning
+/// a thread.
 #[test]
 fn a_node_serves_without_optional_system_calls() {
     for (call, errno) in [

@@ -1,4 +1,4 @@
-//! The load generator against a real node, and against servers that are not nodes.
+//! Tests `kvstore bench` against a real node and against other HTTP servers.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -71,7 +71,7 @@ fn as_many_requests_as_asked_and_each_counted() {
     }
 }
 
-/// The blocks of `hey` in its order, each with its lines.
+/// The output has the sections of `hey`, in the same order and with the same lines.
 #[test]
 fn scripts_that_read_the_output_of_hey_find_every_block() {
     let dir = scratch();
@@ -324,8 +324,7 @@ fn a_body_saved_on_windows_arrives_as_it_reads() {
     assert!(told.contains("save the file as UTF-8"), "{told}");
 }
 
-/// With the function of `benches/compare.sh` that starts a server, and two that only say who they are.
-/// Somebody who sends a file needs to know what is wrong with it, not only that something is.
+/// The output quotes the server's error, because the user needs to know what is wrong with the file.
 #[test]
 fn a_body_that_is_refused_is_told_in_the_words_of_the_server() {
     let dir = scratch();
@@ -340,6 +339,7 @@ fn a_body_that_is_refused_is_told_in_the_words_of_the_server() {
     assert!(text.contains(told), "{text}");
 }
 
+/// Runs the function of `benches/compare.sh` that starts a server, with two stand-ins that only print a word.
 #[test]
 fn servers_that_are_compared_do_not_share_a_log() {
     let dir = scratch();

@@ -1,4 +1,5 @@
-//! Certificates and keys as other tools make them: which expiry counts, who is trusted, and what a refusal says.
+//! Tests certificates and keys that other tools generate: which expiry counts, which CAs are trusted, and the error
+//! messages.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,17 +1,17 @@
-//! One HTTP/1.1 connection, blocking, for tests: raw bytes out, one answer at a time in.
+//! A minimal blocking HTTP/1.1 client for tests. It sends raw bytes and reads one response at a time.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Nothing that a test waits for takes this long: the limit ends tests that would hang.
+/// The default socket timeout. It only serves to end tests that would otherwise hang.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// An answer, its body without framing.
+/// An HTTP response, with the transfer framing removed from its body.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// Names in lower case.
+    /// The header fields, with their names in lower case.
     pub(crate) fields: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }

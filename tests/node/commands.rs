@@ -33,7 +33,7 @@ pub(crate) fn run(dir: &Path, urls: &str, line: &str) -> Output {
     run_with(dir, urls, &words, b"")
 }
 
-/// What it printed, if it ended with this exit code and said nothing else.
+/// Asserts the exit code and an empty stderr, and returns stdout.
 pub(crate) fn printed(run: &Output, exit: i32) -> String {
     assert_eq!(run.status.code(), Some(exit), "{run:?}");
     assert!(run.stderr.is_empty(), "{run:?}");
@@ -108,7 +108,7 @@ fn keys_are_deleted_one_by_one_or_by_their_prefix() {
     assert_eq!(printed(&ask("scan -keys"), 0), "tmq\n");
 }
 
-/// `script` lends the command a terminal.
+/// The `script` utility gives the command a pseudo-terminal.
 #[test]
 fn on_a_terminal_it_asks_before_it_deletes_a_prefix_and_ends_the_line_of_a_value() {
     if Command::new("script").arg("--version").output().is_err() {
@@ -247,7 +247,7 @@ fn the_next_node_is_asked_unless_a_write_may_have_been_done() {
         }
     });
     assert_eq!(printed(&run(dir.path(), &both, "get k"), 0), "1");
-    // Nobody takes this connection from the queue, so nobody answers.
+    // The listener never accepts this connection, so the request times out.
     let silent = format!("get -timeout 50ms -url 127.0.0.1:{port} k");
     refused(&run(dir.path(), &both, &silent), 3);
 }

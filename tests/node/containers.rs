@@ -1,4 +1,4 @@
-//! The limits of a container, and a number of shards that does not suit the cores.
+//! Tests cgroup CPU and memory limits, and the warnings about a shard count that does not suit the cores.
 
 use std::path::Path;
 
@@ -62,7 +62,7 @@ fn memory_high_shrinks_the_memtable_and_refuses_no_request() {
     };
     assert_ne!(row(&node, "MemTable Size:"), "64 MB");
     assert!(row(&node, "Memory Limit:").ends_with("/memory.high)"));
-    // Escapes make the body longer than a node with that much memory as its limit would take.
+    // The escapes make the body longer than the node would accept if `memory.high` were treated as a hard limit.
     let put = node.connect().put("k", &"\\u0041".repeat(2 << 20));
     assert_eq!(put.expect("an answer").status, 200);
     drop(node);

@@ -1,4 +1,4 @@
-//! `kvstore export`, `import` and `backup` with one node: every byte, and every way to break off.
+//! Tests `kvstore export`, `import` and `backup` on a single node: exact round trips, and interruptions.
 
 mod downloads;
 mod formats;
@@ -30,7 +30,7 @@ impl Site {
     fn feed(&self, line: &str, input: &str) -> Output {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let run = run_with(self.1.path(), &url(&self.0), &words, input.as_bytes());
-        // Whether there are lines of progress depends on the machine.
+        // Progress lines are removed, because whether they appear depends on the speed of the host.
         let told = String::from_utf8_lossy(&run.stderr);
         let rest: String = told
             .split_inclusive('\n')
@@ -256,7 +256,8 @@ fn rows_keep_their_ends_and_if_absent_keeps_what_is_there() {
     assert_eq!(copy.ask("export -q"), export);
 }
 
-/// An earlier program would show the fields of a row as a part of its value.
+/// The manifest must have the format for row metadata. Otherwise an older release would return the metadata as part of
+/// the value.
 #[test]
 fn a_backup_of_rows_with_fields_has_their_format() {
     let dir = scratch();

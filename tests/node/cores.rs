@@ -1,4 +1,4 @@
-//! Shards are fixed, cores are not: one directory served by 2 cores, 1, then 2 again.
+//! Tests that the core count can change while the shard count is fixed: one directory is served by 2, 1 and 2 cores.
 
 use crate::process::{Node, scratch};
 

@@ -1,4 +1,4 @@
-//! `kill -9` under load: every answered write is there after the restart, with its value or a later one.
+//! Tests `kill -9` under load: after a restart, each acknowledged write is present, with its value or a later one.
 //!
 //! Twenty writers put, overwrite, batch and delete keys of their own and remember what was answered and what was sent
 //! without an answer. A small memtable makes flushes and compactions part of every round.
@@ -73,7 +73,8 @@ fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU6
         }
         match outcome {
             Ok(answer) if answer.status == 200 => answers.fetch_add(1, Ordering::Relaxed),
-            // An overloaded node promises that it has written nothing. Counting that as unsure is weaker, but safe.
+            // An overloaded node guarantees that it has written nothing. Treating the outcome as unknown is weaker, but
+            // safe.
             Ok(answer) if answer.status == 503 => continue,
             Ok(answer) => panic!(
                 "seed {seed} step {step}: {} {}",
@@ -85,7 +86,7 @@ fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU6
     }
 }
 
-/// Compares a restarted node with what the writers know; what it finds is what they know from then on.
+/// Checks a restarted node against the writers' model, and updates the model with the values that it finds.
 fn check(node: &Node, keys: &mut Keys, what: &str) {
     let mut client = node.connect();
     for (name, key) in keys.iter_mut() {

@@ -1,4 +1,4 @@
-//! What describes the API is held against a real node: `/openapi.json`, and the programs in `docs/api.md`.
+//! Checks the API descriptions against a real node: `/openapi.json`, and the example programs in `docs/api.md`.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -84,7 +84,7 @@ impl Description {
         it["$ref"].as_str().map_or(it, named)
     }
 
-    /// As much of JSON Schema as says what shape a value has.
+    /// True if `value` matches `schema`. Only the structural keywords of JSON Schema are checked.
     fn fits(&self, schema: &Value, value: &Value) -> bool {
         let schema = self.follow(schema);
         let kind = match value {

@@ -3,7 +3,7 @@
 use crate::client::{Answer, Connection};
 use crate::process::{Node, scratch};
 
-/// Method, target, body; status and text of the answer.
+/// A test case: the method, target and body of a request, then the expected status and text.
 type Row = (&'static str, &'static str, &'static [u8], u16, &'static str);
 
 /// Checks all rows against one node, each on a connection of its own.

@@ -61,7 +61,7 @@ fn without_direct_io_a_node_warns_once_and_keeps_its_data() {
     );
     let told = warnings(&node, "is on ramfs without direct I/O");
     assert_eq!(told.len(), 1, "{}", node.printed());
-    // An open folder keeps the file system alive after the node, and its mounts, are gone.
+    // An open directory handle keeps the file system alive after the node and its mount namespace are gone.
     let mounted = format!("/proc/{}/cwd/data", node.pid());
     let kept = std::fs::File::open(mounted).expect("root may look into any process");
     node.kill();

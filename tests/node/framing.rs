@@ -1,4 +1,4 @@
-//! HTTP as it is spoken on the wire: pipelines, versions, `Expect`, chunks, and ambiguous framing, which is refused.
+//! Tests HTTP on the wire: pipelining, versions, `Expect`, chunked bodies, and the rejection of ambiguous framing.
 
 use std::io;
 

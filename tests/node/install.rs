@@ -35,7 +35,7 @@ fn shells_complete_commands_and_their_flags() {
             "source <(kvstore completion bash); COMP_WORDS=(LINE); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))\n\
                   _kvstore kvstore; printf '%s\\n' \"${COMPREPLY[@]}\"",
         ),
-        // Without a terminal zsh completes nothing: this shows what it is offered.
+        // zsh completes nothing without a terminal, so stubs print the candidates that it is given.
         (
             "zsh",
             "compdef() { : }; compadd() { print -l $@ }; source <(kvstore completion zsh)\n\

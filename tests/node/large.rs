@@ -1,7 +1,7 @@
 //! The most expensive requests the limits allow: the node answers or refuses them, and goes on serving others.
 //!
-//! If a core is busy for longer than the watchdog's patience, the process ends. So the tests only check that it is
-//! alive at the end, and never look at a clock.
+//! The watchdog ends the process if a core is busy for longer than its timeout. So the tests only check that the node
+//! is alive at the end, and measure no times.
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! Machines that offer too little: low limits, memory instead of a disk, a disk that refuses writes.
+//! Tests hosts with too few resources: low ulimits, tmpfs instead of a disk, and a disk that rejects writes.
 
 use std::fs::{DirEntry, File};
 use std::io::Read;
@@ -140,7 +140,7 @@ fn clients_that_cannot_be_accepted_are_told_to_the_operator() {
     assert!(node.stop().success());
 }
 
-/// Nothing is damaged, so the message must not mention a backup.
+/// A resource limit damages nothing, so the error must not suggest restoring a backup.
 #[test]
 fn a_limit_hit_at_the_start_is_named_as_one() {
     let dir = scratch();
@@ -171,9 +171,9 @@ fn what_the_disk_refuses_does_not_stay_in_the_page_cache() {
     refuse_a_write(true);
 }
 
-/// Runs a node on a file system that has room left, on a disk that has none, as happens with thin provisioning. The
-/// disk's blocks are in a file in memory; while the node runs, the blocks of its log are released from that file and the
-/// memory is filled up.
+/// Runs a node on a file system that has free space, on a disk that has none, as happens with thin provisioning. The
+/// disk is a file on tmpfs. While the node runs, the blocks of its WAL are deallocated from that file and the tmpfs is
+/// filled.
 #[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn refuse_a_write(is_buffered: bool) {
     const LOST: &str = "a value that the disk refuses";

@@ -1,5 +1,5 @@
-//! Crowds of clients with large requests, against nodes with little memory: nobody is turned away who need not be, and
-//! the process stays within what it was given.
+//! Tests many clients with large requests against nodes with little memory: no request is rejected needlessly, and the
+//! process stays within its memory limit.
 
 use std::path::Path;
 use std::thread;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::client::{Answer, Connection};
 use crate::process::{Node, free_port, scratch};
 
-/// What the nodes of these tests are given, and what they may take at their worst: programs and kernels need some too.
+/// The memory limit of the nodes. `PEAK_BYTES_MAX` is higher, because the program and the kernel need memory too.
 const LIMIT: (&str, &str) = ("MEMORY_LIMIT", "192MB");
 const PEAK_BYTES_MAX: u64 = 256 << 20;
 
@@ -29,7 +29,7 @@ fn check_peak(node: &Node) {
     assert!(peak < PEAK_BYTES_MAX, "{} MiB", peak >> 20);
 }
 
-/// Calls `ask` for each client and each of its turns, all clients at once, and checks that each answer is a 200.
+/// Runs all clients concurrently. Each calls `ask` `turns` times, and every response must have status 200.
 fn crowd(
     ports: &[u16],
     clients: usize,
@@ -61,7 +61,7 @@ fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
     let head =
         format!("PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
     connection.send(head.as_bytes()).expect("it takes a head");
-    // Whoever is refused may be cut off; the answer says why.
+    // The node may close the connection of a rejected request. The response gives the reason.
     connection.send(value).unwrap_or_default();
     connection.answer().expect("an answer")
 }
@@ -115,7 +115,8 @@ fn a_start_with_a_log_longer_than_memory_works() {
     }
 }
 
-/// Bodies that stop arriving keep the room that they have taken; others wait for it, and small requests need none.
+/// Stalled uploads keep their share of the memory budget. Other large requests wait for it, and small requests need
+/// none.
 #[test]
 fn uploads_that_stop_hold_up_large_ones_alone() {
     let dir = scratch();
@@ -133,7 +134,7 @@ fn uploads_that_stop_hold_up_large_ones_alone() {
                         "PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n"
                     );
                     client.send(head.as_bytes()).expect("it takes a head");
-                    // Whoever is refused is cut off if it goes on sending.
+                    // The node closes the connection of a rejected client that goes on sending.
                     client.send(part).unwrap_or_default();
                     client.answer().ok()
                 })

@@ -84,7 +84,7 @@ fn what_was_done_is_counted_and_timed() {
     assert!(value("kvstore_disk_bytes") > value("kvstore_disk_free_bytes"));
 }
 
-/// An alert divides them by the reads that were accepted.
+/// An alert divides the failed reads by the accepted reads, so nothing else may be counted.
 #[test]
 fn reads_that_fail_are_counted_and_nothing_else() {
     let dir = scratch();
@@ -109,7 +109,7 @@ fn reads_that_fail_are_counted_and_nothing_else() {
     assert!(counted.contains("\"errors\":4,"), "{counted}");
 }
 
-/// An alert divides them by the writes that were accepted.
+/// An alert divides the failed writes by the accepted writes, so a false condition must not be counted.
 #[test]
 fn writes_that_fail_are_counted_and_false_conditions_are_not() {
     let (dir, other_dir) = (scratch(), scratch());
@@ -213,7 +213,7 @@ fn a_node_without_its_peer_is_degraded_and_ready() {
     assert!(page.contains(&down), "{page}");
 }
 
-/// With `Type=notify`, started means serving.
+/// With `Type=notify`, systemd considers the service started only when it serves requests.
 #[test]
 fn systemd_is_told_of_the_start_and_of_the_end() {
     let dir = scratch();

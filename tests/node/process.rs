@@ -1,4 +1,4 @@
-//! Nodes as child processes.
+//! Starts, signals and stops nodes as child processes.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::client::Connection;
 
-/// A start, or a stop, that takes longer has failed.
+/// How long a test waits for a node to start, stop or print a text before it fails.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A directory for one test, below `target/tmp`, removed at its end.

@@ -1,5 +1,5 @@
-//! Every curl command of the original README for one node, with exactly its answers: by raw sockets, then by curl. And
-//! those of our README, as they stand there.
+//! Runs every single-node curl command of the original README and checks the exact responses, first over raw sockets
+//! and then with curl. Also runs the commands of the current README verbatim.
 
 use std::process::Command;
 
@@ -196,7 +196,7 @@ const CURLS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Runs commands, each with what it prints, against one node in the place of every node they name.
+/// Runs each command and checks its output. All node addresses in the commands are replaced with that of one test node.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn run_by_curl(commands: &[(&str, &str)]) {
     if Command::new("curl").arg("--version").output().is_err() {
@@ -241,7 +241,7 @@ fn our_readme_as_it_stands() {
     run_by_curl(&commands);
 }
 
-/// Its own commands, run as they would be from the clone.
+/// Runs the `cargo run` commands of the README with the built program.
 #[test]
 fn the_commands_of_our_readme() {
     let dir = scratch();

@@ -1,5 +1,5 @@
-//! The programs and libraries that people send requests with: curl, Python, Node's fetch, and the load generators hey
-//! and wrk. What each does is in `clients`, as a person would write it.
+//! Tests a node with common HTTP clients: curl, Python, Node's fetch, and the load generators hey and wrk. Their
+//! scripts are in `tests/node/clients`, written as a user would write them.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -92,7 +92,7 @@ fn urllib() {
 
 #[test]
 fn requests() {
-    // Beside a Python of the user's own, the system's may be the one that has it.
+    // If the user has installed another Python, only the system's may have `requests`.
     let mut pythons = ["python3", "/usr/bin/python3"].into_iter();
     let python = pythons.find(|python| runs(python, &["-c", "import requests"]));
     if is_there("requests for Python", python.is_some()) {

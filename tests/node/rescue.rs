@@ -1,4 +1,5 @@
-//! A node whose files are damaged: what `kvstore check` and `kvstore salvage` say, and what a node finds in the copy.
+//! Tests a node with corrupt files: the output of `kvstore check` and `kvstore salvage`, and the content of the
+//! salvaged directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +8,7 @@ use std::process::Output;
 
 use crate::process::{Node, command, free_port, output, scratch};
 
-/// So small that most writes are in tables.
+/// The memtable is so small that most writes end up in tables.
 const SETTINGS: [(&str, &str); 1] = [("MEMTABLE_SIZE", "64KB")];
 const KEYS: usize = 800;
 
@@ -126,7 +127,7 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     assert!(wrong.iter().all(named), "{wrong:?}, but\n{lost}");
 }
 
-/// Inverts a bit in the list of tables of a shard.
+/// Flips a bit in the manifest of a shard.
 fn damage_manifest(cwd: &Path, shard: &str) {
     let manifests = files(&cwd.join("data/shards").join(shard)).into_iter();
     let is_manifest = |path: &Path| path.to_string_lossy().contains("MANIFEST-");

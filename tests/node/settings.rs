@@ -29,7 +29,7 @@ fn quoting_values_for_docker_env_file() {
     assert!(node.stop().success());
 }
 
-/// An older version has put the data there.
+/// An older release kept the quotes, and so has stored its data in such a directory.
 #[test]
 fn having_data_in_a_folder_with_quotes_in_its_name() {
     let dir = scratch();
@@ -181,7 +181,7 @@ fn sharing_the_machine_with_other_users() {
 
 #[test]
 fn keeping_a_data_folder_that_everybody_can_read() {
-    // Scratch directories are closed as a whole.
+    // The directories of `scratch` are inaccessible to other users, so this test uses `/tmp`.
     let dir = tempfile::tempdir().expect("there is a /tmp");
     let data = dir.path().join("data");
     std::fs::create_dir(&data).expect("it is ours");

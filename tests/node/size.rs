@@ -1,4 +1,4 @@
-//! The disk space of a node that holds next to nothing.
+//! Tests the disk space that an almost empty node uses.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -285,7 +285,7 @@ fn a_variable_that_is_no_text_is_refused_by_name() {
     assert!(hint.contains("UTF-8"), "{hint}");
 }
 
-/// Nobody writes to the pipe: a start that opened it as a file would wait for ever.
+/// The pipe has no writer, so a node that opened it as a file would block for ever.
 #[test]
 fn a_pipe_is_no_settings_file() {
     let dir = scratch();
@@ -478,7 +478,7 @@ fn a_first_start_that_is_killed_leaves_a_directory_that_starts() {
         ]);
         program.stdout(Stdio::null()).stderr(Stdio::null());
         let mut child = program.spawn().expect("the program starts");
-        // This waits for nothing: the kill is to come at a different point each time.
+        // The sleep makes the kill hit a different point of the startup each time.
         std::thread::sleep(Duration::from_millis(10 * n));
         child.kill().expect("it is our child");
         child.wait().expect("it is our child");

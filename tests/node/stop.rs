@@ -1,4 +1,5 @@
-//! Stopping as asked: what was begun is finished, the exit code is 0, and the next start finds all of it.
+//! Tests graceful shutdown: requests in flight finish, the exit code is 0, and the next start finds every acknowledged
+//! write.
 
 use std::time::Duration;
 
@@ -116,7 +117,7 @@ fn half_a_put(node: &Node) -> Connection {
     client
 }
 
-/// They have come together, so the client cannot have known that the node stops.
+/// Pipelined requests arrive together, so the client cannot have known that the node is stopping.
 #[test]
 fn requests_sent_at_once_are_all_answered() {
     let dir = scratch();

@@ -123,7 +123,8 @@ fn answer_of(mut writer: TcpStream) -> String {
 #[test]
 fn no_write_is_answered_or_seen_before_its_sync_has_returned() {
     with_a_held_put(|node, mut writer, sync, _held| {
-        // The core goes on serving meanwhile, so each of these reads is a turn in which it could have answered.
+        // The core keeps serving, so each read is an event loop iteration in which it could have acknowledged the
+        // write.
         let mut reader = node.connect();
         for _ in 0..100 {
             assert_eq!(reader.get("/kv/k").expect("an answer").status, 404);

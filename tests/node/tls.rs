@@ -1,4 +1,4 @@
-//! One node with TLS: who can talk to it, files that are refused, and files that change while it serves.
+//! Tests a node with TLS: which clients can connect, which files are rejected, and reloading of files while it serves.
 
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
@@ -178,7 +178,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
     }
 }
 
-/// It is given the hash of the node's key, because it reads authorities only from a database.
+/// Chromium is given the hash of the node's key, because it reads CAs only from a database.
 #[test]
 fn chromium_reads_a_value() {
     if !["chromium --version", "openssl version"]
@@ -315,12 +315,13 @@ fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
         authority.issue(dir.path(), "localhost", 3000);
         assert!(node.has_printed("certificates were read again"));
         assert!(metrics(&node).contains(r#""certificate_end":32503680000,"reload_failed":0"#));
-        // On whichever core.
+        // Several connections are made, because every core must serve the new certificate.
         assert!((0..12).all(|_| shown() != first));
     });
 }
 
-/// A head that waits for its end leaves less room for the next read than that brings, and then the socket is silent.
+/// An incomplete request head leaves less buffer space than the next read decrypts. The rest must be processed although
+/// the socket signals no more data.
 #[test]
 fn requests_that_are_decrypted_and_unread_are_answered() {
     let dir = scratch();

@@ -98,7 +98,7 @@ fn each_request_of_a_connection_is_judged_by_itself() {
 fn a_removed_token_ends_on_open_connections_and_a_bad_file_changes_nothing() {
     let dir = scratch();
     let mut node = guarded(dir.path(), &[]);
-    // Enough for every core to have some.
+    // There are enough connections for every core to get some.
     let mut clients = [(); 12].map(|()| node.connect());
     let mut expect = |token, status| {
         for client in &mut clients {
@@ -335,7 +335,7 @@ fn bench_shows_the_token_it_is_given_and_does_not_report_it() {
     }
 }
 
-/// Nothing can be said about a cluster that does not let us write, and that is not a broken promise.
+/// A cluster that rejects the writes cannot be verified, which is not a violation of a guarantee.
 #[test]
 fn verify_needs_a_token_to_write_with() {
     let dir = scratch();

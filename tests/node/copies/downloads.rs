@@ -90,7 +90,7 @@ fn a_download_that_is_cut_anywhere_stores_nothing_and_removes_nothing() {
     for twentieths in 0..20 {
         fails_and_keeps_the_backup(&site, |all| all[..all.len() * twentieths / 20].to_vec());
     }
-    // Within the end of the archive, and within the last chunk of HTTP.
+    // These cuts fall within the end of the archive and within the last HTTP chunk.
     for missing in [1, 5, 8, 519, 1031] {
         fails_and_keeps_the_backup(&site, |all| all[..all.len() - missing].to_vec());
     }
@@ -242,7 +242,7 @@ fn a_single_node_is_restored_into_a_new_volume_and_resharded() {
     let dir = scratch();
     let volume = dir.path().join("volume");
     fs::create_dir_all(volume.join("lost+found")).expect("scratch is writable");
-    // Only root can give the volume away.
+    // Only root can change the owner of the volume, so a failure is ignored.
     std::os::unix::fs::chown(&volume, Some(4242), None).unwrap_or_default();
     let line = site.ask(&format!("restore -q b {}", volume.display()));
     assert!(

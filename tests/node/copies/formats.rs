@@ -254,7 +254,7 @@ fn a_file_name_is_not_taken_for_a_node() {
     }
     assert_eq!(imported(&site, "rows.CSV", ""), one);
     assert_eq!(imported(&site, "-", "key,value\nk,1\n"), one);
-    // With input from elsewhere, a word that is a port and a file stays the node.
+    // When stdin is redirected, an argument that is both a port and a file name is taken as the node.
     let port = site.0.port.to_string();
     std::fs::write(site.1.path().join(&port), "key,value\nk,2\n").expect("a scratch file");
     assert_eq!(imported(&site, &port, "key,value\nk,1\n"), one);
