@@ -1,4 +1,4 @@
-//! Chunked bodies, decoded as they arrive.
+//! An incremental decoder for the chunked transfer coding.
 //!
 //! ```text
 //! 5;ext=1\r\n hello\r\n 0\r\n Name: value\r\n \r\n
@@ -14,7 +14,7 @@ use crate::base::limits::CHUNK_OVERHEAD_BYTES_MAX;
 
 const SIZE_DIGITS_MAX: u8 = 16;
 
-/// Where in a chunked body the next byte falls.
+/// The decoder's state: the part of a chunked body to which the next byte belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum At {
     Size,
@@ -99,7 +99,7 @@ impl Chunked {
         })
     }
 
-    /// Judges one byte outside chunk data.
+    /// Validates one byte outside chunk data, and returns the next state.
     fn step(&mut self, byte: u8, body_bytes: usize, limit: usize) -> Result<At, Reject> {
         const SIZE: Reject = Reject::bad("bad chunk size");
         const LINE: Reject = Reject::bad("bad line end in a chunked body");

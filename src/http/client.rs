@@ -1,7 +1,8 @@
-//! The client's side: requests out, answers in. For peers that dial, tests, the simulator and the load generator.
+//! The HTTP client codec, which writes requests and parses responses. It is used by connecting peers, tests, the
+//! simulator and the load generator.
 //!
-//! As lean as the server's parser: an answer that lies wholly in the input is borrowed from it. Stricter than a
-//! browser, because it talks only to our own server: an answer that our server would not send is an error.
+//! A response that is complete in the input is borrowed from it. The parser is stricter than a browser, because it
+//! talks only to kvstore: a response that kvstore would not send is an error.
 
 use super::chunked::Chunked;
 use super::request::Method;
@@ -57,7 +58,7 @@ pub fn put_query_value(out: &mut String, text: &[u8]) {
     }
 }
 
-/// The answers of one connection.
+/// An incremental parser for the responses of one connection.
 #[derive(Debug)]
 pub struct Answers {
     body_bytes_max: usize,
@@ -66,7 +67,7 @@ pub struct Answers {
     pending: Option<Pending>,
 }
 
-/// What the input holds next; `consumed` bytes of it must not be offered again.
+/// The result of one parsing step. The first `consumed` bytes of the input must not be passed again.
 #[derive(Debug)]
 pub enum Got<'a> {
     NeedMore {
@@ -86,7 +87,7 @@ pub enum Got<'a> {
     },
 }
 
-/// One answer.
+/// A parsed HTTP response.
 #[derive(Clone, Copy, Debug)]
 pub struct Answer<'a> {
     pub status: u16,
@@ -201,7 +202,7 @@ impl Answers {
         }
         let from = self.searched.saturating_sub(3).min(input.len());
         let Some(found) = memchr::memmem::find(&input[from..], b"\r\n\r\n") else {
-            // Who speaks another protocol may say no more before it hears from us.
+            // Fail early, because a server of another protocol may send nothing more until it receives data.
             if !input
                 .iter()
                 .zip(b"HTTP/")

@@ -1,4 +1,4 @@
-//! The lines every answer carries, formatted once a second: `Date`, `Server`, `X-Content-Type-Options`, `Cache-Control`.
+//! The headers of every response, formatted once a second: `Date`, `Server`, `X-Content-Type-Options`, `Cache-Control`.
 //!
 //! Without `no-cache`, a cache between client and node may answer with what a key was before the last write (RFC 9111
 //! 4.2.2).
@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Last second of the year 9999: the format has four digits for a year.
 const SECOND_MAX: u64 = 253_402_300_799;
 
-/// Those lines for the current second. One per core, refreshed once per turn of the event loop.
+/// The common response headers for the current second. Each core has one, and refreshes it in every loop iteration.
 #[derive(Debug)]
 pub struct Date {
     second: u64,

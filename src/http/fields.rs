@@ -1,5 +1,5 @@
-//! Pure. Header fields as plain pairs, for the few heads of which more is needed than the parser picks out: the
-//! handshake of peers, entity tags, and the options of writes.
+//! Pure. Access to header fields that the request parser does not extract: those of the peer handshake, entity tags and
+//! write options.
 
 use crate::base::limits::HEADER_FIELDS_MAX;
 

@@ -1,17 +1,18 @@
-//! Request line and header fields, judged strictly.
+//! Strict parsing and validation of the request line and the header fields.
 //!
 //! The line is parsed here: one pass finds its parts and checks every byte. The fields go through httparse, which
 //! already refuses folded lines, spaces around names, bare CR and control bytes. It would tolerate a bare LF, but the
 //! parser has refused that before the bytes come here.
 //!
-//! Rejected: remembering the fields that a client repeats, to compare them instead of parsing them. That is 1 % of a GET.
+//! Caching the fields that a client repeats, to compare instead of parse them, is not worthwhile: it concerns 1 % of a
+//! GET.
 
 use super::request::{Accept, FetchSite, Method, Request};
 use super::status::{Reject, Status};
 use crate::base::limits::{HEADER_FIELDS_MAX, TARGET_BYTES_MAX};
 
-/// A request line longer than this is judged by its start alone: the longest target, and room for the method, the
-/// version, two spaces and CRLF.
+/// The maximum length of a request line: the longest target, plus the method, the version, two spaces and CRLF. The
+/// error for a longer line is chosen from its start alone.
 pub(crate) const LINE_BYTES_MAX: usize = TARGET_BYTES_MAX + 32;
 
 /// How the end of the body is found.
@@ -47,7 +48,7 @@ pub(crate) struct Line<'a> {
     http10: bool,
 }
 
-/// Judges a request line, given without its CRLF.
+/// Parses and validates a request line, given without its CRLF.
 pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
     const SHAPE: Reject = Reject::bad("bad request line; expected: METHOD SP target SP HTTP/1.1");
     let (rest, version) = line.split_last_chunk::<8>().ok_or(SHAPE)?;
@@ -107,7 +108,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
     }
 }
 
-/// Judges a request line of more than [`LINE_BYTES_MAX`] bytes by its first ones.
+/// Chooses the error for a request line of more than [`LINE_BYTES_MAX`] bytes from its first bytes.
 pub(crate) fn judge_overlong(start: &[u8]) -> Reject {
     let method = start.split(|&byte| byte == b' ').next().unwrap_or_default();
     if method.is_empty() || !method.iter().copied().all(is_token) {
@@ -209,7 +210,7 @@ fn percents_are_whole(path: &[u8]) -> bool {
         .all(|rest| matches!(rest, [a, b, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit()))
 }
 
-/// Judges the fields. `fields` begins after the request line and ends with the blank line.
+/// Parses and validates the header fields. `fields` begins after the request line and ends with the blank line.
 pub(crate) fn parse_fields<'a>(line: Line<'a>, fields: &'a [u8]) -> Result<Head<'a>, Reject> {
     // Real requests have a handful: clearing room for a hundred would cost more than parsing them.
     let mut few = [httparse::EMPTY_HEADER; 16];
@@ -370,7 +371,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// RFC 9112 6.3 with every MAY taken on the strict side.
+    /// Determines the body framing by RFC 9112 6.3, taking the strict choice wherever the RFC says MAY.
     fn framing(&self, http10: bool) -> Result<Framing, Reject> {
         match (self.transfer_encoding, self.content_length) {
             (None, None) => Ok(Framing::Length(0)),

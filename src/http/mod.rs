@@ -1,4 +1,5 @@
-//! HTTP/1.1 between bytes and values: no socket, no clock, no allocation for a request that is whole.
+//! HTTP/1.1 parsing and serialization, without sockets or clocks. A request that arrives in one piece needs no
+//! allocation.
 //!
 //! ```text
 //! bytes read --> parser::Parser --> request::Request --> (node) --> response::Frame --> bytes to write

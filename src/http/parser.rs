@@ -1,4 +1,4 @@
-//! Push parser: bytes of one connection in, requests out.
+//! The incremental HTTP request parser, which turns the bytes of one connection into requests.
 //!
 //! ```text
 //! input  | head of A | body of A | head of B | hea        next() -> Request A, Request B, NeedMore
@@ -8,11 +8,11 @@
 //! A request that lies wholly in the input costs no copy and no allocation: everything in [`Request`] borrows. The
 //! parser keeps bytes itself only when a body is split by the network, or chunked.
 //!
-//! Input that comes byte by byte costs no more than input that comes at once: the search for the blank line goes on
-//! where it stopped, and the fields are parsed only when the head is whole. Each judgement depends only on the bytes
-//! before it, so the same bytes get the same answer however they were split.
+//! Input that arrives byte by byte costs no more than input that arrives at once: the search for the blank line resumes
+//! where it stopped, and the fields are parsed only when the head is complete. Each check depends only on earlier
+//! bytes, so the result does not depend on how the input was split.
 //!
-//! One per connection, owned by its core.
+//! Each connection has one parser, owned by its core.
 
 use super::chunked::Chunked;
 use super::head::{
@@ -22,11 +22,12 @@ use super::request::Request;
 use super::status::{Reject, Status};
 use crate::base::limits::HEAD_BYTES_MAX;
 
-/// The longest body allowed after this head; `None`: the head alone is reason to refuse. Asked at most once per
-/// request, before any byte of its body is taken; the request it sees has no body yet.
+/// A callback that returns the maximum body length for a request head, or `None` if the head alone is reason to refuse
+/// the request. It is called at most once per request, before any body byte is consumed, so the request has no body
+/// yet.
 pub type JudgeHead<'f> = &'f dyn Fn(&Request<'_>) -> Option<usize>;
 
-/// The body after a refused head is taken in and dropped up to this length, so that the connection can go on.
+/// The body of a refused request is read and discarded up to this length, so that the connection can be reused.
 pub const UNWANTED_BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Parser of one connection.
@@ -52,7 +53,8 @@ pub struct Parser {
 pub enum Next<'a> {
     /// Offer the rest of the input again once more has come behind it.
     NeedMore { consumed: usize },
-    /// Send [`CONTINUE`](super::response::CONTINUE) now: the client holds its body back. Returned once per request.
+    /// The caller must send [`CONTINUE`](super::response::CONTINUE), because the client waits for it before sending the
+    /// body. Returned once per request.
     Continue { consumed: usize },
     /// A request without `keep_alive` is the last. If a request is refused for its head, and its body is long or held
     /// back, it is returned without the body and as the last of its connection: the client need not send all of it.
@@ -60,18 +62,19 @@ pub enum Next<'a> {
         request: Request<'a>,
         consumed: usize,
     },
-    /// Answer and close. Every further call says the same and looks at nothing.
+    /// The caller must send the error and close the connection. Further calls return the same error without reading
+    /// input.
     Reject { reject: Reject },
 }
 
-/// Which deadline the connection is under.
+/// What the parser is waiting for, which determines the timeout that applies to the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Between requests.
     Idle,
     /// A head has begun.
     Head,
-    /// A head is whole, its body is not.
+    /// The head is complete, but the body is not.
     Body,
 }
 
@@ -98,7 +101,7 @@ enum Rest {
     Chunked(Chunked),
 }
 
-/// A head found whole in the input.
+/// A complete request head in the input.
 struct Found<'a> {
     line: Line<'a>,
     line_bytes: usize,
@@ -106,8 +109,8 @@ struct Found<'a> {
 }
 
 impl Parser {
-    /// A parser that takes bodies up to this length unjudged if they come whole with their head: the judge would allow
-    /// at least as much after any head, so asking it would change nothing.
+    /// Creates a parser. A body of up to `short_body_bytes` that arrives together with its head is accepted without
+    /// calling the [`JudgeHead`] callback, which must allow at least that length for any head.
     #[must_use]
     pub fn new(short_body_bytes: u32) -> Parser {
         Parser {
@@ -156,7 +159,7 @@ impl Parser {
         }
     }
 
-    /// Goes on after a good head: takes the body, asks for it, or decides to do without.
+    /// Continues after a valid head: reads the body, requests it with 100 Continue, or returns the request without it.
     fn go_on<'a>(
         &'a mut self,
         mut head: Head<'a>,
@@ -224,7 +227,8 @@ impl Parser {
             .map_or(0, |pending| pending.body.len())
     }
 
-    /// Length of the body that is arriving: as announced or, if it is chunked, what has come so far. 0: none is.
+    /// Returns the length of the body in progress: the announced length, the bytes so far if it is chunked, or 0 if
+    /// there is none.
     #[must_use]
     pub fn arriving_bytes(&self) -> usize {
         match &self.pending {
@@ -266,7 +270,7 @@ impl Parser {
         }
     }
 
-    /// Looks for the end of the head, judging each line end as it comes.
+    /// Searches for the end of the head, and validates each line ending on the way.
     fn search<'a>(&mut self, input: &'a [u8]) -> Result<Option<Found<'a>>, Reject> {
         let mut line = None;
         while let Some(found) =
@@ -389,8 +393,8 @@ impl Pending {
         }
     }
 
-    /// Returns the finished request. The head is parsed again: it was judged good, and storing positions from the first
-    /// time would be a second copy of the truth.
+    /// Returns the finished request. The already validated head is parsed again, because storing positions from the
+    /// first parse would duplicate state.
     fn request(&self) -> Result<Request<'_>, Reject> {
         let (line, line_bytes) = reparse_line(&self.head)?;
         let head = parse_fields(line, &self.head[line_bytes..])?;
@@ -402,8 +406,8 @@ impl Pending {
     }
 }
 
-/// Makes room by doubling, as `Vec` does, but not past the whole body; based on what has arrived, never on the claimed
-/// length.
+/// Grows the buffer by doubling, as `Vec` does, but not beyond the full body length. Growth follows the bytes received,
+/// never the claimed length.
 fn grow(body: &mut Vec<u8>, more: usize, whole: usize) {
     let needed = body.len() + more;
     if needed > body.capacity() {
@@ -412,15 +416,15 @@ fn grow(body: &mut Vec<u8>, more: usize, whole: usize) {
     }
 }
 
-/// Parses the request line again, which an earlier call has judged.
+/// Parses the request line again, which an earlier call has validated.
 fn reparse_line(head: &[u8]) -> Result<(Line<'_>, usize), Reject> {
     let end = memchr::memchr(b'\n', head).unwrap_or_default();
     let text = head[..end].strip_suffix(b"\r").unwrap_or_default();
     Ok((parse_line(text)?, end + 1))
 }
 
-/// A CR at the start of a field line ends the head or is nonsense. The latter is refused at once: a client that
-/// takes it for the end of its head would wait for an answer until the head deadline.
+/// Rejects a field line that starts with a CR without LF. This happens at once, because a client that takes the CR for
+/// the end of its head would otherwise wait until the head timeout.
 fn judge_blank(line: &[u8], line_start: usize) -> Result<(), Reject> {
     match line {
         [b'\r', next, ..] if line_start > 0 && *next != b'\n' => {

@@ -36,7 +36,7 @@ pub type Many<'a> = Vec<Cow<'a, [u8]>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadQuery<'a> {
     Percent,
-    /// Nobody asks for this name, which is given as it came.
+    /// An unknown parameter name, as it was sent.
     Unknown(&'a [u8]),
     /// This parameter has two values, and which one is meant would be a guess.
     Repeated(&'static str),
@@ -99,7 +99,7 @@ fn pairs(query: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Which of `names` this is. A name may be encoded too; one that does not decode cannot be ours.
+/// Returns the index of `found` in `names`. A name may be percent-encoded; one that does not decode matches nothing.
 fn place_of(found: &[u8], names: &[&str]) -> Option<usize> {
     let found = decode(found).ok()?;
     names.iter().position(|name| *found == *name.as_bytes())

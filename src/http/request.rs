@@ -1,4 +1,4 @@
-//! One request as the rest of the server sees it: only the fields we act on, already judged and typed.
+//! A parsed HTTP request, with the header fields that the server acts on already validated and typed.
 
 /// Methods of RFC 9110 and 5789. Anything else was answered 501 by the parser, and so was CONNECT: what
 /// follows it on the connection would not be HTTP.
@@ -63,9 +63,9 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Whether a web page of another site sent this: a browser says so in `Sec-Fetch-Site`, or names an
-    /// `Origin` whose authority is not the one it talks to (`null` is foreign). curl and hey send neither. Somebody who
-    /// follows a link reads the answer, and the page with the link does not.
+    /// True if a web page of another site sent the request: the browser says so in `Sec-Fetch-Site`, or sends an
+    /// `Origin` whose authority differs from the host (`null` counts as different). curl and hey send neither. A GET or
+    /// HEAD from following a link is not cross-site, because the linking page cannot read the response.
     #[must_use]
     pub fn is_cross_site(&self) -> bool {
         let origin_differs = self.origin.is_some_and(|origin| {
@@ -125,7 +125,8 @@ impl Accept {
         }
     }
 
-    /// Whether the fields of a head name another type, for which few requests are looked at.
+    /// True if the `Accept` headers in `fields` name `media_type`. This serves types without a flag, which few requests
+    /// need.
     pub(crate) fn names(fields: &[u8], media_type: &str) -> bool {
         let accepts = super::fields::pairs(fields)
             .into_iter()

@@ -1,4 +1,4 @@
-//! Writes answers into the caller's buffer.
+//! Serializes HTTP responses into the caller's buffer.
 //!
 //! ```text
 //! HTTP/1.1 200 OK            status::Status
@@ -22,7 +22,8 @@ use super::status::Status;
 /// The interim answer that lets a client send the body it holds back.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// What the request says about the form of its answer. Small, because it is kept while the answer is being made.
+/// The properties of a request that determine the framing of its response. It is small, because it is kept while the
+/// request is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub keep_alive: bool,
@@ -44,7 +45,7 @@ impl Frame {
         }
     }
 
-    /// The last answer of a connection whose request could not be read.
+    /// The framing of the last response on a connection whose request could not be parsed.
     pub const CLOSE: Frame = Frame {
         keep_alive: false,
         http10: false,
@@ -148,8 +149,8 @@ impl Frame {
     }
 }
 
-/// An answer being sent in pieces. If it is dropped without [`Stream::end`], the caller must cut the connection: that
-/// tells the client that something is missing.
+/// A streamed response. If it is dropped without [`Stream::end`], the caller must close the connection, which tells the
+/// client that the response is incomplete.
 #[derive(Clone, Copy, Debug)]
 pub struct Stream {
     chunked: bool,
@@ -196,7 +197,8 @@ pub enum Kind {
     Metrics,
     /// Server-sent events.
     Events,
-    /// This and the following are for files of the program only: a browser runs them, so never for stored values.
+    /// `Html`, `Script`, `Style` and `Svg` are only for built-in files. A browser executes them, so stored values never
+    /// get these types.
     Html,
     Script,
     Style,

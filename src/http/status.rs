@@ -1,6 +1,6 @@
-//! Status codes, and the refusal that ends a connection.
+//! HTTP status codes, and the parse error that closes a connection.
 
-/// The status codes this server has a first line for.
+/// The status codes that this server sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
 pub enum Status {

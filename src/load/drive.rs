@@ -1,4 +1,5 @@
-//! Carries bytes between the workers and their sockets. Each worker has its own thread, epoll set and read buffer.
+//! The I/O driver of the load generator, which moves bytes between the workers and their sockets. Each worker has its
+//! own thread, epoll set and read buffer.
 
 use std::io;
 use std::time::Duration;
@@ -15,16 +16,17 @@ use crate::rt::stop::Stop;
 /// The most bytes one read takes.
 const READ_BYTES: usize = 256 << 10;
 
-/// What a thread reports during a run.
+/// A message from a worker thread to the main thread.
 #[derive(Debug)]
 pub enum Told {
-    /// One second is over, for this thread.
+    /// The thread's statistics for a second that has ended.
     Second {
         thread: usize,
         second: u32,
         tally: Tally,
     },
-    /// The thread has done its part. `last`: when its last request ended. `unsent`: requests due but never sent.
+    /// The thread has finished. `last` is when its last request ended, and `unsent` counts requests that were due but
+    /// never sent.
     Done {
         thread: usize,
         second: u32,
@@ -32,11 +34,12 @@ pub enum Told {
         last: Instant,
         unsent: u64,
     },
-    /// The thread cannot go on: this machine refuses it sockets or memory.
+    /// The thread cannot continue, because the operating system refuses it sockets or memory.
     Failed(io::Error),
 }
 
-/// Runs the plan from `start` on; `hear` gets the threads' reports. Returns when all is answered, or soon after `stop`.
+/// Runs the plan from `start` on, and passes the threads' reports to `hear`. Returns when all requests have ended, or
+/// soon after `stop` is raised.
 pub fn run(plan: &Plan, clock: Clock, start: Instant, stop: &Stop, hear: impl FnMut(Told)) {
     let work = |thread: usize, tell: &dyn Fn(Told)| {
         let driver = Driver::new(plan, thread, clock, start);
@@ -57,7 +60,7 @@ struct Driver<'a> {
     buffer: Vec<u8>,
     /// When the thread's processor time was last read, and how much it had used by then.
     looked: (Instant, Duration),
-    /// Time since then in which the thread did nothing but look for answers.
+    /// The time spent only on busy polling since the last CPU time sample.
     idle: Duration,
 }
 
@@ -121,7 +124,7 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    /// Waits until an answer comes or something is due; returns the time.
+    /// Waits until a socket is ready or the worker's next deadline has come. Returns the current time.
     fn wait(&mut self, began: Instant, ready: &mut Vec<Ready>) -> io::Result<Instant> {
         let due = self.worker.due(began);
         if !self.plan.awake {
@@ -130,7 +133,7 @@ impl<'a> Driver<'a> {
             self.worker.woken(now - due);
             return Ok(now);
         }
-        // If the first look finds something, no time was idle.
+        // If the first poll finds an event, no time counts as idle.
         let mut idle_since = None;
         loop {
             self.sockets.wait(Duration::ZERO, ready)?;
@@ -146,7 +149,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Does what the worker asks for. Writing may bring more to do.
+    /// Performs the worker's queued socket actions, including those that a write adds.
     fn act(&mut self) -> io::Result<()> {
         while let Some(todo) = self.worker.todo.pop_front() {
             match todo {
@@ -189,12 +192,12 @@ impl<'a> Driver<'a> {
         while !self.worker.output(at).is_empty() {
             match self.sockets.write(at, self.worker.output(at)) {
                 Ok(written) => self.worker.wrote(at, written),
-                // An event will tell when there is room again.
+                // A writable event follows when the send buffer has space again.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => return self.worker.broken(at, self.clock.now(), Failure::Closed),
             }
         }
-        // Some 30 ns per request, beside the microseconds of the writing.
+        // Reading the clock costs about 30 ns per request, against microseconds for the write.
         self.worker.written(at, self.clock.now());
     }
 

@@ -1,4 +1,4 @@
-//! Pure. Which key comes next: numbers drawn from a distribution, and how a number is spelt as a key.
+//! Pure. Key selection: draws key numbers from a distribution, and formats them as keys.
 //!
 //! Zipf's law by Gray et al., "Quickly generating billion-record synthetic databases" (SIGMOD 1994), as YCSB uses it:
 //! the k-th most popular of n keys is asked for with a probability in proportion to 1/k^theta. Ranks are scattered over
@@ -146,8 +146,8 @@ impl Keys {
         self.next = key % self.count;
     }
 
-    /// The next key to ask for. With `latest`, the last `unsure` keys added by this thread are left out: they may not
-    /// have been written yet.
+    /// Draws the next key number. The `latest` distribution skips the last `unsure` keys that this thread has added,
+    /// because their writes may still be in flight.
     pub fn draw(&mut self, rng: &mut fastrand::Rng, unsure: u64) -> u64 {
         match self.distribution {
             Distribution::Uniform => rng.u64(..self.count),
@@ -184,13 +184,14 @@ impl Keys {
         self.named(self.count + self.added - 1)
     }
 
-    /// One above the highest number of a key that there was before the run or that this thread has added.
+    /// Returns the exclusive upper bound of the key numbers that existed before the run or that this thread has added.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.named(self.count + self.added - 1) + 1
     }
 
-    /// The key at this place in the order of this thread: first the keys from before the run, then its own.
+    /// Returns the key number at an index of this thread's sequence: the preexisting keys, then those that it has
+    /// added.
     fn named(&self, place: u64) -> u64 {
         match place.checked_sub(self.count) {
             None => place,
@@ -206,7 +207,7 @@ fn scattered(rank: u64, count: u64) -> u64 {
     (u128::from(rank) * STEP % u128::from(count)) as u64
 }
 
-/// What YCSB draws ranks from, and the sum that it takes for all of them (it is that of the first 10^10).
+/// The number of ranks that YCSB draws from, and the zeta constant that it uses for them (the sum for the first 10^10).
 const YCSB_RANKS: f64 = 1e16 + 1.0;
 const YCSB_ZETA: f64 = 26.469_028_201_783_02;
 
@@ -319,7 +320,8 @@ impl KeyFormat {
         out.extend_from_slice(self.after.as_bytes());
     }
 
-    /// The number of a key of ours. `None` for keys of others, such as `bench:7` where ours are spelt `bench:00000007`.
+    /// Parses the number of a key in this format. Returns `None` for other keys, such as `bench:7` if the format gives
+    /// `bench:00000007`.
     #[must_use]
     pub fn number(&self, key: &str) -> Option<u64> {
         let digits = key.strip_prefix(&self.before)?.strip_suffix(&self.after)?;
@@ -329,7 +331,7 @@ impl KeyFormat {
         is_ours.then_some(number)
     }
 
-    /// Whether the keys with numbers below this sort like their numbers.
+    /// True if the keys with numbers less than `below` sort in numeric order.
     #[must_use]
     pub fn sorts(&self, below: u64) -> bool {
         u128::from(below) <= 10_u128.pow(self.digits.max(1) as u32)

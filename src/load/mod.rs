@@ -1,11 +1,11 @@
-//! The load generator. It sees the server only through HTTP, so what it reports is honest.
+//! The HTTP load generator behind `kvstore bench`. It measures the server only through HTTP, as any client sees it.
 //!
 //! ```text
-//!            plan: targets, workload, how many, how fast
-//!              │
-//!   source ─▶ worker ◀─▶ drive ◀══ epoll, one thread each ══▶ server
+//!               plan: targets, workload, request count, rate
+//!                 │
+//!   generator ─▶ worker ◀─▶ drive ◀══ epoll, one thread each ══▶ server
 //!  (keys, values,  │
-//!   template)      └─ a tally per second ─▶ recorder ─▶ outcome ─▶ text, json, csv, hlog, html ─▶ compare
+//!   template)      └─ stats per second ─▶ recorder ─▶ outcome ─▶ text, json, csv, hlog, html ─▶ compare
 //! ```
 //!
 //! Decisions are pure and take time as an argument; only `drive` uses sockets. Latency is measured from the time a
@@ -27,7 +27,7 @@ pub mod template;
 pub mod values;
 pub mod worker;
 
-// The same under the names by which programs import them from here.
+// Re-exports that keep the released import paths working.
 pub use crate::judge::live as clients;
 pub use crate::judge::live as verify;
 pub use crate::judge::{answer, history};

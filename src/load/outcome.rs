@@ -1,4 +1,4 @@
-//! Pure. What a run was, and what came of it: everything the reports need.
+//! Pure. The parameters and results of a benchmark run, from which all reports are generated.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tally::Tally;
 
-/// A run as it was requested. This and the next two are parts of the JSON report too.
+/// The parameters of a run. They are also part of the JSON report, as are [`Machine`] and [`Second`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
     /// As typed, the program's name first.
@@ -25,12 +25,12 @@ pub struct Run {
     pub duration_ns: Option<u64>,
     /// Milliseconds since 1970 at the first measured request.
     pub began_unix_ms: u64,
-    /// What else the figures depend on: values of flags by their names, given or not, and the path of the
-    /// `URL` and a hash of the `body`.
+    /// Other settings that affect the results: flag values by name (including defaults), the path of the `URL`, and a
+    /// hash of the `body`.
     pub settings: BTreeMap<String, String>,
 }
 
-/// The machine of the load generator, and what the first target says of itself.
+/// The load generator's host, and the health that the first target reports.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Machine {
     pub cpu: String,
@@ -63,7 +63,7 @@ pub struct Second {
     pub max_ns: u64,
 }
 
-/// A whole run.
+/// The results of a complete run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub run: Run,
@@ -74,7 +74,7 @@ pub struct Outcome {
     pub seconds: Vec<Second>,
     /// The run was ended early, by a signal.
     pub interrupted: bool,
-    /// Why the figures may say less than they seem to, one sentence each.
+    /// Reasons why the results may be misleading, one sentence each.
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Pure. When requests are due at a given rate.
+//! Pure. Open-loop pacing: computes when each request is due at a fixed rate.
 //!
 //! The schedule is fixed before the first request is sent and never waits for an answer: that is what makes a stall of
 //! the server visible in the response times of all requests that were due in it.

@@ -1,4 +1,4 @@
-//! Pure. Where the time of requests goes, as `hey` tells it in its block "Details".
+//! Pure. Splits request latency into phases, as in the "Details" block of the `hey` load generator.
 //!
 //! ```text
 //! sent ── Connect ── begun ── Write ── written ── Wait ── first byte ── Read ── last byte
@@ -24,7 +24,7 @@ impl Phase {
     pub const ALL: [Phase; 4] = [Phase::Connect, Phase::Write, Phase::Wait, Phase::Read];
 }
 
-/// When the phases of one request ended. What was not seen took no time.
+/// The times at which the phases of one request ended. A phase without a timestamp counts as zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
     /// The request was given to an open connection.
@@ -56,8 +56,8 @@ pub struct Span {
     pub most: Duration,
 }
 
-/// The phases of all requests of an interval that were answered. Sums instead of histograms, as they are counted for
-/// each request.
+/// The phase durations of all answered requests of an interval. These are sums instead of histograms, because they are
+/// updated for every request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Phases {
     requests: u64,

@@ -32,7 +32,7 @@ pub struct Plan {
     pub timeout: Duration,
     pub keep_alive: bool,
     pub seed: u64,
-    /// Look for answers all the time instead of sleeping until they come.
+    /// Busy-poll for responses instead of sleeping until they arrive.
     pub awake: bool,
     /// Check what is read.
     pub verify: bool,
@@ -50,7 +50,7 @@ pub struct Target {
     /// As [`Server::host`].
     pub host: String,
     pub address: SocketAddr,
-    /// Path and query of a request that is spelt out.
+    /// The path and query of a custom request ([`Work::Spelt`]).
     pub path: Template,
 }
 
@@ -65,7 +65,7 @@ impl From<&Target> for Server {
 
 #[derive(Clone, Debug)]
 pub enum Work {
-    /// Any request to any server.
+    /// A custom HTTP request from the command line, for any server.
     Spelt {
         method: String,
         /// Header fields that differ from request to request, each with its line end.
@@ -74,11 +74,11 @@ pub enum Work {
         /// For `{{key}}`.
         space: Space,
     },
-    /// Requests of kvstore's own API, with the weight of each act.
+    /// A mix of kvstore API operations, each with its weight.
     Mix { acts: Vec<(Act, u32)>, space: Space },
 }
 
-/// What one turn of a workload does.
+/// One operation of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Get,
@@ -92,7 +92,7 @@ pub enum Act {
     ReadModifyWrite,
 }
 
-/// Keys and values of a workload.
+/// The key space and the values of a workload.
 #[derive(Clone, Debug)]
 pub struct Space {
     pub keys: Keys,
@@ -105,7 +105,7 @@ pub struct Space {
 }
 
 impl Work {
-    /// The kind to count when a request could not even be made.
+    /// Returns the operation type under which a request is counted if it could not even be generated.
     #[must_use]
     pub fn main_op(&self) -> Op {
         match self {
@@ -157,7 +157,7 @@ pub const WORKLOADS: [&str; 12] = [
     "ycsb-e", "ycsb-f",
 ];
 
-/// Divides `of` things among `parts`: how many fall to this part, and how many to those before it.
+/// Divides `of` items among `parts`. Returns the count for `part`, and the total for the parts before it.
 #[must_use]
 pub fn share(of: u64, part: usize, parts: usize) -> (u64, u64) {
     let (part, parts) = (part as u64, parts as u64);

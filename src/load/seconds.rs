@@ -1,4 +1,4 @@
-//! Pure. What has happened to the requests of one thread, second by second.
+//! Pure. Collects the request statistics of one thread in intervals of one second.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::http::client::Answer;
 /// The time that one tally covers.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Divides what happens into intervals.
+/// The statistics of the current second, and those of completed seconds that have not been reported yet.
 pub(super) struct Seconds {
     from: Instant,
     pub(super) current: u32,
-    /// Whether the measurement has begun. What came before is left out.
+    /// True once the measurement has begun. The statistics of the warm-up are discarded.
     begun: bool,
     pub(super) tally: Tally,
     pub(super) complete: Vec<(u32, Tally)>,

@@ -1,4 +1,4 @@
-//! Pure. One connection: requests on their way out, answers on their way in, in the same order.
+//! Pure. The state of one pipelined HTTP connection of the load generator. Responses arrive in request order.
 
 use std::collections::VecDeque;
 
@@ -15,16 +15,16 @@ pub struct Session {
     pub state: State,
     /// Index of the target it belongs to.
     pub target: usize,
-    /// See [`Source::next`](super::source::Source::next).
+    /// The key of a pending read-modify-write, whose put is the next request on this connection.
     pub follow: Option<u64>,
-    /// The server has said that it closes after the answers under way: nothing more is to be sent.
+    /// True if the server has announced that it will close the connection, so no further request may be sent.
     pub closing: bool,
-    /// Whether anything was asked on this connection.
+    /// True if a request has been queued on this connection.
     pub used: bool,
-    /// Whether the worker has it on its list of those with room for a request.
+    /// True if the connection is in the worker's queue of connections that can take another request.
     pub listed: bool,
     waiting: VecDeque<Waiting>,
-    /// What is sent stays until the next request is written: it may have to be sent again.
+    /// The output buffer. Sent bytes are kept until the next request is queued, because they may have to be resent.
     out: Vec<u8>,
     sent: usize,
     /// Where in `out` the newest request begins.
@@ -39,9 +39,9 @@ pub struct Session {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Not to be opened before this.
+    /// Closed, and not to be reopened before this time.
     Closed(Instant),
-    /// Since then.
+    /// Connecting since this time.
     Opening(Instant),
     Open,
 }
@@ -50,21 +50,22 @@ pub enum State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     Nothing,
-    /// Whole answers, and nothing behind them.
+    /// Only complete responses.
     Answers,
     /// The beginning of an answer.
     Part,
 }
 
-/// A request without its answer.
+/// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
     pub asked: Asked,
-    /// `None` in a closed loop.
+    /// When the request was scheduled to be sent; `None` in a closed loop.
     pub intended: Option<Instant>,
-    /// In a closed loop: when its connection began to open, if it had to wait for that.
+    /// The start of the service time. In a closed loop, this is when connecting began if the request had to wait for
+    /// that.
     pub sent: Instant,
-    /// See [`Times`](super::tally::Times).
+    /// True if the load generator itself caused any delay. See [`Times`](super::tally::Times).
     pub held_up: bool,
     pub measured: bool,
     pub marks: Marks,
@@ -106,7 +107,7 @@ impl Session {
         self.waiting.push_back(waiting);
     }
 
-    /// Requests under way.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.waiting.len()
@@ -128,14 +129,14 @@ impl Session {
         self.sent += bytes;
     }
 
-    /// The connection is open, and takes up the request that has waited for it.
+    /// Records that the connection has opened for the request that was waiting for it.
     pub fn begin(&mut self, now: Instant) {
         if let Some(waiting) = self.waiting.front_mut() {
             waiting.marks.begun = Some(now);
         }
     }
 
-    /// Everything asked so far has left.
+    /// Records that all queued requests have been written to the socket.
     pub fn written(&mut self, now: Instant) {
         let new = self.waiting.iter_mut().rev();
         for waiting in new.take_while(|waiting| waiting.marks.written.is_none()) {
@@ -143,7 +144,7 @@ impl Session {
         }
     }
 
-    /// Bytes have come: if they begin an answer, it is that to the oldest request.
+    /// Records the arrival of the first response byte for the oldest request, unless it is already recorded.
     pub fn hear(&mut self, now: Instant) {
         if let Some(waiting) = self.waiting.front_mut() {
             waiting.marks.heard.get_or_insert(now);
@@ -201,9 +202,12 @@ impl Session {
         }
     }
 
-    /// The connection is gone. A server may close one it takes for idle just when the next request is on its way. If it
-    /// has answered before, but sent nothing in answer to this request, the request is kept for the next connection,
-    /// and `true` returned. If there are several, nobody knows which of them the server has seen: none is kept.
+    /// Decides whether to retry after the connection was lost, because a server may close a seemingly idle connection
+    /// just as a request is sent.
+    ///
+    /// If the server has responded before, but sent nothing for the only pending request, keeps that request for the
+    /// next connection and returns true. With several pending requests none is kept, because it is unknown which of
+    /// them the server has seen.
     pub fn keep_request(&mut self, not_before: Instant) -> bool {
         if self.heard != Heard::Answers || self.waiting.len() != 1 {
             return false;
@@ -223,7 +227,7 @@ impl Session {
         true
     }
 
-    /// The connection is gone; returns the requests that will have no answer.
+    /// Resets the state after the connection was lost, and returns the requests that will get no response.
     pub fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = Waiting> + use<> {
         let lost = std::mem::take(&mut self.waiting);
         let method = self.method;

@@ -1,4 +1,4 @@
-//! Pure. The requests of one thread, one after the other, and what their answers must be.
+//! Pure. Generates the requests of one thread, and validates their responses.
 //!
 //! A request is written straight into the connection's buffer: the parts of the head that never change are made once
 //! per target, keys and values are copied in. There is no formatting and no allocation per request.
@@ -12,7 +12,7 @@ use crate::http::response::put_decimal;
 use crate::judge::listing::listed;
 use crate::remote::split_scheme;
 
-/// What was asked: all that is needed to judge the answer.
+/// The details of a request that are needed to validate its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     pub op: Op,
@@ -20,10 +20,10 @@ pub struct Asked {
     items: u64,
 }
 
-/// The requests of one thread.
+/// The request generator of one thread.
 pub struct Source<'a> {
     plan: &'a Plan,
-    /// Per target: ` HTTP/1.1`, Host and the other fields.
+    /// For each target, the constant part of the request head: ` HTTP/1.1`, `Host` and the other header fields.
     heads: Vec<Vec<u8>>,
     rng: fastrand::Rng,
     keys: Keys,
@@ -36,12 +36,12 @@ pub struct Source<'a> {
     write: u64,
     /// The most requests of this thread that may be in flight.
     in_flight: u64,
-    /// Keys with numbers below this must exist: all of them were written, and nobody deletes.
+    /// Keys with lower numbers must exist, because all of them were loaded and the workload does not delete.
     kept: u64,
     body: Vec<u8>,
 }
 
-/// Which thread of how many, and its share.
+/// The position of a thread among the threads of a run, and its share of the work.
 #[derive(Clone, Copy, Debug)]
 pub struct Thread {
     pub index: usize,
@@ -80,7 +80,7 @@ impl<'a> Source<'a> {
             (None, _) => space.keys.count() / thread.count as u64 * thread.index as u64,
         };
         let kept = match &plan.work {
-            // After a write to one copy, another copy may lack the key for a while: nothing better is promised.
+            // With consistency level `one`, a read may reach a replica that does not have the key yet.
             Work::Mix { .. } if plan.query == "consistency=one" => 0,
             Work::Mix { acts, .. } if plan.verify && plan.loaded => {
                 let deletes = acts.iter().any(|(act, _)| *act == Act::Delete);
@@ -110,7 +110,7 @@ impl<'a> Source<'a> {
         self.keys.seek(key);
     }
 
-    /// One above the highest number of a key that may have been written.
+    /// Returns the exclusive upper bound of the key numbers that may have been written.
     #[must_use]
     pub fn keys_end(&self) -> u64 {
         self.keys.end()
@@ -339,7 +339,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Judges an answer.
+    /// Validates the response to a request.
     #[must_use]
     pub fn judge(&self, asked: Asked, answer: &Answer<'_>) -> Ending {
         let absent = answer.status == 404 && matches!(asked.op, Op::Get | Op::Delete);
@@ -380,8 +380,9 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Returns the number of rows that are ours. Checks that all rows are in order, start where asked and are not too many,
-/// that our values belong to their keys, and that no key below `kept` is missing. `cut`: the server has more rows.
+/// Validates a scan response, and returns the number of rows with benchmark keys. The rows must be in order, begin at
+/// or after the start key and respect the limit. Benchmark values must belong to their keys, and no key below `kept`
+/// may be missing. `cut` is true if the server has more rows.
 fn check_rows(
     space: &Space,
     asked: Asked,
@@ -406,7 +407,7 @@ fn check_rows(
     if !(from_start && few && own) {
         return Err(Failure::WrongValue);
     }
-    // If keys do not sort like their numbers, only the first key is certain to be due.
+    // If keys do not sort in numeric order, only the start key is certain to be in the result.
     let end = match space.format.sorts(kept) {
         true => kept,
         false => kept.min(asked.key + 1),
@@ -461,7 +462,7 @@ mod tests {
         }
     }
 
-    /// The verdict on this answer to a request about key number `key`.
+    /// Validates this response to a request for key number `key`.
     fn judged(plan: &Plan, op: Op, key: u64, status: &str, body: &str) -> Ending {
         let thread = Thread {
             index: 0,

@@ -1,4 +1,5 @@
-//! Pure. Which requests of one thread may be sent now: how many are left, whether they are due, and whether they count.
+//! Pure. The request schedule of one thread: how many requests remain, when they are due, and whether they are
+//! measured.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ const STOP_PATIENCE: Duration = Duration::from_secs(1);
 /// The requests that one thread has yet to send.
 pub(super) struct Supply {
     pace: Option<Pace>,
-    /// How far this thread has fallen behind the pace by its own fault since it last caught up.
+    /// How far stalls of this thread have put it behind the schedule since it last caught up.
     held_up: Duration,
     /// Measured requests not sent yet; `None`: as many as the time allows.
     pub(super) left: Option<u64>,
-    /// Connections are opened before. Requests are sent from here on, and count from `measure_from` on.
+    /// When sending begins. Connections are opened earlier, and requests are measured from `measure_from` on.
     pub(super) start: Instant,
     started: bool,
     pub(super) measure_from: Instant,
@@ -29,14 +30,14 @@ pub(super) struct Supply {
     stopped: Option<Instant>,
 }
 
-/// A request that may be sent.
+/// A request that is due to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Due {
     /// When it was due; `None` in a closed loop.
     pub(super) intended: Option<Instant>,
-    /// Whether it counts.
+    /// True if the request is measured, that is, not part of the warm-up.
     pub(super) measured: bool,
-    /// Whether it is the first that counts.
+    /// True for the first measured request.
     pub(super) is_first: bool,
 }
 
@@ -68,7 +69,7 @@ impl Supply {
         self.pace.is_some()
     }
 
-    /// True once, when it is time for the first request.
+    /// Returns true exactly once, when it is time for the first request.
     pub(super) fn begins(&mut self, now: Instant) -> bool {
         let begins = !self.started && now >= self.start;
         self.started |= begins;
@@ -110,13 +111,13 @@ impl Supply {
             .map(Pace::due)
     }
 
-    /// The thread looked at the clock this much later than it should have.
+    /// Records that the thread woke up this much too late.
     pub(super) fn held_up(&mut self, late: Duration) {
         self.held_up += late;
     }
 
-    /// Finds out how late this thread is. If a connection is free, all that was due at the last look has been sent, so
-    /// what is late now is late because of this thread.
+    /// Updates the thread's own lag. If a connection is free, every request that was due at the previous call has been
+    /// sent, so any delay is caused by this thread.
     pub(super) fn look(&mut self, now: Instant, has_room: bool) {
         if let Some(pace) = &self.pace {
             let late = now - pace.due();
@@ -126,8 +127,7 @@ impl Supply {
         }
     }
 
-    /// Whether a request that is sent late is late because of this thread. It may be late for two reasons, and the
-    /// greater delay counts.
+    /// True if a late request was delayed more by a stall of this thread than by waiting for a free connection.
     pub(super) fn is_held_up(&self, due: &Due, sent: Instant) -> bool {
         let due = due.intended;
         due.is_some_and(|due| sent - due <= self.held_up * 2)
@@ -148,7 +148,8 @@ impl Supply {
         waited.is_some_and(|waited| waited > STOP_PATIENCE)
     }
 
-    /// How many were due and never sent, if their number was not given.
+    /// Returns the number of requests that were due but never sent. It is 0 unless the run has a rate and no request
+    /// count.
     pub(super) fn unsent(&self, now: Instant) -> u64 {
         let (Some(pace), None) = (&self.pace, self.left) else {
             return 0;

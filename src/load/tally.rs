@@ -1,4 +1,4 @@
-//! Pure. What happened to the requests of one interval: counts, and histograms of their latencies.
+//! Pure. The request statistics of one interval: counters and latency histograms.
 //!
 //! ```text
 //! intended ──── waits for a free connection ──── sent ──── the server works ──── answered
@@ -6,10 +6,10 @@
 //!                                                  └────────── service time ──────┘
 //! ```
 //!
-//! In a closed loop a request is intended when it is sent, so the two times are the same. If it needs a new connection,
-//! they begin with that, as in `hey`. At a given rate they differ
-//! as soon as the server falls behind: a stall of one second delays all requests that should have been sent in it, and
-//! only the response time shows that ("coordinated omission": Gil Tene, wrk2; YCSB issue 214).
+//! In a closed loop a request is intended when it is sent, so the two times are equal. If it needs a new connection,
+//! both include connecting, as in `hey`. At a fixed rate they differ as soon as the server falls behind: a stall of one
+//! second delays all requests that were due during it, and only the response time shows that ("coordinated omission":
+//! Gil Tene, wrk2; YCSB issue 214).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::base::time::{Instant, nanos};
 const LATENCY_HIGH: Duration = Duration::from_secs(3600);
 const DIGITS: u8 = 3;
 
-/// What a request was for. The order is that of the reports.
+/// The operation type of a request. Reports list the types in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
     Get,
@@ -32,7 +32,7 @@ pub enum Op {
     Delete,
     Scan,
     Batch,
-    /// The request the command line spelt out.
+    /// A custom request from the command line.
     Request,
 }
 
@@ -59,14 +59,14 @@ impl Op {
     }
 }
 
-/// Why a request has no good answer.
+/// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
     /// The connection was refused, or could not be opened in time.
     Connect,
     /// This machine has no free port: too many connections were closed a moment ago.
     NoPort,
-    /// The server closed or broke the connection before the answer was whole.
+    /// The server closed or reset the connection before the response was complete.
     Closed,
     /// No answer within the time allowed.
     TimedOut,
@@ -76,7 +76,7 @@ pub enum Failure {
     Status(u16),
     /// With `-verify`: a value that was never written to this key, or rows out of order.
     WrongValue,
-    /// With `-verify` after `-load`: a key that nobody has deleted is missing, also from a scan.
+    /// With `-verify` after `-load`: a key that was never deleted is missing from a get or a scan.
     Vanished,
 }
 
@@ -104,12 +104,13 @@ pub fn histogram() -> Histogram<u64> {
         .expect("bounds and digits are constants that hdrhistogram takes")
 }
 
-/// The requests of one kind.
+/// The statistics of one operation type.
 #[derive(Clone, Debug)]
 pub struct OpTally {
     /// From the sending to the last byte of the answer, for all answers, good or bad.
     pub service: Histogram<u64>,
-    /// From the time the schedule wanted it sent. `None` in a closed loop, where it would be the same.
+    /// The latencies measured from the scheduled send time. `None` in a closed loop, where they equal the service
+    /// times.
     pub response: Option<Histogram<u64>>,
     /// Requests that ended, with or without an answer.
     pub ended: u64,
@@ -120,13 +121,13 @@ pub struct OpTally {
     pub items: u64,
 }
 
-/// What happened in one interval on one thread; or, merged, on all of them and in all intervals.
+/// The statistics of one interval on one thread or, after merging, of several threads and intervals.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     ops: [Option<Box<OpTally>>; Op::ALL.len()],
     pub statuses: BTreeMap<u16, u64>,
     pub failures: BTreeMap<Failure, u64>,
-    /// What the server said in the first answer with each bad status.
+    /// The first line of the first response body for each error status.
     pub said: BTreeMap<u16, String>,
     /// All bytes received and sent, heads included.
     pub bytes_in: u64,
@@ -135,12 +136,13 @@ pub struct Tally {
     pub body_bytes: u64,
     /// At a given rate: how late the requests were sent that waited for a free connection.
     pub waited: Option<Box<Histogram<u64>>>,
-    /// The same for the other requests, which were late because this program looked at the clock too late.
+    /// At a fixed rate: how late the requests were sent that the load generator itself delayed.
     pub held_up: Option<Box<Histogram<u64>>>,
-    /// Processor time this program used, and how much it could have used on its threads in that time.
+    /// The CPU time that the load generator used. `watched` is the most that its threads could have used in that
+    /// period.
     pub busy: Duration,
     pub watched: Duration,
-    /// One above the highest number of a key that may have been written. Known once a thread has ended.
+    /// The exclusive upper bound of the key numbers that may have been written. It is set when a thread finishes.
     pub keys_end: u64,
     /// Where the time of the answered requests went.
     pub phases: Phases,
@@ -153,11 +155,11 @@ pub struct Times {
     pub intended: Option<Instant>,
     pub sent: Instant,
     pub ended: Instant,
-    /// If it was sent late, that was the fault of this program.
+    /// True if the load generator itself caused any delay in sending the request.
     pub held_up: bool,
 }
 
-/// What an answer said.
+/// The result of validating a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Ending {
     pub status: u16,
@@ -180,13 +182,13 @@ impl OpTally {
 }
 
 impl Tally {
-    /// The requests of this kind; `None` when there were none.
+    /// Returns the statistics of one operation type, or `None` if there were no such requests.
     #[must_use]
     pub fn op(&self, op: Op) -> Option<&OpTally> {
         self.ops[op as usize].as_deref()
     }
 
-    /// The kinds there were, in the order of [`Op::ALL`].
+    /// Returns the operation types that occurred, with their statistics, in the order of [`Op::ALL`].
     pub fn ops(&self) -> impl Iterator<Item = (Op, &OpTally)> {
         Op::ALL
             .into_iter()
@@ -262,7 +264,7 @@ impl Tally {
         }
     }
 
-    /// Keeps the first line of an answer with a bad status, if it is the first and is text.
+    /// Keeps the first line of the first response with this error status. Markup and control characters are dropped.
     pub fn hear(&mut self, status: u16, body: &[u8]) {
         const CHARS_KEPT: usize = 200;
         self.said.entry(status).or_insert_with(|| {
@@ -274,7 +276,7 @@ impl Tally {
         });
     }
 
-    /// Why requests have failed, in words, and how many each time.
+    /// Returns a description and a count for each kind of failure.
     pub fn reasons(&self) -> impl Iterator<Item = (String, u64)> {
         self.failures.iter().map(|(failure, count)| {
             let said = match failure {

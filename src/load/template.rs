@@ -27,7 +27,7 @@ enum Part {
     Key,
 }
 
-/// What fills the placeholders of one request.
+/// The values for the placeholders of one request.
 pub struct Filling<'a> {
     pub number: u64,
     pub key: u64,
@@ -36,7 +36,7 @@ pub struct Filling<'a> {
 }
 
 impl Template {
-    /// Err: the byte at which the mistake is, and what is wrong there.
+    /// Parses a template. An error holds the byte offset and a description of the mistake.
     pub fn parse(text: &str) -> Result<Template, (usize, String)> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -79,7 +79,7 @@ impl Template {
         Template { parts }
     }
 
-    /// The same with this text in front.
+    /// Returns the template with `text` prepended.
     #[must_use]
     pub fn after(self, text: &str) -> Template {
         let mut parts = Vec::new();
@@ -104,7 +104,7 @@ impl Template {
         out
     }
 
-    /// Whether anything is filled in.
+    /// True if the template has a placeholder.
     #[must_use]
     pub fn has_places(&self) -> bool {
         let is_place = |part: &Part| !matches!(part, Part::Text(_));

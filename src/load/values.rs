@@ -1,4 +1,4 @@
-//! Pure. The values that are written: each has the length asked for, and says which key it belongs to.
+//! Pure. Generates the values to write. Each has the requested length and identifies its key, so reads can be verified.
 //!
 //! ```text
 //! 000000000000002a-0001000000000007-x3Kd…      the key's number, the number of the write, filler
@@ -89,7 +89,7 @@ impl Sizes {
 
 /// Two hexadecimal numbers of 16 digits, each followed by a dash.
 const HEAD_BYTES: usize = 34;
-/// The number of places where a filler may begin.
+/// The number of offsets in the text at which a filler may begin.
 const PLACES: usize = 4096;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
 

@@ -1,11 +1,11 @@
-//! Pure. The connections of one thread: when to open, what to send, what came of it.
+//! Pure. The state machine of one load thread: it manages the connections, assigns requests and records the results.
 //!
 //! ```text
-//!               closed loop: an answer makes room for the next request
-//!  source ──▶ session ═══ driver, socket, server ═══▶ session ──▶ tally ──▶ one per second to the main thread
-//!    ▲          ▲
-//!    │          └── at a rate: a due request goes to the connection that has had room longest
-//!   plan       pace
+//!                 closed loop: each response triggers the next request
+//!  generator ──▶ session ═══ driver, socket, server ═══▶ session ──▶ stats ──▶ once a second to the main thread
+//!    ▲             ▲
+//!    │             └── fixed rate: a due request goes to the connection that has been free the longest
+//!   plan          pace
 //! ```
 //!
 //! Time is an argument. The driver ([`super::drive`]) owns the sockets, calls [`Worker::tick`] now and then, reports
@@ -26,13 +26,13 @@ use crate::http::request::Method;
 
 /// A connection that could not be opened is tried again after this; each try costs one request of the run.
 const REOPEN_PAUSE: Duration = Duration::from_millis(10);
-/// Time limits are checked no more often than this.
+/// Timeouts are checked at most this often.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the driver has to do with a connection.
+/// A socket operation that the worker asks the driver to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Todo {
-    /// Connect to this target.
+    /// Connect the connection with the first index to the target with the second.
     Open(usize, usize),
     Close(usize),
     /// There are bytes to send.
@@ -45,12 +45,12 @@ pub struct Worker<'a> {
     source: Source<'a>,
     supply: Supply,
     sessions: Vec<Session>,
-    /// Open connections with room for a request. Only used at a given rate.
+    /// The open connections that can take another request. Only used at a fixed rate.
     room: VecDeque<usize>,
     main_op: Op,
     seconds: Seconds,
     swept: Instant,
-    /// In order: a connection is closed before it is opened again.
+    /// The pending socket actions, in order, so that a connection is closed before it is reopened.
     pub todo: VecDeque<Todo>,
 }
 
@@ -59,7 +59,7 @@ impl<'a> Worker<'a> {
     #[must_use]
     pub fn new(plan: &'a Plan, index: usize, start: Instant) -> Worker<'a> {
         let (connections, before) = share(plan.connections as u64, index, plan.threads);
-        // In proportion to the connections, as the pace is: otherwise some threads go on alone in the end.
+        // Requests are divided in proportion to the connections, as the rate is, so that all threads finish together.
         let requests = plan.requests.map(|all| {
             let up_to = |connections: u64| {
                 let product = u128::from(all) * u128::from(connections);
@@ -114,12 +114,12 @@ impl<'a> Worker<'a> {
         self.release(now);
     }
 
-    /// The driver looked at the clock this much later than it should have.
+    /// Records that the driver woke up this much too late.
     pub fn woken(&mut self, late: Duration) {
         self.supply.held_up(late);
     }
 
-    /// Enforces the time limits of one connection, and opens it again when it is time.
+    /// Enforces the timeouts of one connection, and reopens it when its pause is over.
     fn sweep(&mut self, at: usize, now: Instant) {
         let session = &self.sessions[at];
         let late = |since: Instant| now.since(since) >= self.plan.timeout;
@@ -241,9 +241,10 @@ impl<'a> Worker<'a> {
         } else {
             Duration::ZERO
         };
-        // A failed attempt costs the request that waits for this connection, or the next one if none does.
+        // A failed connection attempt fails the request that waits for the connection or, if none does, the next
+        // request.
         let costs_next = opening && self.sessions[at].depth() == 0;
-        // All of them are lost: after a timeout, the answers after the late one would have come later still.
+        // All pending requests fail: after a timeout, the responses behind the late one would have come later still.
         for waiting in self.sessions[at].reset(now + pause) {
             if waiting.measured {
                 self.lost(now, waiting.asked.op, failure);
@@ -264,7 +265,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Sends the request in flight again on a new connection, if that does no harm.
+    /// Retries the request in flight on a new connection, if it is idempotent. Returns true if it does.
     fn repeat(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
         let may = |waiting: Waiting| self.source.may_repeat(waiting.asked);
@@ -277,13 +278,14 @@ impl<'a> Worker<'a> {
         repeats
     }
 
-    /// Whether the connection was given up. Its events may still come in this turn, even after the next one was opened.
+    /// True if the connection was closed. Its events may still arrive in this loop iteration, even after its successor
+    /// was opened.
     fn is_closed(&self, at: usize) -> bool {
         matches!(self.sessions[at].state, State::Closed(_))
     }
 
     fn close(&mut self, at: usize, now: Instant) {
-        // A server that closes what it has just accepted must not be called again without a pause.
+        // Pause before reconnecting to a server that closes connections as soon as it has accepted them.
         let pause = if self.sessions[at].used {
             Duration::ZERO
         } else {
@@ -330,7 +332,7 @@ impl<'a> Worker<'a> {
         Some(due)
     }
 
-    /// Sends on one connection what may be sent. In a closed loop the latency counts from `since`.
+    /// Queues as many requests on one connection as may be sent. In a closed loop their latency counts from `since`.
     fn fill(&mut self, at: usize, now: Instant, since: Instant) {
         if self.supply.is_paced() {
             self.supply.look(now, !self.room.is_empty());
@@ -351,7 +353,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// At a given rate: hands the requests that are due to connections with room.
+    /// At a fixed rate, assigns the requests that are due to connections that can take them.
     fn release(&mut self, now: Instant) {
         if !self.supply.is_paced() {
             return;
@@ -383,7 +385,8 @@ impl<'a> Worker<'a> {
         session.state == State::Open && !session.closing && session.depth() < most
     }
 
-    /// `sent`: from when on the latency counts. `now` is later if the connection had to be opened.
+    /// Queues a request. Its latency is measured from `sent`, which is earlier than `now` if the connection had to be
+    /// opened.
     fn send(&mut self, at: usize, sent: Instant, now: Instant, due: Due) {
         let held_up = self.supply.is_held_up(&due, sent);
         let session = &mut self.sessions[at];
@@ -414,8 +417,8 @@ impl<'a> Worker<'a> {
         self.seconds.tally.watched += watched;
     }
 
-    /// The end of this thread's part: the interval under way, when the last request ended, and how many were due and
-    /// never sent.
+    /// Finishes the thread's work. Returns the current second and its statistics, when the last request ended, and the
+    /// number of requests that were due but never sent.
     #[must_use]
     pub fn finish(self, now: Instant) -> (u32, Tally, Instant, u64) {
         let unsent = self.supply.unsent(now);

@@ -1,8 +1,8 @@
-//! Pure. What limited a run: this program, or the server and its connections.
+//! Pure. Bottleneck analysis: whether the load generator, or the server and its connections, limited a run.
 //!
-//! At a given rate a request may be sent late for two reasons, which the threads tell apart: no connection was free, or
-//! this program was held up (stopped, or without a CPU) and looked at the clock too late. Only the first says something
-//! about the server. Either is worth a warning if it shows in the p99 of the report.
+//! At a fixed rate a request may be sent late for two reasons, which the threads distinguish: no connection was free,
+//! or the load generator stalled (it was stopped, or had no CPU). Only the first says something about the server.
+//! Either causes a warning if it affects the reported p99.
 
 use std::time::Duration;
 
@@ -68,7 +68,8 @@ fn late(total: &Tally) -> Vec<String> {
     held_up.into_iter().chain(waited).collect()
 }
 
-/// The delay that one in a hundred of `all` requests exceeded, if `some` of them had these delays and the others none.
+/// Returns the delay that 1 % of `all` requests exceeded. `some` holds the delays of the late requests; the others had
+/// none.
 fn exceeded(some: &Histogram<u64>, all: u64) -> u64 {
     let share = 1.0 - all as f64 * BEYOND / some.len() as f64;
     match share > 0.0 {

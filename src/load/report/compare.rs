@@ -52,7 +52,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
     out
 }
 
-/// Reports may come from anywhere: nothing in them may move the cursor of a terminal.
+/// Replaces control characters, so that an untrusted report cannot control the terminal.
 fn plain(text: &str) -> String {
     let shown = |c: char| if c.is_control() { '?' } else { c };
     text.chars().map(shown).collect()

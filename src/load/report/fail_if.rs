@@ -1,4 +1,4 @@
-//! Pure. Conditions under which a comparison of two runs fails, for build servers that are to refuse slower versions.
+//! Pure. Regression thresholds: conditions under which a comparison of two runs fails, for use in CI.
 //!
 //! ```text
 //! conditions  condition ("," condition)*
@@ -9,8 +9,8 @@
 //! `%` stands for the change from the first run to the second; without it the second run's figure counts. `p99>+10%`:
 //! the second run's p99 is more than a tenth above that of the first. Latencies are compared in percent only.
 //!
-//! A change that may be noise does not fail. A change in runs that are too short to tell does: otherwise a build server
-//! would let slower versions pass because its runs are short.
+//! A change that may be noise does not fail. A change between runs that are too short to test for significance does
+//! fail, because CI would otherwise pass slower versions whenever its runs are short.
 
 use super::json::Report;
 use super::metric::Metric;
@@ -30,13 +30,13 @@ pub struct FailIf {
 /// A condition that holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// False if it may be noise.
+    /// False if the change may be noise.
     pub fails: bool,
-    /// Which one, and by how much.
+    /// A description of the condition and the measured value or change.
     pub why: String,
 }
 
-/// Text that is not a condition.
+/// A syntax error in a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The number of bytes before what cannot be understood.
@@ -109,7 +109,8 @@ fn condition(text: &str, before: usize) -> Result<FailIf, Refused> {
 }
 
 impl FailIf {
-    /// Judges two runs. `None`: the condition does not hold. If it is about a latency, a run without answers fails.
+    /// Evaluates the condition for two runs, and returns `None` if it does not hold. A latency condition fails if a run
+    /// has no responses.
     #[must_use]
     pub fn holds(&self, a: &Report, b: &Report) -> Option<Held> {
         let (text, name) = (&self.text, self.metric.name());

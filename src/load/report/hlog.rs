@@ -9,9 +9,9 @@
 //! Tag=get-service,0.000,1.000,210303.000,HISTFAA..
 //! ```
 //!
-//! HistogramLogAnalyzer, HdrHistogram's own plotter and its `HistogramLogProcessor` read it. The line without a tag has
-//! all requests of the second; it is the only one that a reader sees who does not ask for a tag. The tag is the kind of
-//! request. At a given rate both have the response times, and `-service` after the kind marks the service times.
+//! HistogramLogAnalyzer, HdrHistogram's own plotter and its `HistogramLogProcessor` read this format. The untagged line
+//! covers all requests of the second, and is the only one that a reader shows unless it is given a tag. The tag is the
+//! operation type. At a fixed rate both lines hold response times, and the suffix `-service` marks the service times.
 
 use std::time::{Duration, SystemTime};
 

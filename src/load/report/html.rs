@@ -1,8 +1,8 @@
 //! Pure. A run as one HTML page that needs nothing else: no script, no font, no other file.
 //!
-//! It may be mailed, attached to a ticket and opened years later. Charts are SVG inside the page; light and dark follow
-//! the reader's system; on a telephone the columns become one. The command, the targets and what the server said of
-//! itself come from outside and are escaped. If something were not, the page's own policy would still let nothing run.
+//! The page is self-contained, so that it can be mailed or archived. Charts are inline SVG, the colour scheme follows
+//! the reader's system, and narrow screens get one column. The command, the targets and the server's health are
+//! untrusted and are escaped. As a second defence, the page's Content Security Policy forbids scripts.
 
 use hdrhistogram::Histogram;
 

@@ -28,7 +28,7 @@ pub struct Report {
     pub body_bytes: u64,
     /// At a given rate: how much later than intended requests were sent.
     pub lag: Option<Latencies>,
-    /// The same for the requests that the load generator held up, not those that waited for a free connection.
+    /// The lag of the requests that the load generator itself delayed, without those that waited for a free connection.
     pub lag_of_client: Option<Latencies>,
     /// By name, in the order of the text report.
     pub ops: Vec<Kind>,
@@ -40,7 +40,7 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// Requests of one kind, or of all.
+/// The results of one operation type, or of all together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Kind {
     /// `all` for the totals.
@@ -107,7 +107,7 @@ pub fn read(text: &[u8]) -> Result<Report, String> {
 }
 
 impl Kind {
-    /// The latencies the run is judged by.
+    /// Returns the headline latencies: response times if there are any, otherwise service times.
     #[must_use]
     pub fn judged(&self) -> &Latencies {
         self.response.as_ref().unwrap_or(&self.service)

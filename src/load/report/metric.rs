@@ -54,7 +54,7 @@ impl Metric {
         }
     }
 
-    /// The same for one second. `None`: nothing was answered in it.
+    /// Returns the metric for one second, or `None` for a latency of a second without responses.
     pub(super) fn of_second(self, second: &Second) -> Option<f64> {
         let figure = match self {
             Metric::Rate => second.requests,

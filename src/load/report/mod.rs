@@ -1,7 +1,7 @@
-//! Pure. The outcome of a run, reported to people and to programs.
+//! Pure. The report formats of a benchmark run.
 //!
 //! ```text
-//! thread tallies ─▶ recorder ─┬─ second by second ─▶ live (a line), hlog (HdrHistogram's interval log)
+//!   thread stats ─▶ recorder ─┬─ second by second ─▶ live (a line), hlog (HdrHistogram's interval log)
 //!                             └─ Outcome ─▶ text · json ─▶ compare
 //!                                          csv · html
 //! ```
@@ -31,12 +31,12 @@ use hdrhistogram::Histogram;
 
 use super::tally::{OpTally, Tally};
 
-/// The latencies a run is judged by: response times if there are any, otherwise service times.
+/// Returns the headline latencies: response times if there are any, otherwise service times.
 fn judged(tally: &Tally) -> Histogram<u64> {
     tally.response().unwrap_or_else(|| tally.service())
 }
 
-/// The same for one kind of request.
+/// Returns the headline latencies of one operation type.
 fn judged_of(of: &OpTally) -> &Histogram<u64> {
     of.response.as_ref().unwrap_or(&of.service)
 }

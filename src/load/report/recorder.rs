@@ -1,7 +1,7 @@
-//! Pure. Joins what the threads of a run report, second by second.
+//! Pure. Merges the per-second statistics of the threads of a run.
 //!
 //! ```text
-//! thread 0:  0 ── 1 ── 2 ──────────────▶      second 0 is complete when both have told of it,
+//! thread 0:  0 ── 1 ── 2 ──────────────▶      second 0 is complete when both have reported it,
 //! thread 1:  0 ────────────── 1 ───────▶      second 1 too; second 2 waits for thread 1
 //! ```
 //!
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::super::outcome::Second;
 use super::super::tally::Tally;
 
-/// One for a run. Whoever starts the threads owns it.
+/// Merges the threads' statistics. The code that starts the threads owns one recorder per run.
 #[derive(Debug)]
 pub struct Recorder {
     /// Which threads have ended, and will not report later seconds.

@@ -1,8 +1,8 @@
-//! Pure. Whether two runs differ by more than their seconds differ among themselves.
+//! Pure. Tests whether the difference between two runs is statistically significant, with their seconds as samples.
 //!
-//! The test of Mann and Whitney asks how often a second of one run beats a second of the other. It assumes nothing
-//! about the distribution of the figures, which suits a p99, and a single slow second does not sway it. It cannot see
-//! why runs differ: if the machine was busy during one of them, they do differ. Only more runs tell.
+//! The Mann-Whitney U test asks how often a second of one run beats a second of the other. It assumes nothing about the
+//! distribution, which suits a p99, and a single slow second does not sway it. It cannot tell why runs differ: a host
+//! that was busy during one of them also causes a significant difference. Only more runs can rule that out.
 
 use super::super::outcome::Second;
 use super::json::Report;
@@ -17,11 +17,11 @@ pub(super) const LEVEL: f64 = 0.01;
 /// Whether a figure of two runs differs by more than noise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Verdict {
-    /// Not tested. Failures come in bursts, and the test would take a thousand of them in one second for a hiccup.
+    /// Not tested. Failures come in bursts, and the test would treat a thousand in one second as a single outlier.
     Unasked,
     /// There are too few seconds, or too few with answers.
     TooFew,
-    /// How often chance alone makes such a difference; below [`LEVEL`] it is not noise.
+    /// The p-value. Below [`LEVEL`], the difference is significant.
     Chance(f64),
 }
 

@@ -20,7 +20,7 @@ const MARGIN_BOTTOM: f64 = 36.0;
 /// About as many ticks as fit side by side.
 const TICKS: f64 = 5.0;
 
-/// Half of a label's digit, with the letters of a telephone, which are the largest.
+/// Half the width of a digit in a label, at the font size for phones, which is the largest.
 const DIGIT_HALF: f64 = 4.4;
 /// Between two labels.
 const GAP: f64 = 4.0;
@@ -101,7 +101,7 @@ impl Axis {
         axis
     }
 
-    /// 0 at the low end, 1 at the high one.
+    /// Maps a value to its position on the axis, from 0 at the low end to 1 at the high end.
     fn place(&self, at: f64) -> f64 {
         let of = |number: f64| match self.scale {
             Scale::Linear => number,

@@ -152,7 +152,7 @@ fn distribution(total: &Tally, latencies: &Histogram<u64>) -> String {
     lines
 }
 
-/// Names are looked up once, before the run, so that no request waits for that.
+/// Formats the "Details" block. DNS time is always zero, because names are resolved once, before the run.
 fn details(total: &Tally) -> String {
     let mut lines = String::from("Details (average, fastest, slowest):\n");
     let nothing = Span {

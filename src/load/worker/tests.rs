@@ -1,4 +1,4 @@
-//! Workers against a server that is a struct, at times of the test's choice.
+//! Tests of the worker against a mock server, with simulated time.
 
 use super::*;
 use crate::load::keys::{Distribution, Keys};
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// Does all there is to do at a moment.
+    /// Performs all socket actions that are pending at `now`.
     fn turn(&mut self, worker: &mut Worker<'_>, now: Instant) {
         worker.tick(now);
         while let Some(todo) = worker.todo.pop_front() {
