@@ -1,4 +1,4 @@
-//! The steps of docs/backup.md, with a backup that three nodes have made under load.
+//! Follows the steps of docs/backup.md with a backup that three nodes made under load.
 
 mod failover;
 mod restore;
@@ -25,7 +25,7 @@ fn run(dir: &Path, line: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Stops a node and puts a copy in the place of its data.
+/// Stops a node and replaces its data directory with a copy.
 fn replace(trio: &mut Trio, at: usize, copy: &Path) {
     let data = trio.node(at).cwd.join("data");
     trio.kill(at);
@@ -33,7 +33,8 @@ fn replace(trio: &mut Trio, at: usize, copy: &Path) {
     fs::rename(copy, data).expect("one file system");
 }
 
-/// Makes the backups `0`, `1` and `2` in `dir` while keys are written; returns how many were answered before.
+/// Makes the backups `0`, `1` and `2` in `dir` while keys are written. Returns the number of writes that were
+/// acknowledged before the backups.
 fn back_up(trio: &Trio, dir: &Path) -> usize {
     let written = AtomicUsize::new(0);
     let nodes = list(&[0, 1, 2].map(|at| trio.port(at)));
@@ -147,7 +148,8 @@ fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_
     });
 }
 
-/// Replicas log a promise for each conditional write, which is no row.
+/// Replicas log a Paxos promise for each conditional write. A promise is not a row, and must not hide one from an
+/// export.
 #[test]
 fn a_promise_takes_no_row_from_the_export_of_directories() {
     let (mut trio, scratch) = (Trio::start(&[]), scratch());

@@ -1,5 +1,5 @@
-//! Headless Chromium with one tab, steered by its DevTools protocol over two pipes. It resolves no name but
-//! `localhost`.
+//! Headless Chromium with one tab, controlled through the DevTools protocol over two pipes. The browser resolves no
+//! host name except `localhost`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -21,13 +21,14 @@ pub(crate) struct Browser {
     messages: Receiver<Value>,
     tab: Option<Value>,
     calls: u64,
-    /// What its console would show: exceptions, failed requests, violations of a content security policy.
+    /// The messages that the console would show: exceptions, failed requests and violations of a content security
+    /// policy.
     pub(crate) complaints: Vec<String>,
     dir: TempDir,
 }
 
 impl Browser {
-    /// `None`, and a line in the log, if there is no Chromium.
+    /// Starts the browser. Logs a line and returns `None` if Chromium is not installed.
     #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
     pub(crate) fn start() -> Option<Browser> {
         let version = Command::new("chromium").arg("--version").output();
@@ -99,7 +100,7 @@ impl Browser {
         self.call("Runtime.evaluate", wanted)["result"]["value"].take()
     }
 
-    /// Waits until the value of a script has these words, with any white space between them.
+    /// Waits until the value of a script contains these words, with any white space between them.
     pub(crate) fn gives(&mut self, script: &str, words: &str) {
         until(words, || {
             let value = self.run(script);
@@ -112,7 +113,7 @@ impl Browser {
 }
 
 impl Drop for Browser {
-    /// It ends with its pipe, and takes its other processes along.
+    /// Chromium exits when its pipe is closed, and ends its child processes.
     fn drop(&mut self) {
         drop(self.child.stdin.take());
         if std::thread::panicking() {

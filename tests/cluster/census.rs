@@ -1,10 +1,10 @@
-//! `GET /cluster`: any member tells of all.
+//! `GET /cluster`: any member reports the status of all members.
 
 use serde_json::Value;
 
 use crate::trio::{Trio, get, until};
 
-/// Waits until the first node says this of the last.
+/// Waits until the first node's report on the last node satisfies the predicate.
 fn says(trio: &Trio, what: &str, is_so: impl Fn(&Value) -> bool) {
     let name = format!("localhost:{}", trio.port(2));
     until(what, || {

@@ -1,4 +1,4 @@
-//! A member whose disk has a wrong byte where a shard cannot do without it.
+//! A member with a corrupt byte in a file that a shard needs in order to open.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Three founders and three spare nodes on loopback, all with the same settings, as pods of one set have them.
+//! A fixture of three initial members and three spare nodes on loopback. All have the same settings, like the pods of a
+//! StatefulSet.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use crate::process::{Node, command, output, scratch};
 use crate::trio::{get, is, list, ports, until};
 
 const NODES: usize = 6;
-/// Keys that nobody changes after the start. Every fifth is deleted.
+/// The number of keys that are written at the start and never changed. Every fifth one is deleted.
 const LASTING: usize = 500;
 
 pub(crate) struct Fleet {
@@ -21,7 +22,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the founders, and gives them the lasting keys.
+    /// Starts the three initial members, and writes the preloaded keys.
     pub(crate) fn start(settings: &[(&'static str, &'static str)]) -> Fleet {
         let mut fleet = Fleet {
             dir: scratch(),
@@ -48,7 +49,7 @@ impl Fleet {
         fleet
     }
 
-    /// Starts a node that is not running, always with the first list of peers.
+    /// Starts a node that is not running, always with the initial peer list.
     pub(crate) fn begin(&mut self, at: usize) {
         self.begin_with(at, &[]);
     }
@@ -58,7 +59,7 @@ impl Fleet {
         self.nodes[at] = Some(started.unwrap_or_else(|text| panic!("node {at}: {text}")));
     }
 
-    /// What a node says that does not start.
+    /// Returns the error output of a node that refuses to start.
     pub(crate) fn refusal(&self, at: usize) -> String {
         self.try_begin(at, &[]).err().expect("it does not start")
     }
@@ -91,7 +92,7 @@ impl Fleet {
         self.dir.path().join(format!("{at}/data"))
     }
 
-    /// Where clients find each node, running or not.
+    /// Returns the client address of each node, whether it is running or not.
     pub(crate) fn servers(&self) -> Vec<live::Node> {
         let server = |at| live::Node {
             host: self.name(at),
@@ -100,12 +101,12 @@ impl Fleet {
         (0..NODES).map(server).collect()
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         self.nodes[at].take().expect("it runs").kill();
     }
 
-    /// Kills a node, and removes all that it had.
+    /// Kills a node and deletes its data.
     pub(crate) fn lose(&mut self, at: usize) {
         self.kill(at);
         std::fs::remove_dir_all(self.data(at)).expect("it had data");
@@ -117,7 +118,7 @@ impl Fleet {
         assert_eq!(made.expect("an answer").status, 200);
     }
 
-    /// Kills a node, and puts its backup in the place of its data.
+    /// Kills a node and replaces its data directory with its backup.
     pub(crate) fn restore(&mut self, at: usize) {
         self.kill(at);
         let (data, old) = (self.data(at), self.data(at).with_extension("old"));
@@ -125,7 +126,8 @@ impl Fleet {
         std::fs::rename(old.join("backups/b"), data).expect("it is there");
     }
 
-    /// Runs `kvstore cluster` at a node; `@3` stands for the name of node 3. Returns exit code and all that it said.
+    /// Runs `kvstore cluster` against a node, and returns the exit code and all output. `@3` stands for the name of
+    /// node 3.
     pub(crate) fn ask(&self, at: usize, words: &str) -> (i32, String) {
         let words = (0..NODES).fold(words.to_owned(), |words, at| {
             words.replace(&format!("@{at}"), &self.name(at))
@@ -143,7 +145,7 @@ impl Fleet {
         (ended.status.code().expect("an exit code"), text)
     }
 
-    /// Expects this exit code, and these words among those said.
+    /// Runs `kvstore cluster`, and asserts its exit code and that its output contains `wanted`.
     pub(crate) fn says(&self, at: usize, words: &str, code: i32, wanted: &str) {
         let (found, text) = self.ask(at, words);
         assert!(
@@ -152,7 +154,7 @@ impl Fleet {
         );
     }
 
-    /// Waits until a node shows the cluster with these words.
+    /// Waits until the cluster status that a node reports contains `wanted`.
     pub(crate) fn shows(&self, at: usize, wanted: &str) {
         until(wanted, || {
             let (_, text) = self.ask(at, "");
@@ -166,7 +168,7 @@ impl Fleet {
         }
     }
 
-    /// Expects the lasting keys through each of these nodes, from a single copy of each, and no deleted one.
+    /// Asserts that each of these nodes returns all preloaded keys with R = 1, and no deleted key.
     pub(crate) fn has_all(&self, members: &[usize]) {
         self.is_whole(members);
         for at in members {
@@ -182,7 +184,8 @@ pub(crate) fn lasting_row(at: usize) -> (String, String) {
     )
 }
 
-/// Expects so many lasting keys but for every fifth, from a single copy of each. `get` asks that node.
+/// Asserts that a read with R = 1 returns `count` preloaded keys, except every fifth, which is deleted. `get` sends the
+/// request to the node.
 pub(crate) fn has_lasting(count: usize, node: usize, get: impl FnOnce(&str) -> (u16, String)) {
     let kept = (0..count).filter(|at| at % 5 != 0);
     let wanted: serde_json::Value = kept.map(lasting_row).collect();

@@ -1,5 +1,5 @@
-//! The clients of `kvstore verify` at work while nodes are killed and paused, one at a time: no promise is broken, and
-//! in the end all replicas are equal.
+//! Runs the clients of `kvstore verify` while nodes are killed and paused, one at a time. No guarantee may be violated,
+//! and in the end all replicas must be equal.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

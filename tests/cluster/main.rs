@@ -1,7 +1,8 @@
-//! Clusters of real processes on one machine: several nodes as a user runs them, and the faults they meet.
+//! Tests of clusters of real processes on one host, run as a user runs them, with injected faults.
 //!
-//! `trio` starts, kills, pauses and observes three nodes on loopback; `networks` gives each a network of its own. No
-//! test waits for a fixed time: each looks until the expected state is there, and gives up after a minute.
+//! `trio` starts, kills, pauses and observes three nodes on loopback. `networks` gives each node its own network
+//! namespace. No test waits for a fixed time: each polls until the expected state is reached, and gives up after a
+//! minute.
 
 #![expect(
     clippy::disallowed_methods,

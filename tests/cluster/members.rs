@@ -1,4 +1,4 @@
-//! `kvstore cluster` as an operator uses it, while clients are at work and nodes are killed.
+//! Membership changes with `kvstore cluster`, while clients send requests and nodes are killed.
 
 use std::process::Command;
 use std::thread::JoinHandle;
@@ -12,14 +12,14 @@ use crate::fleet::Fleet;
 
 use crate::trio::{get, is, plan, tells, until};
 
-/// So slow that the lasting keys never arrive.
+/// A streaming rate so low that the preloaded keys never arrive.
 const CRAWL: [(&str, &str); 1] = [("MOVE_RATE", "1KB")];
 
 fn watched(fleet: &mut Fleet, act: impl FnOnce(&mut Fleet)) {
     verified(&fleet.servers(), || act(fleet));
 }
 
-/// Runs the clients of `kvstore verify` against all nodes while `act` runs, and judges what they have seen.
+/// Runs the clients of `kvstore verify` against all nodes while `act` runs, and checks the history that they recorded.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 pub(crate) fn verified(servers: &[live::Node], act: impl FnOnce()) {
     let plan = Plan {
@@ -49,7 +49,7 @@ pub(crate) fn verified(servers: &[live::Node], act: impl FnOnce()) {
     }
 }
 
-/// Writes and reads through node 0 until `over`. Returns the answers that were not the right ones.
+/// Writes and reads through node 0 until `over` is signalled. Returns the responses that were wrong.
 fn steady(fleet: &Fleet, over: &Stop) -> JoinHandle<Vec<String>> {
     let (mut client, over) = (fleet.node(0).connect(), over.clone());
     std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! What three nodes do while the network between them is cut.
+//! The behaviour of three nodes during network partitions.
 
 use crate::networks::Networks;
 use crate::trio::until;
@@ -18,7 +18,8 @@ fn partitions() {
     conditions_hold_with_two_leaders(&networks);
 }
 
-/// Nodes 1 and 2 do not hear each other, so both lead the same keys. The clients are beside node 3 and reach all.
+/// Nodes 1 and 2 cannot reach each other, so both act as proposer for the same keys. The clients run in the namespace
+/// of node 3 and reach all nodes.
 fn conditions_hold_with_two_leaders(networks: &Networks) {
     networks.cut(&[(1, 2), (2, 1)]);
     networks.is(1, "degraded", &[2]);
@@ -41,8 +42,8 @@ fn conditions_hold_with_two_leaders(networks: &Networks) {
     );
 }
 
-/// The minority serves requests that need one copy and refuses the rest; the majority serves everything that needs no
-/// more than two. Afterwards the newest version of each key is everywhere, deletions included.
+/// The minority serves requests that need one replica and refuses the rest. The majority serves all requests that need
+/// at most two. After the partition, every replica has the newest version of each key, including deletions.
 fn one_node_is_cut_off(networks: &Networks) {
     networks.cut(&[(1, 2), (2, 1), (1, 3), (3, 1)]);
     networks.is(1, "degraded", &[2, 3]);

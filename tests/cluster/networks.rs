@@ -1,4 +1,4 @@
-//! Nodes, each in a network namespace of its own, joined by a bridge in another, and network cuts between them.
+//! A fixture that runs each node in its own network namespace, joins them by a bridge in another, and partitions them.
 //!
 //! ```text
 //!  kvt-<pid>-1       kvt-<pid>-2       kvt-<pid>-3        namespaces; nothing leads out of them
@@ -6,7 +6,8 @@
 //!       └─ v1 ─────────── v2 ─────────── v3 ─ bridge in kvt-<pid>-sw, where frames are dropped
 //! ```
 //!
-//! Nodes 1 to 3 found the cluster. Needs root, `ip`, `nft` and `curl`; without them a test is skipped and says why.
+//! Nodes 1 to 3 are the initial members. The fixture needs root, `ip`, `nft` and `curl`; without them a test is skipped
+//! and prints why.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -33,7 +34,7 @@ pub(crate) struct Networks {
 }
 
 impl Networks {
-    /// Creates so many namespaces, or says why the test is skipped.
+    /// Creates `count` namespaces, or prints why the test is skipped.
     #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
     pub(crate) fn unless_skipped(count: usize) -> Option<Networks> {
         let made = Networks::new(count);
@@ -95,7 +96,8 @@ impl Networks {
         command
     }
 
-    /// Moves this thread into a namespace for good, and the threads that it starts. Returns the nodes before that one.
+    /// Moves this thread permanently into a namespace, together with the threads that it starts later. Returns the
+    /// nodes with lower numbers.
     #[expect(unsafe_code, reason = "setns has no safe wrapper")]
     pub(crate) fn enter(&self, at: usize) -> Vec<live::Node> {
         let space = File::open(format!("/run/netns/{}", self.name(&at.to_string())));
@@ -110,7 +112,7 @@ impl Networks {
         (1..at).map(name_of).map(server).collect()
     }
 
-    /// Starts the founders.
+    /// Starts the initial members.
     pub(crate) fn start(&mut self) {
         (1..=3).for_each(|at| self.begin(at, &[]));
         (1..=3).for_each(|at| self.is(at, "ok", &[]));
@@ -147,12 +149,12 @@ impl Networks {
         };
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         self.nodes.remove(&at).expect("it runs").kill();
     }
 
-    /// Kills a node, and removes all that it had.
+    /// Kills a node and deletes its data.
     pub(crate) fn lose(&mut self, at: usize) {
         self.kill(at);
         std::fs::remove_dir_all(self.dir.path().join(format!("node{at}"))).expect("it had data");
@@ -198,7 +200,7 @@ impl Networks {
         self.nft(&format!("delete table bridge {TABLE}"));
     }
 
-    /// Mends the network, and waits until the founders have noticed.
+    /// Removes the partition, and waits until the initial members have noticed.
     pub(crate) fn heal(&self) {
         self.mend();
         (1..=3).for_each(|at| self.is(at, "ok", &[]));
@@ -242,7 +244,7 @@ impl Networks {
         });
     }
 
-    /// Waits until each node, asked for its own copy, gives this answer.
+    /// Waits until each node gives this response from its local replica.
     pub(crate) fn all_have(&self, key: &str, want: (u16, &str)) {
         for at in 1..=3 {
             until(&format!("{want:?}: {key} on node {at}"), || {
@@ -271,7 +273,7 @@ fn name_of(at: usize) -> String {
     format!("10.77.0.{at}:{PORT}")
 }
 
-/// Waits for the end of a command, and returns all that it said.
+/// Waits for a command to exit, and returns all its output.
 pub(crate) fn said_by(running: Child) -> String {
     let ended = running.wait_with_output().expect("it ends");
     String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()

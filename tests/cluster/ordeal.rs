@@ -1,27 +1,28 @@
-//! Every kind of change, one after the other, each with a cut network and a `kill -9` in the middle of its move.
-//! The clients of `kvstore verify` are at work all the time, in a namespace from which they reach every node.
+//! Runs every kind of membership change in turn, each with a network partition and a `kill -9` during streaming. The
+//! clients of `kvstore verify` run all the time, in a namespace from which they reach every node.
 
 use crate::fleet::{has_lasting, lasting_row};
 use crate::members::verified;
 use crate::networks::{Networks, said_by};
 use crate::trio::until;
 
-/// The namespace of clients and operator; those before it have a node.
+/// The namespace of the clients and the operator. Each namespace with a lower number has a node.
 const OUTSIDE: usize = 7;
-/// Keys that nobody changes after the start. Every fifth is deleted.
+/// The number of keys that are written at the start and never changed. Every fifth one is deleted.
 const LASTING: usize = 100;
 
 const USUAL: [(&str, &str); 2] = [("KVSTORE_JOIN", "true"), ("KVSTORE_CORES", "1")];
-/// So slow that the lasting keys never arrive.
+/// Settings with a streaming rate so low that the preloaded keys never arrive.
 const CRAWLING: [(&str, &str); 3] = [USUAL[0], USUAL[1], ("MOVE_RATE", "1KB")];
 
 struct Step {
     order: &'static str,
-    /// It has rows to hand over: the move cannot end before it has been killed and started again.
+    /// The node to kill. It has rows to stream, so the change cannot finish before the node has been killed and
+    /// restarted.
     killed: usize,
-    /// It is cut off from all other nodes.
+    /// The node that is partitioned from all others.
     cut: usize,
-    /// After the step.
+    /// The members after the step.
     members: &'static [usize],
 }
 
@@ -83,7 +84,7 @@ fn go_through(networks: &mut Networks) {
     }
 }
 
-/// Begins a move, and leaves it free to end.
+/// Starts a membership change, injects the faults, and leaves the change able to finish.
 fn disturb(networks: &mut Networks, step: &Step) {
     let Step {
         order, killed, cut, ..

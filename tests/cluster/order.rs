@@ -1,4 +1,4 @@
-//! Later writes win and conditions hold, on real nodes. `ROUNDS=10000` makes the runs longer.
+//! Checks on real nodes that later writes win and that compare-and-set is safe. `ROUNDS=10000` makes the runs longer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -149,7 +149,8 @@ fn a_hundred_clients_want_one_lock_while_nodes_are_killed() {
     }
 }
 
-/// After a start, a shard with fields suspects a promise above every older row that arrives.
+/// After a restart, a shard that has rows with metadata assumes that a Paxos promise may be newer than any older row
+/// that arrives.
 #[test]
 fn a_read_that_repairs_buries_no_newer_write_of_a_member_that_is_away() {
     let (dir, ports) = (scratch(), ports::<5>());

@@ -1,5 +1,5 @@
-//! The status page in Chromium: against real members, and against answers made up for states that are hard to bring
-//! about.
+//! The status page in Chromium, tested against real members, and against mocked responses for states that are hard to
+//! produce.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use crate::trio::{list, member, ports, put};
 
 const TOKEN: &str = "a-token-that-may-write";
 const READ_TOKEN: &str = "a-token-that-only-reads";
-/// Makes the page ask at once, as when somebody returns to its tab.
+/// A script that makes the page poll at once, as it does when a user returns to its tab.
 const ASK: &str = "document.dispatchEvent(new Event('visibilitychange'))";
 
 fn shows(browser: &mut Browser, selector: &str, words: &str) {
@@ -18,7 +18,7 @@ fn shows(browser: &mut Browser, selector: &str, words: &str) {
     browser.gives(&script, words);
 }
 
-/// Nothing sticks out, on a telephone and on a desk.
+/// Asserts that nothing overflows the page, at the width of a phone and of a desktop.
 fn fits(browser: &mut Browser) {
     for width in [360, 1280] {
         let screen =
@@ -123,7 +123,7 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     assert_eq!(browser.complaints, [""; 0]);
 }
 
-/// The answer of a node alone, made into that of three members.
+/// Turns the response of a single node into that of three members.
 fn three_of(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
     let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
@@ -140,7 +140,7 @@ fn changed(object: &Value, fields: &Value) -> Value {
     all.into()
 }
 
-/// Makes the page get `all`, with these fields in the last member.
+/// Mocks the page's response with `all`, with the fields of `last` set in the last member.
 fn answer(browser: &mut Browser, all: &Value, last: &Value) {
     let mut all = all.clone();
     all["members"][2] = changed(&all["members"][2], last);
@@ -150,7 +150,7 @@ fn answer(browser: &mut Browser, all: &Value, last: &Value) {
     ));
 }
 
-/// What the last member says or is said to be, and the sentence for it.
+/// Status fields of the last member, and the sentence that the page shows for them.
 #[rustfmt::skip]
 const TROUBLES: &[(&str, &str)] = &[
     (r#"{"state":"suspect"}"#, "c:1 is slow to answer"),

@@ -1,4 +1,5 @@
-//! Deleted and expired keys stay away, however long a member was down, and the operator is told who holds up purging.
+//! Deleted and expired keys do not come back, however long a member was down, and the status names the member that
+//! blocks purging.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,11 +1,12 @@
-//! What W and R promise while nodes come and go: the original README's consistency tests, refusals, hints, read repair.
+//! The guarantees of W and R while nodes stop and start: the consistency tests of the original README, refused
+//! requests, hinted handoff and read repair.
 
 use crate::process::{Node, has_io_uring, scratch};
 use crate::trio::{LOOKS, Trio, get, is, list, member, ports, put, until};
 
-/// The original's Data Consistency tests 1 to 4, request by request, at its defaults (N=3, W=1, R=1). W=1 promises one
-/// copy at once, not necessarily on the node that was asked, and the others soon after. So where the original reads
-/// once, this reads until the value is there.
+/// Data Consistency tests 1 to 4 of the original README, request by request, at its defaults (N=3, W=1, R=1). W=1
+/// guarantees one replica at once, not necessarily on the coordinator, and the others soon after. So where the original
+/// reads once, this test polls until the value is there.
 #[test]
 fn the_originals_consistency_tests() {
     let mut trio = Trio::start(&[]);
@@ -58,7 +59,7 @@ fn members_on_different_backends_form_one_cluster() {
     }
 }
 
-/// Waits until each running node, asked for its own copy, has the value.
+/// Waits until the local replica of each running node has the value.
 fn comes(trio: &Trio, key: &str, value: &str) {
     for node in trio.running() {
         until(&format!("{value} on port {}", node.port), || {
@@ -69,7 +70,8 @@ fn comes(trio: &Trio, key: &str, value: &str) {
     }
 }
 
-/// One of those tests as curl sends it: a form's content type, no `charset`, a host name instead of an address.
+/// A consistency test of the original README as curl sends it: with a form's content type, no `charset`, and a host
+/// name instead of an address.
 #[test]
 fn the_original_by_curl() {
     if std::process::Command::new("curl")
@@ -137,7 +139,8 @@ fn w_3_with_one_node_down_writes_nothing_anywhere() {
     }
 }
 
-/// One node of three serves what needs one copy, refuses the rest at once, and later hands over what the others missed.
+/// With two of three nodes down, the third serves requests that need one replica, refuses the rest at once, and later
+/// delivers the writes that the others missed.
 #[test]
 fn both_peers_gone_and_back() {
     let mut trio = Trio::start(&[]);
@@ -198,7 +201,7 @@ fn both_peers_gone_and_back() {
     assert!(!metrics.contains("\"hints_replayed\":0,"), "{metrics}");
 }
 
-/// A stale replica whose hints are lost is repaired by any read of two copies, deletions included.
+/// A stale replica whose hints are lost is repaired by any read with R = 2, including its missed deletions.
 #[test]
 fn a_quorum_read_mends_what_it_finds_stale() {
     let dir = scratch();

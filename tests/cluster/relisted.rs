@@ -1,4 +1,4 @@
-//! Members that `-peers` names again after a start without them, while they are down.
+//! Members that `-peers` lists again, while they are down, after a start without them.
 
 use crate::process::{Node, scratch};
 use crate::trio::{is, list, member, ports, until};

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::process::{Node, command, output};
 use crate::trio::{Trio, get, tells, until};
 
-/// Without anti-entropy only hints bring a member what it has missed.
+/// Anti-entropy is off, so only hints deliver the writes that a member has missed.
 const SETTINGS: [(&str, &str); 5] = [
     ("CLUSTER_WRITE_QUORUM", "2"),
     ("CLUSTER_READ_QUORUM", "2"),
@@ -25,7 +25,8 @@ fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
     )
 }
 
-/// Stops a member, and puts a copy with so many shards in the place of its directory, which becomes `old`.
+/// Stops a member, and replaces its directory with a copy that has `shards` shards. The previous directory becomes
+/// `old`.
 fn reshard(trio: &mut Trio, at: usize, shards: u16) -> String {
     let cwd = trio.node(at).cwd.clone();
     trio.stop(at);

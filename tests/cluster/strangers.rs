@@ -1,5 +1,5 @@
-//! Peers that are not members: other programs, nodes of other clusters or with another secret, copies of the node
-//! itself. The log names each of them, none gets any data, and requests that need no peer are served.
+//! Peers that are not members: other programs, nodes of other clusters or with another secret, and clones of the node
+//! itself. The log names each of them, none receives any data, and requests that need no peer are served.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -24,7 +24,7 @@ fn server(port: u16, answer: &'static [u8]) {
     });
 }
 
-/// Checks that the node serves requests that need no other copy, and refuses those that do at once.
+/// Asserts that the node serves requests that need no other replica, and refuses the others at once.
 fn stands_alone(node: &Node) {
     put(node, "/put", "own", "v");
     assert_eq!(get(node, "/get?key=own"), (200, "v".to_owned()));
@@ -62,7 +62,7 @@ fn servers_that_speak_something_else() {
     }
 }
 
-/// A server that accepts and says nothing is reported as down, like one that is not there.
+/// A server that accepts connections and sends nothing is reported as down, like one that is not running.
 #[test]
 fn a_server_that_says_nothing() {
     let dir = scratch();
@@ -233,7 +233,7 @@ fn secrets_are_the_same_or_nothing_is_said() {
     assert_eq!(get(&second, "/get?key=both&r=1"), (200, "v".to_owned()));
 }
 
-/// Two data directories with one identity would each pass for the other's copy.
+/// Two data directories with the same identity could each be mistaken for the other.
 #[test]
 fn a_copied_data_directory() {
     let dir = scratch();

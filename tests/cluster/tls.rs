@@ -1,4 +1,4 @@
-//! TLS between members: switching over, and who is kept out.
+//! TLS between members: enabling it in a running cluster, and rejecting peers that do not qualify.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -127,7 +127,7 @@ fn pass_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     to.write_all(&head)
 }
 
-/// A proxy that ends TLS has a good certificate, and passes the handshake on unchanged.
+/// A proxy that terminates TLS has a valid certificate, and forwards the handshake unchanged.
 #[test]
 fn a_proof_does_not_pass_from_one_tls_connection_to_another() {
     let (dir, authority, [near, between, far]) = (scratch(), Authority::new(), ports());

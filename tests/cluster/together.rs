@@ -3,8 +3,9 @@
 use crate::process::{Node, command, output, scratch};
 use crate::trio::{get, is, list, member, ports, put, tells};
 
-/// The original's three commands, then the same cluster with every node in its own list, then with addresses for names
-/// and a name listed twice. All of these are one topology, so each node may be started in any style.
+/// Starts the three commands of the original README, then the same cluster with every node in its own peer list, then
+/// with addresses instead of names and a name listed twice. All describe one topology, so each node may be started in
+/// any style.
 #[test]
 fn three_commands_in_three_styles() {
     let dir = scratch();
@@ -86,7 +87,7 @@ fn a_list_of_nobody_else_is_a_node_alone() {
     assert!(!health.1.contains("peers"), "{}", health.1);
 }
 
-/// A misspelt name counts as another machine, and a node with peers on other machines must be told its own name.
+/// A misspelt name counts as another host, and a node with peers on other hosts must be given its own name.
 #[test]
 fn a_misspelt_name_is_refused_or_named() {
     let dir = scratch();

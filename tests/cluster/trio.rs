@@ -1,4 +1,4 @@
-//! Three nodes on loopback, each with a directory of its own, that name each other as peers.
+//! A fixture of three nodes on loopback, each with its own directory, that list each other as peers.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -11,10 +11,10 @@ use tempfile::TempDir;
 use crate::client::Connection;
 use crate::process::{Node, scratch};
 
-/// What has not happened after this long never will.
+/// How long a test waits for an expected state before it fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Repeats a check until it succeeds. Panics after [`PATIENCE`], with what it saw last.
+/// Repeats a check until it succeeds. Panics after [`PATIENCE`] with the last error of the check.
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> Result<(), String>) {
     let since = Instant::now();
     loop {
@@ -80,8 +80,8 @@ pub(crate) fn tells(node: &Node, text: &str) {
     });
 }
 
-/// How many times in a row a node is asked for its health: each connection reaches one of its cores, and each core
-/// judges the peers for itself.
+/// The number of consecutive health checks of a node. Each connection reaches one of its cores, and each core has its
+/// own failure detector.
 pub(crate) const LOOKS: usize = 12;
 
 /// Waits until all cores of a node answer `/health` with this status code and this status in the body.
@@ -116,7 +116,8 @@ pub(crate) fn get(node: &Node, target: &str) -> (u16, String) {
     (answer.status, answer.text())
 }
 
-/// What the clients of `kvstore verify` do with three copies and majorities, until the test stops them.
+/// Returns a workload for the clients of `kvstore verify` with N = 3 and majority quorums, which runs until the test
+/// stops it.
 pub(crate) fn plan(prefix: &str) -> Plan {
     Plan {
         clients: 6,
@@ -160,7 +161,7 @@ impl Trio {
         self.begin_with(at, &[]);
     }
 
-    /// The same with further flags.
+    /// Starts a node that is not running, with additional flags.
     pub(crate) fn begin_with(&mut self, at: usize, more: &[&str]) {
         let others: Vec<u16> = (0..3)
             .filter(|other| *other != at)
@@ -195,7 +196,7 @@ impl Trio {
         self.nodes.iter().flatten()
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) {
         self.nodes[at].take().expect("it runs").kill();
     }
@@ -206,7 +207,7 @@ impl Trio {
         assert_eq!(ended.code(), Some(0));
     }
 
-    /// Waits until all three see all three.
+    /// Waits until all three nodes see each other as up.
     pub(crate) fn is_whole(&self) {
         for at in 0..3 {
             is(self.node(at), 200, "ok");

@@ -87,7 +87,7 @@ fn nodes_of_two_clusters_are_told_at_once() {
     }
 }
 
-/// Members need no token among themselves: they know the secret.
+/// Members need no token among themselves, because they authenticate with the cluster secret.
 #[test]
 fn verify_shows_the_token_of_a_cluster() {
     let dir = scratch();

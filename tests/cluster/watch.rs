@@ -1,4 +1,4 @@
-//! `kvstore watch`, curl and a browser, while the node that they ask is killed.
+//! Watches by `kvstore watch`, curl and a browser, while the node that serves them is killed.
 
 use std::fs::File;
 use std::path::PathBuf;

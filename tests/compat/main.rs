@@ -1,8 +1,8 @@
-//! What has been released keeps working: stored data opens in every later version, and a cluster upgrades node by node.
+//! Compatibility with releases: stored data opens in every later version, and a cluster upgrades node by node.
 //!
-//! `stored` opens data directories that released programs have written; `rolling` replaces the nodes of a released
-//! program by today's, under load. What programs written against a released library need, `released_tests.sh` in
-//! `tests/scripts` checks.
+//! `stored` opens data directories that released binaries have written. `rolling` replaces the nodes of a released
+//! binary with the current one, under load. `tests/scripts/released_tests.sh` checks that programs written against a
+//! released library still work.
 
 #![expect(
     clippy::disallowed_methods,

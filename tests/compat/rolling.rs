@@ -1,5 +1,5 @@
-//! A cluster of a released program becomes one of today's, node by node, and back again: nothing acknowledged is lost
-//! and no answer is wrong while members of both versions talk to each other.
+//! A rolling upgrade from a released binary to the current one, and a rolling downgrade. No acknowledged write is lost
+//! and no response is wrong while members of both versions communicate.
 //!
 //! Building the released program takes minutes. So these tests run where `tests/scripts/released.sh` has been run, or
 //! where `KVSTORE_RELEASED=1` asks them to run it.
@@ -23,7 +23,7 @@ use crate::trio::{get, is, list, member, plan, ports, put, until};
 const RELEASED: [&str; 2] = ["7357970", "83fb99f"];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
 const REQUESTS_PER_STEP: u64 = 200;
-/// Keys that nobody changes meanwhile.
+/// The number of keys that are written at the start and never changed.
 const LASTING: usize = 40;
 
 /// Returns the program of a released commit, or why it cannot be run.
@@ -51,7 +51,7 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// Three members, each with a program of its own.
+/// Three members, each of which may run a different binary.
 struct Mixed {
     dir: TempDir,
     ports: [u16; 3],
@@ -78,7 +78,7 @@ impl Mixed {
             .unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
     }
 
-    /// Starts one member, with today's program unless another one is named.
+    /// Starts one member, with the current binary unless another one is given.
     fn try_member(&self, at: usize, program: Option<&Path>) -> Result<Node, String> {
         let cwd = self.dir.path().join(at.to_string());
         std::fs::create_dir_all(&cwd).expect("scratch is writable");
@@ -115,7 +115,7 @@ impl Mixed {
         self.is_whole();
     }
 
-    /// Replaces the program of one node as an operator does, and goes on once nobody lacks anything.
+    /// Replaces the binary of one node as an operator does, and waits until no replica is missing any write.
     fn replace(&mut self, at: usize, program: Option<&Path>) {
         self.restart(at, program);
         for node in &self.nodes {
@@ -134,7 +134,7 @@ impl Mixed {
         }
     }
 
-    /// Reads all copies through one node: its own and, as messages, those of the others.
+    /// Reads all replicas through one node: the local replica directly, and the others through peer messages.
     fn has_all_that_lasts(&self, node: &Node) {
         for at in 0..LASTING {
             let found = get(node, &format!("/get?key=lasting:{at}&r=3"));
@@ -148,7 +148,7 @@ impl Mixed {
     }
 }
 
-/// Some are longer than a page of a scan.
+/// Returns the value of a preloaded key. Some values are longer than a page of a scan.
 fn value(at: usize) -> String {
     format!("value {at} ").repeat(if at.is_multiple_of(10) { 10_000 } else { 1 })
 }

@@ -1,5 +1,5 @@
-//! Data directories that released programs have written (`tests/golden/stored`): today's program finds every value
-//! with its version, and no deleted key; it goes on writing, and finds everything again after a restart.
+//! Opens data directories that released binaries have written (`tests/golden/stored`). The current binary must find
+//! every value with its version and no deleted key, accept further writes, and find everything again after a restart.
 
 use std::io;
 use std::net::TcpListener;
@@ -18,9 +18,10 @@ mod reshard;
 
 /// The names of the members are in their data, so these ports are fixed.
 const PORTS: [u16; 3] = [7351, 7352, 7353];
-/// Whoever listens here may use [`PORTS`]: the same test in another folder of this machine waits.
+/// A port that serves as a lock: only the process that listens on it may use [`PORTS`]. The same test in another
+/// checkout on this host waits.
 const TURN: u16 = 7350;
-/// Several may wait for their turn, which takes each some seconds.
+/// How long to wait for the port lock. Several tests may be queued, and each holds the lock for some seconds.
 const TURN_PATIENCE: Duration = Duration::from_secs(600);
 /// Hints older than `GC_GRACE` are not sent one by one, and these grow old.
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
@@ -29,9 +30,9 @@ const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL"
 struct Row {
     /// Percent-encoded.
     key: String,
-    /// `None`: deleted.
+    /// The value, or `None` if the key is deleted.
     value: Option<Value>,
-    /// It was lost to damage: an error, until it is written again.
+    /// True if the row was lost to corruption. Reading it is an error until it is written again.
     lost: bool,
 }
 
@@ -111,7 +112,7 @@ fn for_each_format(name: &str, check: impl Fn(&Path, Vec<Row>)) {
     }
 }
 
-/// Compares every key with the listing. `query` says how many copies are asked.
+/// Compares every key with the listing. `query` sets how many replicas are read.
 fn compare(node: &Node, query: &str, rows: &[Row]) -> Result<(), String> {
     let mut client = node.connect();
     for Row { key, value, lost } in rows {
@@ -213,13 +214,13 @@ fn a_node_with_a_damaged_table() {
     a_lone_node_opens("one-damaged");
 }
 
-/// The lower levels are compressed, and today's setting is off.
+/// The lower levels are compressed, and compression is off in the current settings.
 #[test]
 fn a_node_with_compressed_tables() {
     a_lone_node_opens("one-compressed");
 }
 
-/// Rows of conditional writes, and values that have ended.
+/// The fixture has rows of conditional writes, and expired values.
 #[test]
 fn a_node_with_fields() {
     a_lone_node_opens("one-fields");
@@ -254,7 +255,7 @@ fn files_are_whole_and_a_copy_of_them_has_the_same_versions() {
     });
 }
 
-/// Waits until nobody else on this machine uses [`PORTS`]. They are free again once this is dropped.
+/// Waits until no other process on this host uses [`PORTS`]. Dropping the listener releases them.
 fn turn() -> TcpListener {
     let since = Instant::now();
     loop {
@@ -286,7 +287,7 @@ fn members(dir: &Path, copies: &str) -> [Node; 3] {
     nodes
 }
 
-/// With two copies on three nodes, a key is found only where the ring of the release has put it.
+/// With N = 2 on three nodes, a key is found only where the ring of the release has placed it.
 #[test]
 fn three_nodes_that_were_stopped() {
     for_each_format("three-stopped", |dir, mut rows| {
@@ -305,7 +306,7 @@ fn three_nodes_that_were_stopped() {
     });
 }
 
-/// `PURGE` says that tombstones have been purged, and no member may take another for an old copy.
+/// `PURGE` records that tombstones have been purged. No member may mistake another's directory for a rolled-back one.
 #[test]
 fn three_nodes_that_have_purged_tombstones() {
     for_each_format("three-purging", |dir, mut rows| {
@@ -329,7 +330,7 @@ fn three_nodes_that_were_restored() {
     });
 }
 
-/// All three were killed while each was sent its third copy.
+/// All three nodes were killed while rows were being streamed to each as the third replica.
 #[test]
 fn three_nodes_in_the_middle_of_a_move() {
     for_each_format("three-moving", |dir, mut rows| {
@@ -347,7 +348,7 @@ fn three_nodes_in_the_middle_of_a_move() {
     });
 }
 
-/// Nothing but the hints can bring the third node what it has missed: there is no comparison, and no read of R copies.
+/// Only hints can deliver the writes that the third node has missed: there is no anti-entropy and no read repair.
 #[test]
 fn three_nodes_with_hints_for_one_that_was_down() {
     for_each_format("three-hints", |dir, mut rows| {

@@ -1,4 +1,4 @@
-//! Watches in a cluster of today's program and of 83fb99f, whose shards do not report expiries.
+//! Watches in a cluster that mixes the current binary with release 83fb99f, whose shards do not report expiries.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};

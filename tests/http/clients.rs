@@ -1,8 +1,8 @@
-//! What programs and people really send, and what they get for it.
+//! Requests as real programs and people send them, and the responses that they get.
 
 use crate::server::{End, GET, Reply, Server, get_request, put_request};
 
-/// One request whose answer leaves the connection open.
+/// Sends one request whose response must leave the connection open.
 fn ask(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Reply {
     let length = body.len();
     let head = format!("{head}\r\nContent-Length: {length}\r\n\r\n");

@@ -1,4 +1,4 @@
-//! Conditions and times to live, as clients say them.
+//! Conditional writes and TTLs in the HTTP API.
 
 use crate::routes::one;
 use crate::server::Server;

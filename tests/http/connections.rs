@@ -1,4 +1,4 @@
-//! Pipelines, connections that end and clients that disconnect, against the real program. Numbers as in
+//! Pipelining, connection shutdown and client disconnects, against the real binary. The case numbers are those of
 //! `golden/http/line.txt`.
 
 use std::io::{Read, Write};

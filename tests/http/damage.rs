@@ -1,5 +1,5 @@
-//! Random damage to the golden stories: no panic, bounded memory, the same outcome under every cut, and
-//! nothing accepted that httparse refuses.
+//! Random mutations of the golden scenarios. The parser must not panic, must use bounded memory, must give the same
+//! result however the input is split, and must accept nothing that httparse rejects.
 
 use fastrand::Rng;
 use kvstore::http::parser::{Next, Parser};

@@ -1,4 +1,5 @@
-//! Fields and headers of writes: what the API prints is taken back, and a request for a guarantee is never ignored.
+//! JSON fields and headers of writes. The API accepts its own output as input, and never ignores a request for a
+//! guarantee.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

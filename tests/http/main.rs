@@ -1,5 +1,5 @@
-//! HTTP as bytes: golden stories, cuts of the network, pipelines, random damage, a second parser's opinion,
-//! and all of it once more through the sockets of the real program.
+//! Byte-level tests of HTTP: golden scenarios, split input, pipelining, random mutations and a comparison with a second
+//! parser, and the same again through the sockets of the real binary.
 
 #![expect(
     clippy::disallowed_methods,

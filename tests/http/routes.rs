@@ -1,4 +1,5 @@
-//! What the real program answers to well-framed requests it does not like. Numbers as in `golden/http/line.txt`.
+//! The responses of the real binary to well-framed but invalid requests. The case numbers are those of
+//! `golden/http/line.txt`.
 
 use crate::server::{End, GET, Reply, Server, get_request, put_request};
 

@@ -1,4 +1,4 @@
-//! The real program as a child process, and a client that sees its answers one by one.
+//! The real binary as a child process, and a client that reads its responses one by one.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -12,13 +12,13 @@ use rustls::ClientConnection;
 use crate::authority::{self, Authority};
 use crate::tls;
 
-/// Guard against hangs; no assertion depends on it while the program works.
+/// A timeout that guards against hangs. No assertion depends on it while the server works.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Server {
     child: Child,
     port: u16,
-    /// It requires TLS.
+    /// True if the server requires TLS.
     authority: Option<Authority>,
     _dir: tempfile::TempDir,
 }
@@ -91,7 +91,7 @@ impl Server {
         }
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     pub(crate) fn ask(&self, request: &str) -> Reply {
         let mut talk = self.connect();
         talk.send(request.as_bytes());
@@ -110,7 +110,7 @@ impl Server {
     }
 }
 
-/// One connection seen by a client.
+/// The client's side of one connection.
 pub(crate) struct Talk {
     pub(crate) socket: TcpStream,
     session: Option<ClientConnection>,
@@ -234,7 +234,7 @@ pub(crate) enum End {
 }
 
 impl Server {
-    /// Sends the bytes and expects exactly these answers, then this end.
+    /// Sends the bytes, and expects exactly these responses and then this end of the connection.
     pub(crate) fn exchange(
         &self,
         name: &str,

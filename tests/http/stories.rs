@@ -1,4 +1,5 @@
-//! Golden stories (`tests/golden/http/*.txt`; format in `line.txt`), each replayed under every cut.
+//! Golden parser scenarios (`tests/golden/http/*.txt`; the format is described in `line.txt`), each replayed with its
+//! input split in every way.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -6,10 +7,10 @@ use std::path::PathBuf;
 use kvstore::http::parser::{Next, Parser, Phase};
 use kvstore::http::request::Request;
 
-/// One story: what comes in, in which pieces, and which events the file expects.
+/// One scenario: the input, the pieces in which it arrives, and the events that the golden file expects.
 pub(crate) struct Story {
     pub(crate) name: String,
-    /// The upper half as it stands in the file.
+    /// The input half of the scenario, as it is written in the file.
     source: String,
     pub(crate) pieces: Vec<Vec<u8>>,
     pub(crate) want: Vec<String>,
@@ -25,7 +26,7 @@ fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/http")
 }
 
-/// Every story of every file, files in order of name.
+/// Loads every scenario of every file, with the files sorted by name.
 pub(crate) fn load() -> Vec<(PathBuf, String, Vec<Story>)> {
     let mut paths: Vec<PathBuf> = std::fs::read_dir(folder())
         .unwrap()
@@ -49,7 +50,7 @@ pub(crate) fn load() -> Vec<(PathBuf, String, Vec<Story>)> {
         .collect()
 }
 
-/// Parses one block of a file. `None`: it has only remarks.
+/// Parses one block of a file. Returns `None` if the block has only comments.
 fn parse(block: &str) -> Option<Story> {
     let (source, want) = block.split_once("\n----\n").unwrap_or((block, ""));
     let (remarks, input): (Vec<&str>, Vec<&str>) =
@@ -222,7 +223,7 @@ fn stories_end_as_written() {
     }
 }
 
-/// Removes "100 Continue", the only event that depends on the cut: it is sent if the head arrives alone.
+/// Removes "100 Continue", the only event that depends on how the input is split: it is sent if the head arrives alone.
 fn without_continue(mut events: Vec<String>) -> Vec<String> {
     events.retain(|event| event != "continue");
     events

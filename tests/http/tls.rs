@@ -1,4 +1,4 @@
-//! The conversations of the other files through TLS, with records that are sent byte by byte.
+//! Repeats the HTTP tests of the other modules over TLS, with records that are sent byte by byte.
 
 use std::cell::Cell;
 use std::io::{self, ErrorKind, Read, Write};
@@ -8,7 +8,7 @@ use rustls::ClientConnection;
 
 use crate::{conditions, connections, routes, wire};
 
-/// Of each piece that is sent, so many bytes at each end go one at a time.
+/// The number of bytes at each end of a piece that are sent one at a time.
 const CUT_BYTES: usize = 300;
 
 thread_local! {
@@ -16,7 +16,7 @@ thread_local! {
     pub(crate) static IS_ON: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Sends bytes, and whatever TLS has to say before them.
+/// Sends bytes, preceded by any pending TLS messages.
 pub(crate) fn send(
     session: &mut ClientConnection,
     socket: &mut TcpStream,

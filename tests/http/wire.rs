@@ -1,11 +1,11 @@
-//! The golden stories once more, through the sockets of the real program.
+//! Replays the golden scenarios through the sockets of the real binary.
 
 use kvstore::http::request::Method;
 
 use crate::server::{Heard, Server};
 use crate::stories::{Story, load};
 
-/// Replays one golden story. The parser's events say what the program must do.
+/// Replays one golden scenario. The parser's events determine what the server must do.
 fn replay(server: &Server, story: &Story) {
     let name = &story.name;
     let mut talk = server.connect();

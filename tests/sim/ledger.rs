@@ -1,18 +1,19 @@
-//! What was asked of a store, what it acknowledged, and therefore what it may answer.
+//! The reference model: the writes submitted to a store, those that it acknowledged, and therefore what a read may
+//! return.
 //!
 //! ```text
 //! per key, by version:   ZERO absent(sure)   v3 put(sure)   v5 delete(open)   v9 put(open)
 //!                                             ▲ floor: what is read is this or something newer
 //! ```
 //!
-//! - A write is *open* from the moment it is handed over, *sure* once acknowledged or once anybody has read it
-//!   (what is visible must be durable), gone when refused.
-//! - A read may answer with the cell that was the newest sure one when it began, or with anything newer; nothing else.
-//! - Recovery decides every open write once: [`Ledger::settle`] takes a full reading, and checks that no sure write is
-//!   missing and that no write of several keys is there for one key and missing for another. From then on what was read
-//!   is all there is.
+//! - A write is *open* from the moment it is submitted. It is *sure* once it is acknowledged or has been read, because
+//!   what is visible must be durable. It is removed when it is refused.
+//! - A read may return the newest cell that was sure when the read began, or any newer one, and nothing else.
+//! - Recovery decides every open write once. [`Ledger::settle`] takes the result of reading all keys, and checks that
+//!   no sure write is missing and that every write of several keys is atomic. From then on, the model contains only
+//!   what was read.
 //!
-//! Values are never equal by accident: the session puts the ticket into each.
+//! Two values are never equal by accident, because the session puts the write's ticket into each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,10 +24,10 @@ use kvstore::sim::Violation;
 /// A key of the workload.
 pub(crate) type Key = Box<[u8]>;
 
-/// What one reading found under a key: an entry (tombstones included), or nothing.
+/// The result of reading one key: an entry, which may be a tombstone, or nothing.
 pub(crate) type Seen = Option<OwnedEntry>;
 
-/// Everything asked and answered.
+/// All submitted writes and their outcomes.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     histories: BTreeMap<Key, BTreeMap<Version, Cell>>,
@@ -46,7 +47,7 @@ struct Write {
     cells: Vec<(Key, Version)>,
 }
 
-/// What a reading says about one cell of a write.
+/// The evidence that a read gives about whether one cell of a write was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sign {
     Applied,
@@ -61,12 +62,12 @@ impl Ledger {
         self.acked
     }
 
-    /// Writes handed over whose outcome is open.
+    /// The number of submitted writes whose outcome is not yet known.
     pub(crate) fn open(&self) -> usize {
         self.writes.values().filter(|write| !write.sure).count()
     }
 
-    /// A write is about to be handed over.
+    /// Records a write that is about to be submitted.
     pub(crate) fn asked(&mut self, ticket: u64, ops: &[(Key, OwnedEntry)]) {
         let write = self.writes.entry(ticket).or_default();
         for (key, entry) in ops {
@@ -134,7 +135,7 @@ impl Ledger {
         }
     }
 
-    /// Checks a full reading after a recovery, and takes it as the whole truth from now on.
+    /// Checks the result of reading all keys after a recovery, and makes it the state of the model.
     pub(crate) fn settle(&mut self, reading: &BTreeMap<Key, Seen>) -> Result<(), Violation> {
         let mut sources = BTreeMap::new();
         for key in self.histories.keys() {

@@ -1,12 +1,12 @@
-//! The simulator's seeds: the real store on a disk that crashes, tears, fills up and fails; and whole clusters of
-//! nodes whose network, clocks, disks and processes do the same.
+//! Seeded simulations: the real store on a disk that crashes, tears writes, fills up and fails, and whole clusters with
+//! faults in their network, clocks, disks and processes.
 //!
 //! ```text
 //! Plan(seed)     which sizes, which mix of work, which faults: each seed turns some of them off
 //!    │
-//! story  ──▶  world: boot ─▶ session: open, write, read, scan ─▶ crash | kill | close ─▶ boot ─▶ ...
-//!    │                          │ every promise and every answer
-//!    └──────────────────────▶ ledger: what was asked, what was acknowledged, what may be read
+//! scenario ─▶ world: boot ─▶ session: open, write, read, scan ─▶ crash | kill | close ─▶ boot ─▶ ...
+//!    │                          │ every acknowledgement and every read result
+//!    └──────────────────────▶ model: what was submitted, what was acknowledged, what may be read
 //! ```
 //!
 //! The clusters are those of `kvstore sim` (`src/sim`).
@@ -53,7 +53,7 @@ impl Sum for sim::Report {
     }
 }
 
-/// Runs one story per seed and adds up the reports.
+/// Runs one scenario per seed and adds up the reports.
 fn told<R: Sum>(name: &str, usual: u64, story: impl Fn(u64) -> Result<R, Violation>) -> R {
     let mut sum = R::default();
     for seed in seeds(usual) {
@@ -88,7 +88,7 @@ fn seeds(usual: u64) -> Range<u64> {
     }
 }
 
-/// Whether the usual set of seeds is run: only then must everything have happened.
+/// True if the default set of seeds is run. Only then must every kind of event have occurred.
 fn is_full() -> bool {
     std::env::var_os("SEED").is_none() && std::env::var_os("SIM_SEEDS").is_none()
 }
@@ -215,7 +215,7 @@ fn emptied(seed: u64) -> Result<Report, Violation> {
 
 #[test]
 fn a_rotten_bit() {
-    let sum = told("a_rotten_bit", 400, |seed| {
+    let sum = told("bit_rot_never_causes_a_wrong_read", 400, |seed| {
         story::rot(&Plan::draw(seed), 60)
     });
     if is_full() {
@@ -223,7 +223,7 @@ fn a_rotten_bit() {
     }
 }
 
-/// Runs a story once for each disk operation of the plan that `here` picks.
+/// Runs a scenario once for each disk operation of the plan that `here` selects.
 fn everywhere(
     plan: &Plan,
     steps: usize,
@@ -292,8 +292,8 @@ fn cluster_of(seed: u64) -> Result<sim::Report, Violation> {
     sim::run(&sim::plan::Plan::draw(seed, NODES_MAX))
 }
 
-/// Clients notice when a node loses or forgets what it has acknowledged, or treats its peers wrongly. The same clusters
-/// keep their promises without the bug.
+/// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
+/// bug, the same clusters keep their guarantees.
 #[test]
 fn planted_bugs_are_caught_by_clients() {
     let of_one = [Bug::AckBeforeSync, Bug::ReplaySkips, Bug::BlockUnchecked];
@@ -310,8 +310,8 @@ fn planted_bugs_are_caught_by_watchers() {
     clients_catch(planted::WATCH_BUGS);
 }
 
-/// The others need a moment that clients seldom meet. Tests beside `src/cluster/layout.rs` and
-/// `src/node/cluster_tests/doors_tests.rs` bring it about.
+/// The other membership bugs need a timing that clients seldom hit. Tests beside `src/cluster/layout.rs` and
+/// `src/node/cluster_tests/doors_tests.rs` produce that timing.
 #[test]
 fn planted_bugs_in_changes_of_members_are_caught() {
     clients_catch(MEMBER_BUGS);
@@ -351,7 +351,7 @@ fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     assert!(unseen.is_empty(), "no client sees {unseen:?}");
 }
 
-/// Switches a planted bug off for a while.
+/// Runs `work` with an injected bug switched off.
 fn without<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
     planted::plant(None);
     let done = work();
@@ -382,7 +382,7 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
     }
 }
 
-/// Many short moves, in which replicas miss writes that are read soon after.
+/// Changes a plan to have many short membership changes, in which replicas miss writes that are read soon after.
 fn with_short_moves(plan: sim::plan::Plan) -> sim::plan::Plan {
     sim::plan::Plan {
         clients: 8,
@@ -408,7 +408,7 @@ fn with_short_moves(plan: sim::plan::Plan) -> sim::plan::Plan {
     }
 }
 
-/// The same plan, changed so that the bug shows soon.
+/// Changes a plan so that the bug shows soon.
 fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
     match bug {
@@ -460,7 +460,7 @@ fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     }
 }
 
-/// Each planted bug must be caught by one of the stories above, within a few hundred seeds.
+/// Each injected bug must be caught by one of the store scenarios within a few hundred seeds.
 #[test]
 fn planted_bugs_are_caught() {
     for bug in BUGS.into_iter().chain(ROOM_BUGS) {
@@ -477,7 +477,7 @@ fn planted_bugs_are_caught() {
     }
 }
 
-/// The store needs every sync it makes: if one is left out, something is lost and the stories notice.
+/// The store needs every sync that it makes: if one is skipped, data is lost and a scenario notices.
 #[test]
 fn forgotten_syncs_are_caught() {
     let syncs = [
@@ -501,7 +501,7 @@ fn forgotten_syncs_are_caught() {
     }
 }
 
-/// Looks for the first of these seeds whose story fails, among 400 at most, and returns it with what it saw.
+/// Returns the first of these seeds whose scenario fails, together with the violation. Tries at most 400 seeds.
 fn first_to_see<R>(
     seeds: impl Iterator<Item = u64>,
     story: impl Fn(u64) -> Result<R, Violation>,

@@ -1,4 +1,4 @@
-//! The shape of one simulated life, drawn from its seed.
+//! The parameters of one store simulation, drawn from its seed.
 //!
 //! Each seed turns some features off altogether (no batches, no deletes, no late versions, one key ...): bugs
 //! hide behind the average mix. Sizes are tiny so that flushes, compactions and segment switches happen all
@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvstore::rt::sim::disk::Op;
 use kvstore::store::options::Options;
 
-/// Sizes and odds of one life.
+/// The sizes and operation probabilities of one simulation.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Plan {
     /// Writes in flight before the writer waits.
     pub(crate) in_flight_max: usize,
     pub(crate) delete_percent: u8,
-    /// Writes stamped with an older version.
+    /// The share of writes that get an older version.
     pub(crate) late_percent: u8,
     pub(crate) read_percent: u8,
     pub(crate) scan_percent: u8,
@@ -32,7 +32,7 @@ pub(crate) struct Plan {
     /// A second task that reads all the time.
     pub(crate) reader: bool,
     pub(crate) cache_bytes: u64,
-    /// A planted bug: a sync that the disk only pretends to make, by kind and part of the path.
+    /// An injected bug: a sync that the disk only pretends to make, selected by its kind and a part of its path.
     pub(crate) lie: Option<(Op, &'static str)>,
     pub(crate) options: Options,
 }
@@ -80,8 +80,8 @@ impl Plan {
         }
     }
 
-    /// A small life that nevertheless flushes, compacts and switches segments: for the tests that repeat it once
-    /// per disk operation.
+    /// Returns a small plan that still flushes, compacts and switches segments, for the tests that repeat it once per
+    /// disk operation.
     pub(crate) fn compact(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed);
         plan.keys = plan.keys.clamp(4, 12);

@@ -1,12 +1,12 @@
-//! One opened store under the seeded workload, with every answer checked against the ledger.
+//! One open store under the seeded workload, with every result checked against the reference model.
 //!
 //! ```text
 //! writer: write, read, scan, pause, flush ...      reader (some seeds): get, scan, get ...
-//!            └──────── Ledger::asked / confirmed / saw ────────┘
+//!            └──── Model::on_submit / on_ack / check_read ─────┘
 //! ```
 //!
-//! A session ends well, with a broken promise ([`End::Broken`]), or because the store said that it cannot go on
-//! ([`End::Failed`]), which is a broken promise too unless the story injected a fault.
+//! A session ends successfully, with a violated guarantee ([`End::Broken`]), or because the store reported that it
+//! cannot continue ([`End::Failed`]). The last case is also a violation unless the scenario injected a fault.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) enum End {
     /// The store, or a read, reported that it cannot go on.
     Failed(String),
-    /// The store broke a promise.
+    /// The store violated a guarantee.
     Broken(Violation),
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Session {
     work: Rc<Work>,
     rng: fastrand::Rng,
     clock: Clock,
-    /// Late versions stay above this: what was before the session is settled.
+    /// The lower bound for out-of-order versions, because the state from before the session is final.
     late_floor: Version,
     next_ticket: u64,
     in_flight: usize,
@@ -70,7 +70,7 @@ struct Work {
 }
 
 impl Session {
-    /// Opens the store, reads all of it, and lets the ledger judge the recovery.
+    /// Opens the store, reads all keys, and checks the recovery against the model.
     pub(crate) async fn open(
         rt: &Rt,
         plan: &Plan,
@@ -118,7 +118,7 @@ impl Session {
         })
     }
 
-    /// Does this many random things.
+    /// Performs this many random operations.
     pub(crate) async fn run(&mut self, steps: usize) -> Result<(), End> {
         for _ in 0..steps {
             let plan = &self.work.plan;
@@ -147,7 +147,8 @@ impl Session {
         Ok(())
     }
 
-    /// Writes new keys until the disk is full, deletes them all, and writes again: there must be a way out.
+    /// Writes new keys until the disk is full, deletes them all, and writes again. The store must be able to recover
+    /// from a full disk.
     pub(crate) async fn fill_and_empty(&mut self) -> Result<(), End> {
         let key = |n: usize| -> Key { format!("fill:{n:05}").into_bytes().into() };
         let mut count = 0;
@@ -170,7 +171,7 @@ impl Session {
         }
     }
 
-    /// Puts or deletes one key, and waits for the answer. False: the disk is full.
+    /// Puts or deletes one key, and waits for the result. Returns false if the disk is full.
     async fn insist(&mut self, key: Key, put: bool) -> Result<bool, End> {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
@@ -314,7 +315,7 @@ impl Drop for Session {
 }
 
 impl Work {
-    /// Waits, but not for ever: a store that only retries would keep the world going without end.
+    /// Waits with a timeout, because a store that only retries would keep the simulation running for ever.
     async fn within(&self, what: &str, work: impl Future<Output = ()>) -> Result<(), End> {
         let mut work = pin!(work);
         let mut late = pin!(self.rt.sleep(PATIENCE));
@@ -473,7 +474,7 @@ fn key_of(index: usize) -> Key {
     format!("key:{index:03}").into_bytes().into()
 }
 
-/// The ticket, so that no two writes look alike, and filler.
+/// Returns a value that consists of the ticket, so that no two writes look alike, and filler.
 fn value_of(ticket: u64, rng: &mut fastrand::Rng, filler_bytes_max: usize) -> Box<[u8]> {
     let mut value = ticket.to_le_bytes().to_vec();
     let filler = rng.u8(..);

@@ -1,16 +1,17 @@
-//! What happens to one shard over several incarnations: the stories the tests tell.
+//! Scenarios that take one shard through several runs. A run lasts from opening the store until it is closed or
+//! crashes.
 //!
-//! - [`model`]: live, end somehow (closed, killed, power lost at once or in the middle of an operation), repeat.
-//! - [`crash_at`]: power loss at one chosen disk operation, often another one during the recovery, then a life that
-//!   must go well, and a last one that must find exactly what the one before left.
-//! - [`fail_at`]: a disk error at one chosen operation, once or from then on. The store may give up as loudly as it
-//!   likes; once the disk is well again, nothing acknowledged is missing.
-//! - [`cramped`]: the disk is too small. The same holds once there is room again.
-//! - [`emptied`]: the disk is too small, and all that is on it is deleted: then there is room again.
-//! - [`rot`]: one stored bit of a closed store is inverted. The store may refuse to open or to read; it never answers
-//!   wrongly.
+//! - [`model`]: repeated runs with random endings (closed, killed, or power lost between or during operations).
+//! - [`crash_at`]: a power loss at one chosen disk operation, often another during the recovery, then a run that must
+//!   succeed, and a last one that must find exactly what the previous run left.
+//! - [`fail_at`]: a disk error at one chosen operation, once or from then on. The store may fail, but once the disk
+//!   works again, no acknowledged write is missing.
+//! - [`cramped`]: the disk is too small. No acknowledged write is missing once there is space again.
+//! - [`emptied`]: the disk is too small, and deleting all keys must free space.
+//! - [`rot`]: one stored bit of a closed store is inverted. The store may refuse to open or to read, but never returns
+//!   a wrong result.
 //!
-//! The caller goes through the disk operations; [`operations`] tells which there are.
+//! The caller iterates over the disk operations, which [`operations`] lists.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -28,13 +29,13 @@ use crate::session::{End, Session};
 /// The node everything happens on.
 const NODE: u16 = 1;
 
-/// What a story consisted of: tests use it to show that they tested something.
+/// Counts of the events in a scenario. Tests use them to show that they exercised something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) lives: u64,
-    /// Lives ended by a power loss in the middle of an operation.
+    /// The number of runs ended by a power loss in the middle of an operation.
     pub(crate) crashes: u64,
-    /// Lives that the store itself gave up, under an injected fault.
+    /// The number of runs in which the store itself failed, under an injected fault.
     pub(crate) failures: u64,
     pub(crate) acked: u64,
     pub(crate) flushes: u64,
@@ -43,7 +44,7 @@ pub(crate) struct Report {
     pub(crate) trace: u64,
 }
 
-/// How one life ended.
+/// How one run ended.
 enum Ending {
     Well,
     Crashed,
@@ -52,14 +53,14 @@ enum Ending {
 
 struct Lives {
     world: World,
-    /// A life begins with filling the disk and emptying it.
+    /// True if each run begins by filling the disk and emptying it.
     fills: bool,
     plan: Plan,
     ledger: Rc<RefCell<Ledger>>,
     report: Report,
 }
 
-/// Several lives with random ends.
+/// Performs several runs with random endings.
 pub(crate) fn model(plan: &Plan) -> Result<Report, Violation> {
     let mut lives = Lives::new(plan.clone());
     let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x656e_6473);
@@ -84,14 +85,14 @@ pub(crate) fn model(plan: &Plan) -> Result<Report, Violation> {
     Ok(lives.finish())
 }
 
-/// The kinds of the disk operations in the first life of `plan`, in order: the places where a fault can be injected.
+/// Returns the kinds of the disk operations in the first run of `plan`, in order. A fault can be injected at each.
 pub(crate) fn operations(plan: &Plan, steps: usize) -> Result<Vec<Op>, Violation> {
     let mut lives = Lives::new(plan.clone());
     lives.must_end_well(steps)?;
     Ok(lives.world.disk(NODE).log())
 }
 
-/// A power loss at disk operation `op` of the first life.
+/// Injects a power loss at disk operation `op` of the first run.
 pub(crate) fn crash_at(plan: &Plan, steps: usize, op: u64) -> Result<Report, Violation> {
     let mut lives = Lives::new(plan.clone());
     let disk = lives.world.disk(NODE);
@@ -110,7 +111,7 @@ pub(crate) fn crash_at(plan: &Plan, steps: usize, op: u64) -> Result<Report, Vio
     Ok(lives.finish())
 }
 
-/// The disk fails at operation `op` of the first life, and goes on failing when `lasting`.
+/// Makes the disk fail at operation `op` of the first run, and from then on if `lasting` is set.
 pub(crate) fn fail_at(
     plan: &Plan,
     steps: usize,
@@ -148,7 +149,7 @@ pub(crate) fn fail_recovery_at(plan: &Plan, steps: usize, op: u64) -> Result<Rep
     Ok(lives.finish())
 }
 
-/// A disk of only `capacity_bytes`, until there is room again.
+/// Limits the disk to `capacity_bytes`, and later lifts the limit.
 pub(crate) fn cramped(plan: &Plan, steps: usize, capacity_bytes: u64) -> Result<Report, Violation> {
     let mut lives = Lives::new(plan.clone());
     let disk = lives.world.disk(NODE);
@@ -163,7 +164,7 @@ pub(crate) fn cramped(plan: &Plan, steps: usize, capacity_bytes: u64) -> Result<
     Ok(lives.finish())
 }
 
-/// A disk that is filled, emptied by deletions and written to again, in each of several lives.
+/// Fills the disk, empties it by deletions and writes again, in each of several runs.
 pub(crate) fn emptied(plan: &Plan, capacity_bytes: u64) -> Result<Report, Violation> {
     let mut lives = Lives::new(plan.clone());
     let disk = lives.world.disk(NODE);
@@ -227,7 +228,7 @@ impl Lives {
         }
     }
 
-    /// One incarnation: open and check, work, perhaps close.
+    /// Performs one run: opens and checks the store, runs the workload, and closes the store if `close` is set.
     fn live(&mut self, steps: usize, close: bool) -> Result<Ending, Violation> {
         self.report.lives += 1;
         let rt = self.world.boot(NODE, 1).remove(0);
@@ -262,7 +263,7 @@ impl Lives {
         }
     }
 
-    /// A life in which the store must not fail, though the power may: then it returns `false`.
+    /// Performs a run in which the store must not fail. Returns `false` if the power was lost.
     fn must_live(&mut self, steps: usize, close: bool) -> Result<bool, Violation> {
         match self.live(steps, close)? {
             Ending::Well => Ok(true),
@@ -271,7 +272,7 @@ impl Lives {
         }
     }
 
-    /// A life under a fault: the store may give up, but not lie.
+    /// Performs a run under a fault. The store may fail, but must not return a wrong result.
     fn may_fail(&mut self, steps: usize) -> Result<(), Violation> {
         if let Ending::Failed(_) = self.live(steps, true)? {
             self.report.failures += 1;
@@ -288,7 +289,7 @@ impl Lives {
 
     fn placed(&self, violation: Violation) -> Violation {
         Violation(format!(
-            "life {}, {:?}, disk operation {}: {}",
+            "run {}, {:?}, disk operation {}: {}",
             self.report.lives,
             self.world.now(),
             self.world.disk(NODE).ops(),

@@ -1,4 +1,5 @@
-//! Reads and durable writes beside sockets, whose loop has to submit them and to notice when they end.
+//! Disk reads and durable writes on a core that also serves sockets, whose event loop must submit them and reap their
+//! completions.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -78,7 +79,7 @@ fn in_a_node(name: &str, body: impl AsyncFn(Rt, PathBuf) + Clone + Send + 'stati
 #[test]
 fn writes_end_while_the_loop_sleeps() {
     in_a_node(
-        "durable::writes_end_while_the_loop_sleeps",
+        "durable::writes_complete_while_the_loop_is_parked",
         async |rt, path| {
             let file = Rc::new(zeroed(&rt, &path, MANY).await);
             let mut net = rt.net(&[]).expect("sockets");
@@ -125,7 +126,7 @@ async fn patterned(rt: &Rt, path: &Path) -> (Rc<File>, Rc<[u8]>) {
 #[test]
 fn reads_and_writes_end_while_the_loop_sleeps() {
     in_a_node(
-        "durable::reads_and_writes_end_while_the_loop_sleeps",
+        "durable::reads_and_writes_complete_while_the_loop_is_parked",
         async |rt, path| {
             let (table, bytes) = patterned(&rt, &path.with_extension("sst")).await;
             let log = Rc::new(zeroed(&rt, &path, MANY).await);
@@ -166,7 +167,7 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
 #[test]
 fn a_read_brings_all_bytes_or_fails_whatever_became_of_those_before() {
     in_a_node(
-        "durable::a_read_brings_all_bytes_or_fails_whatever_became_of_those_before",
+        "durable::a_read_returns_all_bytes_or_fails_regardless_of_earlier_reads",
         async |rt, path| {
             let (file, bytes) = patterned(&rt, &path).await;
             let mut net = rt.net(&[]).expect("sockets");
@@ -233,7 +234,7 @@ fn each_durable_write_flushes_the_cache_of_the_disk() {
 #[test]
 fn a_write_ends_although_the_loop_waits_for_nothing_else() {
     in_a_node(
-        "durable::a_write_ends_although_the_loop_waits_for_nothing_else",
+        "durable::a_write_completes_although_the_loop_waits_for_nothing_else",
         async |rt, path| {
             let file = zeroed(&rt, &path, 8).await;
             let mut net = rt.net(&[]).expect("sockets");
@@ -250,7 +251,7 @@ fn a_write_ends_although_the_loop_waits_for_nothing_else() {
 #[test]
 fn a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back() {
     in_a_node(
-        "durable::a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back",
+        "durable::an_abandoned_write_keeps_its_buffer_and_releases_its_slot",
         async |rt, path| {
             let file = zeroed(&rt, &path, MANY).await;
             let mut net = rt.net(&[]).expect("sockets");
@@ -278,7 +279,7 @@ fn a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back() {
 #[test]
 fn sockets_may_go_while_writes_are_under_way() {
     in_a_node(
-        "durable::sockets_may_go_while_writes_are_under_way",
+        "durable::sockets_may_be_dropped_while_writes_are_in_flight",
         async |rt, path| {
             let file = zeroed(&rt, &path, 3).await;
             for round in 1..20 {

@@ -95,7 +95,7 @@ fn buffers_are_zeroed_and_large_ones_work() {
 #[test]
 fn a_file_cut_under_its_reader_is_an_error_and_no_signal() {
     isolated(
-        "files::a_file_cut_under_its_reader_is_an_error_and_no_signal",
+        "files::reading_a_truncated_file_is_an_error_and_not_a_signal",
         || {
             let dir = data_dir();
             on_one_core(dir.path(), |rt, dir| async move {
@@ -169,7 +169,7 @@ fn durable_writes_are_direct_and_stay_in_place() {
 
 #[test]
 fn names_come_and_go_as_told() {
-    isolated("files::names_come_and_go_as_told", || {
+    isolated("files::directory_operations_create_and_remove_names", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, dir| async move {
             let deep = dir.join("a/b/c");

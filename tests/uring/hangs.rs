@@ -1,6 +1,6 @@
-//! glommio 0.9.0 can sleep with work at hand (docs/decisions/0002-yields.md). These tests show that our settings leave
-//! no way into that, that our yield lets the reactor turn, and that a core that stops answering ends the process. That
-//! a ping revives such a sleeper is tested beside the watchdog, where one can be provoked.
+//! glommio 0.9.0 can sleep although tasks are ready (docs/decisions/0002-yields.md). These tests show that our settings
+//! avoid that state, that our yield lets the reactor run, and that a core that stops responding ends the process. The
+//! watchdog's own tests, which can provoke such a sleep, show that a ping wakes the executor.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::process::ExitStatusExt;
@@ -60,7 +60,7 @@ impl Counter {
         answer.expect("the child answers").parse().expect("a count")
     }
 
-    /// True when the count moves within ten seconds: a hang is for ever, a busy machine is not.
+    /// True if the count advances within ten seconds. A hang is permanent, whereas a busy host is only slow.
     fn moves(&mut self) -> bool {
         let before = self.count();
         (0..1000).any(|_| {
@@ -89,7 +89,7 @@ fn answer(count: Arc<AtomicU64>) {
 /// With glommio's default preemption timer (100 ms) one such stop in seven puts the executor to sleep for good.
 #[test]
 fn a_stopped_process_goes_on() {
-    const NAME: &str = "hangs::a_stopped_process_goes_on";
+    const NAME: &str = "hangs::a_stopped_process_resumes";
     const STOPS: usize = 80;
     if in_child(NAME) {
         let count = Arc::new(AtomicU64::new(0));
@@ -124,7 +124,7 @@ fn a_stopped_process_goes_on() {
 #[test]
 fn yields_let_the_reactor_turn_even_when_tasks_wake_each_other() {
     isolated(
-        "hangs::yields_let_the_reactor_turn_even_when_tasks_wake_each_other",
+        "hangs::yields_let_the_reactor_run_even_when_tasks_wake_each_other",
         || {
             let dir = data_dir();
             on_one_core(dir.path(), |rt, _| async move {
@@ -157,7 +157,7 @@ fn yields_let_the_reactor_turn_even_when_tasks_wake_each_other() {
 
 #[test]
 fn a_core_that_answers_nobody_ends_the_process() {
-    let outputs = children("hangs::a_core_that_answers_nobody_ends_the_process", || {
+    let outputs = children("hangs::an_unresponsive_core_ends_the_process", || {
         let dir = data_dir();
         let ended = run(
             &cpus(2),
@@ -189,10 +189,11 @@ fn a_core_that_answers_nobody_ends_the_process() {
     }
 }
 
-/// Neither a recovery that blocks before the sockets are open, nor a stopped process, is a dead core.
+/// The watchdog must not mistake a recovery that blocks before the sockets are open, or a stopped process, for a hung
+/// core.
 #[test]
 fn patience_counts_only_when_it_is_owed() {
-    const NAME: &str = "hangs::patience_counts_only_when_it_is_owed";
+    const NAME: &str = "hangs::the_watchdog_ignores_recovery_and_a_stopped_process";
     if in_child(NAME) {
         let count = Arc::new(AtomicU64::new(0));
         answer(Arc::clone(&count));

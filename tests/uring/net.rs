@@ -215,7 +215,7 @@ fn park_ends_by_socket_timer_and_waker() {
 
 #[test]
 fn every_event_ends_the_park_it_comes_in() {
-    isolated("net::every_event_ends_the_park_it_comes_in", || {
+    isolated("net::every_event_ends_the_park_during_which_it_arrives", || {
         const ROUNDS: usize = 2000;
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
@@ -251,7 +251,7 @@ fn every_event_ends_the_park_it_comes_in() {
 /// A read stops at urgent data, and by then the edge for everything that has arrived has been reported.
 #[test]
 fn what_is_behind_urgent_data_is_told_too() {
-    isolated("net::what_is_behind_urgent_data_is_told_too", || {
+    isolated("net::data_after_urgent_data_is_reported", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             let addr = free_addr();
@@ -286,7 +286,7 @@ fn send_urgent(socket: &TcpStream) {
 
 #[test]
 fn what_is_not_read_is_told_again() {
-    isolated("net::what_is_not_read_is_told_again", || {
+    isolated("net::unread_data_is_reported_again", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             let addr = free_addr();
@@ -324,7 +324,7 @@ fn what_is_not_read_is_told_again() {
 
 #[test]
 fn who_always_has_more_waits_for_all_others() {
-    isolated("net::who_always_has_more_waits_for_all_others", || {
+    isolated("net::a_connection_that_is_always_readable_waits_for_all_others", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             let addr = free_addr();
@@ -353,10 +353,10 @@ fn who_always_has_more_waits_for_all_others() {
     });
 }
 
-/// Who has something unsent, or is only just connecting, must not wait for a crowd whose requests never end.
+/// A connection that has unsent output or is still connecting must not wait for many others whose requests never end.
 #[test]
 fn a_crowd_of_readers_keeps_nobody_else_waiting() {
-    isolated("net::a_crowd_of_readers_keeps_nobody_else_waiting", || {
+    isolated("net::many_readable_connections_do_not_starve_the_others", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             let addr = free_addr();
@@ -568,7 +568,7 @@ fn accepting_can_be_paused_and_ended() {
 
 #[test]
 fn out_of_descriptors_is_an_error_that_passes() {
-    isolated("net::out_of_descriptors_is_an_error_that_passes", || {
+    isolated("net::running_out_of_descriptors_is_a_transient_error", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             let addr = free_addr();

@@ -1,4 +1,4 @@
-//! What people read when they cannot start a node, and how a running node holds its port and its directory.
+//! The error messages of a node that cannot start, and how a running node locks its port and its directory.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -29,7 +29,7 @@ fn holder(error: StartError) -> Holder {
 
 #[test]
 fn a_second_node_is_told_who_holds_port_and_folder() {
-    const NAME: &str = "start::a_second_node_is_told_who_holds_port_and_folder";
+    const NAME: &str = "start::a_second_node_reports_the_holder_of_its_port_and_directory";
     const PLACE: &str = "KVSTORE_TEST_PLACE";
     if in_child(NAME) {
         let place = std::env::var(PLACE).expect("the parent sets it");
@@ -185,7 +185,7 @@ fn an_impossible_cpu_or_folder_is_an_error_not_a_panic() {
 
 #[test]
 fn the_first_signal_asks_and_a_later_one_insists() {
-    const NAME: &str = "start::the_first_signal_asks_and_a_later_one_insists";
+    const NAME: &str = "start::the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit";
     const PAUSE_MS: &str = "KVSTORE_TEST_PAUSE_MS";
     if in_child(NAME) {
         let pause = std::env::var(PAUSE_MS).expect("the parent sets it");
@@ -213,7 +213,7 @@ fn the_first_signal_asks_and_a_later_one_insists() {
 
 #[test]
 fn too_little_lockable_memory_is_named() {
-    let Some(output) = with_io_uring("start::too_little_lockable_memory_is_named", || {
+    let Some(output) = with_io_uring("start::too_little_lockable_memory_is_reported", || {
         let limit = std::process::id().to_string();
         let lowered = std::process::Command::new("prlimit")
             .args(["--memlock=65536:65536", "--pid", &limit])
@@ -260,7 +260,7 @@ fn a_sandbox_without_io_uring_is_named() {
         ),
     ] {
         const ERRNO: &str = "KVSTORE_TEST_ERRNO";
-        let name = "start::a_sandbox_without_io_uring_is_named";
+        let name = "start::a_sandbox_without_io_uring_is_reported";
         if in_child(name) {
             let errno = std::env::var(ERRNO).expect("the parent sets it");
             forbid_io_uring(errno.parse().expect("a number"), None);
@@ -281,7 +281,7 @@ fn a_sandbox_without_io_uring_is_named() {
 /// Durable writes go on without a ring of their own, and this is reported once.
 #[test]
 fn a_second_ring_that_is_refused_is_told_of_once() {
-    let name = "start::a_second_ring_that_is_refused_is_told_of_once";
+    let name = "start::a_refused_second_ring_is_reported_once";
     let output = with_io_uring(name, || {
         // That ring has 64 entries; glommio's rings have another size.
         forbid_io_uring(libc::EPERM, Some(64));

@@ -1,4 +1,4 @@
-//! Client commands that meet a node which is no member, or a member that has missed writes.
+//! Client commands that reach a node that is not a member, or a member that has missed writes.
 
 use super::run;
 use crate::fleet::Fleet;

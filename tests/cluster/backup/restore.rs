@@ -49,7 +49,7 @@ fn restore(dir: &Path, backup: &str, port: u16) -> String {
     String::from_utf8(run.stdout).expect("text")
 }
 
-/// Has a shell run a printed command, in a working directory of its own.
+/// Runs a printed command in a shell, in its own working directory.
 fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
     let cwd = dir.join(format!("cwd{port}"));
     fs::create_dir_all(&cwd).expect("scratch is writable");
@@ -59,7 +59,7 @@ fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
     Node::try_run(shell, &cwd, port, &[]).unwrap_or_else(|text| panic!("{line}: {text}"))
 }
 
-/// N, W, R, virtual nodes and the zone of each member.
+/// Returns N, W, R, the number of virtual nodes and the zone of each member.
 fn configuration(node: &Node) -> Value {
     is(node, 200, "ok");
     let all: Value = serde_json::from_str(&get(node, "/cluster").1).expect("JSON");
@@ -68,7 +68,7 @@ fn configuration(node: &Node) -> Value {
     json!([all["n"], all["w"], all["r"], all["virtual_nodes"], zones])
 }
 
-/// A cluster that was started with N = 1 and has decided on something else.
+/// Returns a cluster that was started with N = 1 and has since changed its configuration.
 fn changed_trio(dir: &Path) -> (Trio, Value) {
     let trio = Trio::start(&ONE_COPY);
     let first = list(&[trio.port(0)]);

@@ -118,7 +118,7 @@ impl Case {
         );
     }
 
-    /// Reads of data have no such exception.
+    /// True if this response is acceptable during a restart. There is no such exception for reads of data.
     fn may_get_in_a_restart(&self, answer: &Answer) -> bool {
         let is_about_one_node = matches!(self.route(), "/health" | "/ready" | "/internal/peer")
             || (matches!(self.route(), "/backup" | "/cluster") && self.method() != "GET");

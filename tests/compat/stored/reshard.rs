@@ -6,7 +6,7 @@ use super::{SETTINGS, agrees, compare, for_each_format, members, turn, write_on}
 use crate::process::{Node, command, output};
 use crate::trio::{get, until};
 
-/// Puts a copy with so many shards in the place of `<cwd>/data`.
+/// Replaces `<cwd>/data` with a copy that has `shards` shards.
 fn reshard(cwd: &Path, shards: &str) {
     let ended = output(command(cwd).args(["reshard", "-shards", shards, "data", "new"]));
     assert!(
