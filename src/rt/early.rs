@@ -1,7 +1,7 @@
-//! Files before the cores start: small, blocking, on the calling thread.
+//! Blocking access to small files on the calling thread, for use before the cores start.
 //!
-//! Only the command line uses these (settings, identity of the data directory). Once cores run, files go through
-//! [`super::file`], where nothing blocks.
+//! The command line uses these functions for settings and for the identity of the data directory. Code on a core uses
+//! [`super::file`], which never blocks.
 
 #![expect(
     clippy::disallowed_methods,
@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 /// A file this large is not a settings or identity file.
 const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a whole file; `None` if there is none. Larger than a MiB: `InvalidData`. A pipe, which would make the start
-/// wait for a writer, is `InvalidInput`; /dev/null is an empty file.
+/// Reads an entire file, or returns `None` if it does not exist. A file above 1 MiB gives `InvalidData`. A pipe gives
+/// `InvalidInput`, because it would make startup wait for a writer. /dev/null reads as an empty file.
 pub fn read_small(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_within(path, SMALL_FILE_BYTES_MAX)
 }
@@ -33,11 +33,13 @@ pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_without(path, 0o066)
 }
 
-/// As [`read_private`], but the file's group may read it: Debian, systemd and Kubernetes hand out secrets that way.
+/// Like [`read_private`], but the file's group may read it, because Debian, systemd and Kubernetes provide secrets that
+/// way.
 pub fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_without(path, 0o026)
 }
 
+/// Like [`read_small`], but fails with `PermissionDenied` if the file's mode has any of the bits in `permissions`.
 fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
     read_if(path, SMALL_FILE_BYTES_MAX, |file| {
         let mode = file.mode() & 0o777;
@@ -49,7 +51,8 @@ fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
     })
 }
 
-/// Judges and reads the same open file: by its name it could be another one the second time.
+/// Validates the metadata and reads the content through one descriptor, because the path could name a different file on
+/// a second open.
 fn read_if(
     path: &Path,
     bytes_max: u64,
@@ -81,7 +84,7 @@ fn read_if(
     Ok(Some(bytes))
 }
 
-/// The addresses of a `host:port`; asks the resolver, so it may take seconds.
+/// Resolves a `host:port` to its addresses. This may block for seconds.
 pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     super::lookup::addresses(name)
 }
@@ -101,8 +104,8 @@ pub fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Writes a file named on the command line, as [`replace_small`] does. If the name stands for something other than a
-/// plain file (a device, a pipe, a link), that is written to and not replaced.
+/// Writes a file named on the command line, as [`replace_small`] does. A device, pipe or symbolic link is written to
+/// instead of being replaced.
 pub fn write_named(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if !is_replaceable(path) {
         let mut how = fs::OpenOptions::new();
@@ -124,7 +127,7 @@ pub fn check_named(path: &Path) -> io::Result<()> {
     fs::remove_file(&tmp)
 }
 
-/// A plain file named on the command line, which is read and then added to.
+/// A regular file named on the command line, which is first read and then appended to.
 pub struct Appended(fs::File);
 
 impl Appended {
@@ -136,13 +139,13 @@ impl Appended {
         }
     }
 
-    /// What it holds; to be read once.
+    /// Returns a reader for the existing content, which can be read only once.
     #[must_use]
     pub fn content(&self) -> impl Read {
         &self.0
     }
 
-    /// Keeps so many bytes.
+    /// Truncates the file to `bytes` bytes.
     pub fn cut(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
     }
@@ -152,7 +155,8 @@ impl Appended {
     }
 }
 
-/// The temporary file of `path`. Appended, because `run.tmp` may be somebody's file beside `run.json`.
+/// Returns the temporary path for `path`. The suffix is appended, because `run.tmp` may be an unrelated file next to
+/// `run.json`.
 fn beside(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".tmp");
@@ -184,7 +188,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<String>> {
         .collect()
 }
 
-/// Whether a file or folder, which need not exist yet, is `dir` or lies in it.
+/// True if `path`, which need not exist yet, is `dir` or is inside it.
 #[must_use]
 pub fn is_within(path: &Path, dir: &Path) -> bool {
     let (Ok(dir), Ok(path)) = (dir.canonicalize(), std::path::absolute(path)) else {
@@ -194,7 +198,7 @@ pub fn is_within(path: &Path, dir: &Path) -> bool {
     there.is_some_and(|above| above.starts_with(dir))
 }
 
-/// Whether every user of the machine may look into a folder. What cannot be judged is taken for closed.
+/// True if every user of the host can access the directory. Returns false if that cannot be determined.
 #[must_use]
 pub fn is_open_to_all(dir: &Path) -> bool {
     let allows =

@@ -6,19 +6,20 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
-/// Events of one wait, so that the sockets of a core cannot keep its other tasks waiting.
+/// The maximum number of events from one wait, so that a core's sockets cannot starve its other tasks.
 const EVENTS_MAX: usize = 256;
 
 pub(super) const READABLE: u32 = libc::EPOLLIN as u32;
 pub(super) const WRITABLE: u32 = libc::EPOLLOUT as u32;
 pub(super) const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
-/// The peer sends nothing more.
+/// The peer has closed its sending side, or the connection has failed.
 pub(super) const ENDED: u32 = libc::EPOLLRDHUP as u32 | BROKEN;
-/// Reported when it becomes so, not while it is so.
+/// Edge-triggered: readiness is reported when it begins, not for as long as it lasts.
 pub(super) const EDGE: u32 = libc::EPOLLET as u32;
 
 pub(super) struct Epoll {
     set: OwnedFd,
+    /// The events that the last wait returned.
     pub(super) happened: Vec<libc::epoll_event>,
 }
 
@@ -36,7 +37,7 @@ impl Epoll {
         })
     }
 
-    /// `change`: one of `EPOLL_CTL_*`.
+    /// Adds, modifies or removes the registration of `fd`. `change` is one of `EPOLL_CTL_*`.
     pub(super) fn watch(
         &self,
         change: i32,
@@ -56,8 +57,8 @@ impl Epoll {
         }
     }
 
-    /// Waits for events for up to `at_most`, and returns their number. Kernels before 5.11 cannot, and a filter may
-    /// forbid the call.
+    /// Waits for events for up to `at_most`, and returns their number. Fails on kernels before 5.11, and where a
+    /// seccomp filter forbids `epoll_pwait2`.
     pub(super) fn wait(&mut self, at_most: Duration) -> io::Result<usize> {
         let at_most = timespec(at_most);
         // SAFETY: `happened` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal mask.
@@ -75,7 +76,7 @@ impl Epoll {
         self.keep(count)
     }
 
-    /// [`Epoll::wait`] on any kernel.
+    /// Like [`Epoll::wait`], but with a timeout in milliseconds, which works on every kernel.
     pub(super) fn wait_millis(&mut self, at_most: i32) -> io::Result<usize> {
         let (set, room) = (self.set.as_raw_fd(), self.happened.as_mut_ptr());
         // SAFETY: `happened` has room for EVENTS_MAX events.

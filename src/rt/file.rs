@@ -1,8 +1,8 @@
 //! Files: direct I/O in whole pages, explicit syncs, explicit directory syncs.
 //!
-//! What a crash may take back: every write not followed by a finished [`File::sync`] (or made through
-//! [`Mode::WriteDurable`]), and every create, rename or remove not followed by [`Rt::sync_dir`]. The
-//! simulated disk takes exactly that back, sector by sector.
+//! A crash may undo every write that was neither followed by a completed [`File::sync`] nor made through
+//! [`Mode::WriteDurable`], and every create, rename or remove that was not followed by [`Rt::sync_dir`]. The simulated
+//! disk models exactly these losses, sector by sector.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -70,8 +70,8 @@ impl Rt {
         either!(&self.0, it => it.read_whole(path).await)
     }
 
-    /// Atomically and durably replaces `path`: temporary file beside it, fsync, rename, directory fsync.
-    /// After a crash at any point the old or the new bytes are there, whole.
+    /// Atomically and durably replaces `path`: writes and syncs a temporary file next to it, renames that, and syncs
+    /// the directory. After a crash at any point, the file has either the complete old or the complete new content.
     pub async fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         either!(&self.0, it => it.replace(path, bytes).await)
     }
@@ -91,8 +91,8 @@ impl Rt {
         either!(&self.0, it => it.rename(from, to).await)
     }
 
-    /// Gives each of two folders of one parent the name of the other, in one step. Durable after `sync_dir` of the
-    /// parent. `InvalidInput` or `Unsupported` on some file systems.
+    /// Atomically swaps the names of two directories that have the same parent. Durable after `sync_dir` of the parent.
+    /// Some file systems return `InvalidInput` or `Unsupported`.
     pub async fn exchange_dirs(&self, one: &Path, other: &Path) -> io::Result<()> {
         either!(&self.0, it => it.exchange_dirs(one, other).await)
     }
@@ -134,7 +134,7 @@ impl File {
         self.len() == 0
     }
 
-    /// Whether enough descriptors are left if this file keeps its own for good.
+    /// True if enough descriptors remain free when this file stays open permanently.
     pub(super) fn may_stay_open(&self) -> bool {
         match &self.0 {
             FileInner::Linux(file) => file.may_stay_open(),
@@ -217,7 +217,7 @@ impl DerefMut for Buf {
 }
 
 impl Mapped {
-    /// What lies before `upto` is not needed soon: the process gives the memory back.
+    /// Releases the memory of the bytes before offset `upto`, which the caller will not need again soon.
     pub fn pass(&self, upto: usize) {
         if let MappedInner::Map(map) = &self.0 {
             map.pass(upto);

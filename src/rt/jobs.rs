@@ -1,6 +1,6 @@
 //! Runs independent pieces of work on several threads and hands each result to the calling thread.
 //!
-//! For the simulator's seeds, where no core runs: the pieces share nothing, and their order does not matter.
+//! The simulator runs its seeds this way, outside any core. The pieces share no state, and their order does not matter.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,8 +13,8 @@ pub fn jobs_at_once() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `told`. When that returns
-/// `false`, no further piece is begun.
+/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `told`. Once `told` returns
+/// `false`, no further work is started.
 pub fn share_out<T: Send>(
     numbers: Range<u64>,
     jobs: usize,

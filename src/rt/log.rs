@@ -7,8 +7,8 @@
 //!                 full: the line is dropped and counted; the count is written when there is room again
 //! ```
 //!
-//! Nobody may be reading what goes to the terminal, which then blocks for ever. The file must not stop because of that,
-//! nor the end of the node.
+//! A write to the terminal blocks forever if nothing reads it. That must stall neither the log file nor the node's
+//! shutdown.
 
 #![expect(
     clippy::disallowed_methods,
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// Lines that may wait for each of the two threads. The rest are dropped.
 const LINES_WAITING_MAX: usize = 4096;
-/// How long the end of the node waits for the terminal.
+/// How long shutdown waits for pending lines to reach the terminal.
 const TERMINAL_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Where a line goes besides the file.
@@ -37,18 +37,18 @@ pub enum Echo {
     FileOnly,
 }
 
-/// A handle for any thread; clones feed one writer.
+/// A handle through which any thread can log. All clones feed one writer.
 #[derive(Clone)]
 pub struct LogSink {
     lines: SyncSender<Option<(Echo, String)>>,
     dropped: Arc<AtomicU64>,
 }
 
-/// The writers. Owned by `main`.
+/// The two writer threads. Owned by `main`.
 pub struct LogWriter {
     lines: SyncSender<Option<(Echo, String)>>,
     file: JoinHandle<()>,
-    /// Closed once the terminal has everything.
+    /// Disconnects once all lines have been written to the terminal.
     terminal: Receiver<()>,
 }
 
@@ -63,7 +63,7 @@ fn start_with(
 ) -> io::Result<(LogSink, LogWriter)> {
     let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
     let mut file = open(path).or_else(|error| match error.kind() {
-        // A node on a disk that takes no writes is there to be read from: the terminal still gets the log.
+        // A node on a full or read-only disk must still serve reads, so it logs to the terminal only.
         io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::StorageFull => {
             open(Path::new("/dev/null"))
         }
@@ -94,7 +94,7 @@ fn start_with(
     Ok((sink, writer))
 }
 
-/// The end of a queue that one thread writes.
+/// The receiving end of a queue of log lines, which one writer thread drains.
 struct Lines {
     waiting: Receiver<Option<(Echo, String)>>,
     dropped: Arc<AtomicU64>,
@@ -111,7 +111,7 @@ fn queue() -> (LogSink, Lines) {
 }
 
 impl Lines {
-    /// Writes what comes until the end of the log. `lost`: what happened to lines that found no room.
+    /// Writes lines until the log is closed. `lost` is the wording that reports lines dropped by a full queue.
     fn write(&self, lost: &str, mut write: impl FnMut(Echo, String)) {
         while let Ok(Some((echo, text))) = self.waiting.recv() {
             write(echo, text);
@@ -124,8 +124,8 @@ impl Lines {
 }
 
 impl LogSink {
-    /// Hands over whole lines, each ended by `\n`. Never blocks: when the writer is far behind they are
-    /// dropped and counted.
+    /// Queues complete lines, each ended by `
+    /// `. Never blocks: if the queue is full, the text is dropped and counted.
     pub fn send(&self, echo: Echo, text: String) {
         if self.lines.try_send(Some((echo, text))).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -140,14 +140,14 @@ impl LogWriter {
         // An error means that the writer is gone already, which the join reports.
         self.lines.send(None).unwrap_or_default();
         self.file.join().expect("the log writer does not panic");
-        // Either way it is over: nothing is ever sent.
+        // Nothing is sent on this channel: the wait ends with a disconnect or a timeout, and both are fine.
         self.terminal
             .recv_timeout(TERMINAL_PATIENCE)
             .unwrap_or_default();
     }
 }
 
-/// A closed terminal is no reason to stop either.
+/// Writes to the terminal. Errors are ignored, because a closed terminal must not stop the node.
 fn show(echo: Echo, text: &str) {
     let written = match echo {
         Echo::Stdout => {
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(written[..2], ["x\n", "2 log lines dropped\n"]);
     }
 
-    /// Like a pipe that is full and that nobody reads.
+    /// The terminal behaves like a full pipe that has no active reader.
     #[test]
     fn a_terminal_that_blocks_holds_up_neither_the_file_nor_the_end() {
         let dir = tempfile::tempdir().unwrap();

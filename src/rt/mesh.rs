@@ -1,14 +1,16 @@
-//! Mailboxes between cores. With `stop`, `resolve` and `log`, the only data that cores share.
+//! Message queues between the cores of a node. This is one of the few modules in which cores share data.
 //!
-//! One lane per ordered pair of cores. A core collects messages for a peer in a plain vector and `ship`s the
-//! vector once per turn: one lock, one move of pointers, and one wake only when the peer is parked. The lock
-//! is held for the length of a `memcpy`; cores are pinned, so a holder is not descheduled by its own process.
-//! Rejected: glommio's shared channels (a message is a slot write with fences, and a parked peer costs a
-//! syscall per sender), lock-free rings (per-message cost, no gain once messages are batched per turn).
+//! There is one lane (a queue) for each ordered pair of cores. A core collects its messages for another core in a
+//! vector, and calls `ship` once per iteration of the event loop. That costs one lock, one move of pointers, and a
+//! wake-up only if the receiver is parked. The lock is held for the length of a `memcpy`, and cores are pinned, so the
+//! holder is not descheduled by its own process.
 //!
-//! Bounds: a lane cannot grow without limit, because each core counts its unanswered requests
-//! (`limits::MESH_IN_FLIGHT_MAX`) and replies match requests one to one. Nothing here ever blocks, so the deadlock of
-//! two full channels waiting for each other cannot occur.
+//! Two alternatives were rejected. In glommio's shared channels each message is a slot write with fences, and a parked
+//! receiver costs a system call per sender. Lock-free rings have a cost per message, and gain nothing once messages are
+//! batched.
+//!
+//! A lane cannot grow without limit, because each core limits its unanswered requests (`limits::MESH_IN_FLIGHT_MAX`)
+//! and each request gets exactly one reply. Sending never waits for space, so two full channels cannot deadlock.
 
 #![expect(
     clippy::disallowed_types,
@@ -23,7 +25,7 @@ use std::task::{Context, Poll, Waker};
 pub struct Port<M> {
     core: usize,
     hub: Arc<Hub<M>>,
-    /// Messages not shipped yet, by receiving core.
+    /// The messages that have not been flushed yet, by receiving core.
     outbox: Vec<Vec<M>>,
 }
 
@@ -34,11 +36,11 @@ struct Hub<M> {
     inboxes: Vec<Inbox>,
 }
 
-/// Kept on its own cache line: senders of every core read it once per ship.
+/// The receiving state of one core. It has its own cache line, because every sender accesses it on each flush.
 #[repr(align(128))]
 #[derive(Default)]
 struct Inbox {
-    /// Messages shipped and not yet received.
+    /// The number of messages that have been flushed to this core and not yet received.
     waiting: AtomicUsize,
     /// Set when the receiving core parks, taken by a sender.
     parked: Mutex<Option<Waker>>,
@@ -72,12 +74,12 @@ impl<M: Send> Port<M> {
         self.hub.cores
     }
 
-    /// Queues a message for `to`; it leaves at the next [`Port::ship`].
+    /// Queues a message for core `to`. The next [`Port::ship`] delivers it.
     pub fn send(&mut self, to: usize, message: M) {
         self.outbox[to].push(message);
     }
 
-    /// Hands every queued message over and wakes the receivers that are parked.
+    /// Flushes all queued messages to their lanes, and wakes the receivers that are parked.
     pub fn ship(&mut self) {
         for (to, batch) in self.outbox.iter_mut().enumerate() {
             if batch.is_empty() {

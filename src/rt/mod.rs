@@ -1,4 +1,4 @@
-//! The only access to the outside world: cores, clock, files, sockets.
+//! The runtime: the only layer that accesses threads, clocks, files and sockets.
 //!
 //! ```text
 //!             Rt (cheap clone, first argument of every constructor)
@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// One core's view of the outside world. It never leaves that core; clones share it.
+/// A handle on the runtime of one core. It never leaves that core, and clones share the same state.
 #[derive(Clone)]
 pub struct Rt(pub(in crate::rt) Inner);
 
@@ -82,8 +82,8 @@ impl Rt {
         }
     }
 
-    /// Why this core of the io_uring backend reads and writes on I/O threads, if it does
-    /// (docs/decisions/0008-durable-ring.md). Returned only once per process.
+    /// Returns the reason why this core of the io_uring backend has no ring for files, and therefore reads and writes
+    /// on I/O threads (docs/decisions/0008-durable-ring.md). The reason is returned only once per process.
     #[must_use]
     pub fn ring_trouble(&self) -> Option<String> {
         match &self.0 {
@@ -119,14 +119,15 @@ impl Rt {
         either!(&self.0, it => it.sleep(pause).await);
     }
 
-    /// Lets the reactor take one turn: disk and timer completions are seen, other tasks run. This is the only yield
-    /// (docs/decisions/0002-yields.md).
+    /// Lets the reactor run once, so that disk completions and timers are processed and other tasks run. This is the
+    /// only permitted way to yield (docs/decisions/0002-yields.md).
     pub async fn yield_now(&self) {
         either!(&self.0, it => it.yield_now().await);
     }
 
-    /// For the loop that owns the sockets, between two of its turns. Lets the other tasks run, and the reactor too if
-    /// it is due. What is queued for the disk is submitted, at once unless a `crowd` of requests is waiting.
+    /// Called by the event loop between two iterations. Lets the other tasks run, and the reactor too if it is due.
+    /// Queued disk operations are submitted at once, unless `crowd` is set: many requests are then waiting, and their
+    /// operations are batched.
     pub async fn give_way(&self, crowd: bool) {
         either!(&self.0, it => it.give_way(crowd).await);
     }
@@ -136,8 +137,8 @@ impl Rt {
         either!(&self.0, it => it.spawn(task));
     }
 
-    /// Runs `task` until it first waits; the rest of it runs as a task, as in [`Rt::spawn`]. For work that mostly finds
-    /// all it needs in memory: a task costs more than a short piece of work.
+    /// Polls `task` inline, and spawns it as in [`Rt::spawn`] only if it has to wait. This suits short work that is
+    /// usually served from memory, for which a task would cost more than the work.
     pub fn start(&self, task: impl Future<Output = ()> + 'static) {
         let mut task = Box::pin(task);
         // This waker may do nothing: a spawned task is polled at least once, and then registers its own.
@@ -147,15 +148,15 @@ impl Rt {
         }
     }
 
-    /// Says that much memory has been freed, which then goes back to the system after a while. Costs no system call on
-    /// this core beyond waking a thread.
+    /// Reports that a lot of memory has been freed, so that a background thread returns it to the operating system
+    /// after a delay. The calling core only wakes that thread.
     pub fn trim_heap(&self) {
         if let Inner::Linux(core) = &self.0 {
             core.trim_heap();
         }
     }
 
-    /// The memory that all requests of this node share.
+    /// The memory budget that all requests of this node share.
     #[must_use]
     pub fn room(&self) -> &room::Room {
         either!(&self.0, it => it.room())

@@ -1,8 +1,8 @@
-//! Sockets as readiness: one [`Net`] per core owns that core's listener and connections.
+//! Readiness-based sockets. One [`Net`] per core owns that core's listeners and connections.
 //!
-//! The loop above it is: `poll` for events, read and write without ever blocking, then either `Rt::yield_now` (there
-//! was work) or [`Net::park`] (there was none). No task and no allocation per connection or request. Readiness is a
-//! level. In production this is an epoll set nested in the core's executor
+//! The event loop calls `poll` for events, reads and writes without blocking, and then calls `Rt::yield_now` if there
+//! was work or [`Net::park`] if there was none. No task or allocation is needed per connection or request. Readiness is
+//! level-triggered. In production this is an epoll set nested in the core's executor
 //! (docs/decisions/0001-nested-epoll.md).
 
 use std::io;
@@ -14,7 +14,7 @@ use super::tls::{Binding, Tls};
 use super::{Inner, Rt, linux, sim};
 use crate::base::time::Instant;
 
-/// Names one connection of one [`Net`]. Never reused: a stale token finds nothing.
+/// Identifies one connection of one [`Net`]. Tokens are never reused, so a stale token matches no connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
@@ -23,7 +23,8 @@ pub struct Token(pub u64);
 pub enum Event {
     /// The listener has connections to accept.
     Accept,
-    /// The connection is readable (data, end of stream or error: `read` tells) and/or writable.
+    /// The connection is readable, writable or both. Readable means that `read` returns data, the end of the stream or
+    /// an error.
     Ready {
         token: Token,
         readable: bool,
@@ -86,7 +87,7 @@ impl Rt {
 }
 
 impl Net {
-    /// Lets the connections from now on use TLS. Simulated ones never do.
+    /// Enables TLS for new connections. Simulated connections never use TLS.
     #[must_use]
     pub fn secured(self, tls: Option<Tls>) -> Net {
         Net(match (self.0, tls) {
@@ -97,20 +98,21 @@ impl Net {
         })
     }
 
-    /// Replaces what [`Net::secured`] was given. Open connections keep their sessions.
+    /// Replaces the TLS configuration that was passed to [`Net::secured`]. Open connections keep their sessions.
     pub fn renew(&mut self, tls: Tls) {
         if let NetInner::Secured(net) = &mut self.0 {
             net.tls = tls;
         }
     }
 
-    /// What only the two ends of this connection know; `None`: it is not encrypted.
+    /// Returns the TLS channel binding, which only the two endpoints know, or `None` if the connection is not
+    /// encrypted.
     #[must_use]
     pub fn binding(&self, token: Token) -> Option<Binding> {
         self.session(token)?.binding()
     }
 
-    /// Whether a TLS handshake is under way, and how many bytes TLS holds: the session, and records on their way.
+    /// Returns whether a TLS handshake is in progress, and the memory in bytes of the session and its buffered records.
     #[inline]
     #[must_use]
     pub fn tls_progress(&self, token: Token) -> (bool, usize) {
@@ -149,13 +151,14 @@ impl Net {
         net!(self, bare it => it.stop_listening())
     }
 
-    /// Starts to connect; writable means that this has ended. An error shows at the first read or write.
+    /// Starts to connect. The connection becomes writable when the attempt has finished, and the first read or write
+    /// reports any error.
     pub fn connect(&mut self, to: SocketAddr) -> io::Result<Token> {
         net!(self, bare it => it.connect(to))
     }
 
-    /// As [`Net::connect`], with TLS if this node has it; the other end must then prove to be the host of `authority`.
-    /// The handshake needs interest in reading.
+    /// Like [`Net::connect`], but with TLS if this node has it. The server must then present a certificate for the host
+    /// of `authority`. The handshake needs read interest.
     pub fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
         match &mut self.0 {
             NetInner::Secured(net) => net.dial(to, authority),
@@ -163,13 +166,15 @@ impl Net {
         }
     }
 
-    /// Bytes read into `buf`; 0 at end of stream; `WouldBlock` when nothing is there. `Unsupported`: TLS is required and
-    /// the other end speaks none; a client can still be told so. `InvalidData`: TLS has failed.
+    /// Reads into `buf` and returns the number of bytes, which is 0 at the end of the stream. `WouldBlock` means that
+    /// no data is available, and `InvalidData` that TLS has failed. `Unsupported` means that TLS is required and the
+    /// peer does not use it; a client can still be sent an error response.
     pub fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         net!(self, it => it.read(token, buf))
     }
 
-    /// Bytes taken by the socket; `WouldBlock` when it is full. The next write must begin with those not taken.
+    /// Returns the number of bytes that the socket accepted, or `WouldBlock` if it is full. The next write must begin
+    /// with the bytes that were not accepted.
     pub fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
         net!(self, it => it.write(token, bytes))
     }
@@ -184,7 +189,8 @@ impl Net {
         net!(self, it => it.shutdown_write(token))
     }
 
-    /// Gives the connection away: its token is stale from now on, unread bytes stay in the socket.
+    /// Removes the connection so that another core can adopt it. Its token becomes stale, and unread bytes stay in the
+    /// socket.
     pub fn detach(&mut self, token: Token) -> io::Result<Detached> {
         Ok(Detached(match &mut self.0 {
             NetInner::Linux(net) => DetachedInner::Linux(net.detach(token)?, None),
@@ -196,7 +202,7 @@ impl Net {
         }))
     }
 
-    /// Takes a connection that another core of this process gave away, with interest in reading.
+    /// Takes over a connection that another core of this process has detached, with read interest.
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
             (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
@@ -213,8 +219,8 @@ impl Net {
         net!(self, it => it.close(token))
     }
 
-    /// Waits until a socket is ready, `until` has come, or `ready` says so. `ready` is asked before sleeping
-    /// and after every wake-up; it must register the context's waker with whatever it looks at.
+    /// Waits until a socket is ready, the time `until` is reached, or `ready` returns true. `ready` is called before
+    /// sleeping and after every wake-up, and must register the context's waker with everything that it checks.
     pub async fn park(
         &mut self,
         until: Option<Instant>,

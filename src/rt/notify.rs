@@ -1,5 +1,5 @@
-//! Tells systemd when the node is ready and when it stops (sd_notify(3)), if asked to: a unit of `Type=notify` has
-//! started when its node serves, not when its process exists.
+//! Notifies systemd when the node is ready and when it stops (sd_notify(3)). A unit of `Type=notify` thus counts as
+//! started once the node serves requests, not once its process exists.
 //!
 //! One datagram to the socket that `NOTIFY_SOCKET` names; without that variable nothing happens. A message that cannot
 //! be sent is dropped: the service manager has a timeout for each, and reports it.
@@ -10,7 +10,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// What a service manager may want to know.
+/// A state of the node that is reported to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
     /// Clients are served.
@@ -19,10 +19,10 @@ pub enum News {
     Stopping,
 }
 
-/// Tells the service manager, if any. Callable from any thread; never waits.
+/// Reports a state to the service manager, if there is one. Any thread may call this, and it never blocks.
 pub fn notify(news: News) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
-        // There is nobody to tell of a failure.
+        // A failure is ignored, because there is nowhere to report it.
         send(&socket, news).unwrap_or_default();
     }
 }

@@ -1,4 +1,4 @@
-//! Files that are read for as long as the process runs, of which there may be more than it can keep open.
+//! Long-lived handles on read-only files, of which there may be more than the process can keep open.
 //!
 //! ```text
 //!  descriptors   0 ───────────────────────┬──────────── limit / 4 ┬────── the rest ── limit
@@ -6,8 +6,8 @@
 //!                                         │                       │   reads of the tables beyond
 //! ```
 //!
-//! The system gives out the lowest free descriptor. So its number tells how many are in use, without any counting: a
-//! file whose descriptor lies in the first part stays open, any other is opened for each read.
+//! The kernel assigns the lowest free descriptor, so a descriptor's number shows how many are in use. A file whose
+//! descriptor is in the first range above stays open. Any other file is opened for each read.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,12 +18,12 @@ use super::file::{File, Mode};
 use super::visits::Visit;
 use super::{Inner, Rt};
 
-/// A file for reading. It must keep its name.
+/// A handle on a read-only file. The file must not be renamed or removed, because it may be reopened by its path.
 pub struct Reader {
     rt: Rt,
     path: PathBuf,
     len: u64,
-    /// `None`: it is opened for each read.
+    /// The open file, or `None` if the file is opened for each read.
     kept: RefCell<Option<Rc<File>>>,
 }
 
@@ -59,7 +59,7 @@ impl Reader {
         file.read_at(pos, len).await
     }
 
-    /// The open file, and the right to have it open if it does not stay so.
+    /// Returns the open file. If it cannot stay open, also returns the permit that must be held until it is closed.
     async fn file(&self) -> io::Result<(Rc<File>, Option<Visit>)> {
         if let Some(file) = &*self.kept.borrow() {
             return Ok((Rc::clone(file), None));

@@ -1,7 +1,8 @@
-//! Files that are read again while the node serves: one thread looks at them, and cores take what it has made of them.
+//! Reloading of files while the node serves: one thread polls the files and publishes their parsed content to the
+//! cores.
 //!
-//! A file system may block, so no core reads them. A core pays one atomic load for each look at [`Latest`], and takes
-//! its lock only after a change, for the length of a copy.
+//! No core reads the files, because a file system may block. Checking a [`Latest`] costs a core one atomic load. The
+//! core takes the lock only after a change, to clone the value.
 
 #![expect(
     clippy::disallowed_types,
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A value that is replaced now and then. Clones share it, and each knows what it has seen.
+/// A shared value that is occasionally replaced. Each clone tracks which version it has seen.
 #[derive(Clone, Debug)]
 pub struct Latest<T> {
     shared: Arc<(AtomicU64, Mutex<T>)>,
@@ -50,7 +51,8 @@ impl<T: Clone> Latest<T> {
     }
 }
 
-/// Differs after a file was written, replaced, or given another mode or owner. Links are followed.
+/// A fingerprint of a file's metadata. It changes when the file is written, replaced, or given another mode or owner.
+/// Symbolic links are followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp(Option<(u64, u64, i64, i64)>);
 
@@ -62,7 +64,7 @@ impl Stamp {
     }
 }
 
-/// Calls `look` again and again, on a thread that ends with the process.
+/// Calls `look` repeatedly, with `pause` between the calls, on a thread that ends with the process.
 pub fn start(pause: Duration, mut look: impl FnMut() + Send + 'static) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("reload".to_string());
     let started = thread.spawn(move || {

@@ -1,13 +1,12 @@
-//! The addresses of named peers, looked up again while the node serves.
+//! A DNS cache for the addresses of peers, which is refreshed while the node serves.
 //!
 //! ```text
-//!  core ─ nth ──▶ book ◀── set ─ one thread, every 5 s: names without an address, and doubted ones ─▶ resolver
-//!  core ─ doubt ─▶  └─ a flag per name
+//!  core ─ read ─────▶ cache ◀── update ─ one thread, every 5 s: unresolved and stale names ─▶ resolver
+//!  core ─ mark stale ─▶ └─ a flag per name
 //! ```
 //!
-//! The resolver blocks, for half a minute when the network is bad, so no core calls it. A core reads what is known; the
-//! lock is held for the length of a copy, as in `mesh`. Requests to the thread are a flag per name: they cannot pile
-//! up.
+//! No core calls the resolver, because it can block for half a minute on a bad network. A core reads the cache, and
+//! holds the lock only to copy an address. A request for a new lookup is one flag per name, so requests cannot pile up.
 //!
 //! Invariants: addresses are only ever replaced by others; a failed lookup removes none. Each change and each new error
 //! is reported once.
@@ -27,20 +26,23 @@ use super::early;
 /// Pause between two rounds of lookups.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// The addresses of a list of names, which may grow. Clones are handles on one book.
+/// The cached addresses of a growing list of host names. Clones share one cache.
 #[derive(Clone, Debug)]
 pub struct Book(Arc<(Mutex<Vec<Entry>>, Condvar)>);
 
 #[derive(Debug, Default)]
 struct Entry {
     addresses: Vec<SocketAddr>,
+    /// True if the addresses did not work, so that the name must be looked up again.
     doubted: bool,
-    /// Of one that was entered later; the others are named at the [`start`].
+    /// The name of an entry that was added by [`Book::enter`]. The names of the initial entries are passed to
+    /// [`start`].
     name: Option<String>,
 }
 
 impl FromIterator<Vec<SocketAddr>> for Book {
-    /// One list per name, in order; empty: not known yet. Nothing is looked up before [`start`].
+    /// Creates the cache from one address list per name. An empty list means unresolved. Nothing is looked up before
+    /// [`start`].
     fn from_iter<T: IntoIterator<Item = Vec<SocketAddr>>>(lists: T) -> Book {
         let entry = |addresses| Entry {
             addresses,
@@ -62,7 +64,7 @@ impl Book {
         addresses.get(tried % addresses.len().max(1)).copied()
     }
 
-    /// Returns the place of a further name. If it is new, it is looked up at once.
+    /// Returns the index of `name`. A new name is added and looked up at once.
     #[must_use]
     pub fn enter(&self, name: &str) -> usize {
         let mut entries = self.locked();
@@ -79,7 +81,7 @@ impl Book {
             })
     }
 
-    /// Asks for another lookup: the addresses do not work.
+    /// Marks the addresses of a name as stale because they do not work, so that it is looked up again.
     pub fn doubt(&self, name: usize) {
         if let Some(entry) = self.locked().get_mut(name) {
             entry.doubted = true;
@@ -103,7 +105,7 @@ impl Book {
         differs
     }
 
-    /// Returns the names to look up, and clears their doubts.
+    /// Returns the indexes of the unresolved and stale names, and clears the stale flags.
     pub fn take_wanted(&self) -> Vec<usize> {
         let mut entries = self.locked();
         let wanted = entries.iter_mut().enumerate().filter_map(|(name, entry)| {
@@ -118,8 +120,8 @@ impl Book {
     }
 }
 
-/// Starts the thread that looks up `names` (`host:port`, in the order of the book; `None` is skipped). It ends with the
-/// process: it may be blocked in the resolver, and has nothing to finish.
+/// Starts the thread that looks up `names`, which are `host:port` in the order of the cache; `None` is skipped. The
+/// thread ends with the process, because it may be blocked in the resolver and has nothing to finish.
 pub fn start(
     book: &Book,
     mut names: Vec<Option<String>>,
@@ -145,7 +147,7 @@ pub fn start(
     started.map(drop)
 }
 
-/// One round. `troubles`: the last error reported for each name.
+/// Resolves all unresolved and stale names once. `troubles` holds the last error reported for each name.
 fn look_up(
     book: &Book,
     names: &[Option<String>],
@@ -162,7 +164,7 @@ fn look_up(
             Ok(found) => {
                 let text: Vec<String> = found.iter().map(SocketAddr::to_string).collect();
                 let knew = book.nth(at, 0).is_some();
-                // A first answer is only news after an error.
+                // The first successful lookup is logged only if it follows an error.
                 if book.set(at, found) && (knew || !troubles[at].is_empty()) {
                     tell(&format!("peer {name} is now at {}", text.join(", ")));
                 }
@@ -224,7 +226,7 @@ mod tests {
             [0, 1, 2].map(|n| book.nth(1, n)),
             [2, 3, 2].map(|n| Some(address(n)))
         );
-        // After a doubt: the same addresses are not reported, and a failed lookup removes none.
+        // After a name is marked stale, unchanged addresses are not reported, and a failed lookup removes none.
         book.doubt(1);
         assert_eq!(round(Ok(vec![3, 2])), ("b:1".into(), String::new()));
         book.doubt(1);

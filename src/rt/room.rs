@@ -1,7 +1,8 @@
-//! The memory that all requests of a node share. Large ones take room before they are read, and wait for it.
+//! The memory budget that all requests of a node share. A large request reserves memory before its body is read, and
+//! waits if there is not enough.
 //!
-//! The decisions are in [`Turns`]; this file lets all cores share them, and wakes those whose turn has come. Small
-//! requests only look at a sum.
+//! [`Turns`] holds the policy. This file shares it between the cores, and wakes waiters when their reservations are
+//! granted. Small requests only check the total.
 
 #![expect(
     clippy::disallowed_types,
@@ -19,13 +20,13 @@ use std::time::Duration;
 use super::Rt;
 use crate::base::budget::Turns;
 
-/// The size until [`Room::resize`] sets it.
+/// The size of the pool in bytes, until [`Room::resize`] sets it.
 const SIZE: u64 = 2 << 30;
 
-/// How often in the time of its patience somebody who waits looks whether the queue has moved.
+/// How many times per timeout a waiter checks whether the queue has advanced.
 const LOOKS: u32 = 10;
 
-/// Shared by all cores of a node; clones are handles on one room.
+/// The memory budget of requests, shared by all cores of a node. Clones are handles on the same pool.
 #[derive(Clone, Debug)]
 pub struct Room(Arc<Inner>);
 
@@ -40,13 +41,13 @@ struct Inner {
 #[derive(Debug)]
 struct Book {
     turns: Turns,
-    /// By ticket: whom to wake. `None`: its turn has come.
+    /// The waker of each waiter, by ticket. `None` means that its reservation has been granted.
     waiting: BTreeMap<u64, Option<Waker>>,
-    /// The ticket that was called last.
+    /// The ticket that was granted last.
     called: u64,
 }
 
-/// Room that a request has taken; it is given back when this is dropped.
+/// Memory that a request has reserved. It is released when this is dropped.
 #[derive(Debug)]
 pub struct Grant {
     room: Room,
@@ -85,20 +86,20 @@ impl Room {
         self.0.held.load(Ordering::Relaxed)
     }
 
-    /// Counts what is held without having been taken.
+    /// Adjusts the count of bytes that requests hold without a reservation.
     pub fn count(&self, more: i64) {
         self.change(|turns| turns.count_others(more));
     }
 
-    /// Takes room, if there is enough and nobody waits for it.
+    /// Reserves `bytes` if enough memory is free and no request is waiting.
     #[must_use]
     pub fn take(&self, bytes: u64) -> Option<Grant> {
         let taken = self.change(|turns| turns.take(bytes));
         taken.then(|| self.grant(bytes))
     }
 
-    /// Takes room when its turn has come. `None`: nobody's has come for as long as `patience`. A queue that moves
-    /// is worth waiting in: nobody overtakes, and whoever left it would come back to its end.
+    /// Reserves `bytes`, waiting in FIFO order. Returns `None` if the queue has not advanced for `patience`. There is
+    /// no timeout while the queue advances: no request can overtake, and a retry would start again at the back.
     pub async fn wait(&self, rt: &Rt, bytes: u64, patience: Duration) -> Option<Grant> {
         if let Some(grant) = self.take(bytes) {
             return Some(grant);
@@ -106,7 +107,7 @@ impl Room {
         let ticket = {
             let mut book = self.book();
             let ticket = book.turns.wait(bytes);
-            // Not called yet: the first poll leaves a waker that works.
+            // A placeholder marks the ticket as not granted. The first poll replaces it with the real waker.
             book.waiting.insert(ticket, Some(Waker::noop().clone()));
             ticket
         };
@@ -115,7 +116,7 @@ impl Room {
             ticket,
             bytes,
         };
-        // What was given back before the ticket was drawn has called nobody.
+        // Memory may have been released just before the ticket was queued, without granting anything.
         self.change(|_| ());
         let mut looks = 0;
         while looks < LOOKS {
@@ -129,7 +130,7 @@ impl Room {
         None
     }
 
-    /// Waits for the turn of this ticket, for `time` at most.
+    /// Waits for at most `time`, and returns whether the ticket has been granted.
     async fn is_called(&self, rt: &Rt, ticket: u64, time: Duration) -> bool {
         let mut late = pin!(rt.sleep(time));
         poll_fn(|cx| {
@@ -159,7 +160,7 @@ impl Room {
         self.0.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the book, and calls those whose turn has come by that.
+    /// Applies `change` to the queue, and wakes the waiters whose reservations can now be granted.
     fn change<T>(&self, change: impl FnOnce(&mut Turns) -> T) -> T {
         let mut called = Vec::new();
         let mut book = self.book();
@@ -175,7 +176,7 @@ impl Room {
     }
 }
 
-/// A place in the queue; left when it is dropped.
+/// A waiter's entry in the queue. Dropping it leaves the queue.
 struct Place<'a> {
     room: &'a Room,
     ticket: u64,
@@ -193,7 +194,7 @@ impl Drop for Place<'_> {
     fn drop(&mut self) {
         let left = self.room.book().waiting.remove(&self.ticket);
         match left {
-            // It has been called, and goes nevertheless.
+            // The reservation was granted but the waiter is gone, so the memory is released.
             Some(None) => drop(self.room.grant(self.bytes)),
             Some(Some(_)) => self.room.change(|turns| turns.leave(self.ticket)),
             None => {}
@@ -207,7 +208,7 @@ impl Grant {
         self.bytes
     }
 
-    /// Takes more at once; false: there is not enough.
+    /// Enlarges the reservation without waiting. Returns false if there is not enough memory.
     pub fn extend(&mut self, bytes: u64) -> bool {
         let extended = self.room.change(|turns| turns.extend(bytes));
         self.bytes += if extended { bytes } else { 0 };
@@ -273,7 +274,7 @@ mod tests {
         assert_eq!(room.held(), 60);
         drop(first);
         world.run_for(Duration::from_millis(1));
-        // Both are called at once, on different cores.
+        // Both reservations are granted at once, on different cores.
         ends.borrow_mut().sort_unstable();
         assert_eq!(*ends.borrow(), [(10, true), (60, true), (70, false)]);
         assert_eq!(room.held(), 70);

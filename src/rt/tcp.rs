@@ -1,4 +1,4 @@
-//! TCP sockets as an epoll set wants them: non-blocking, close-on-exec, without Nagle's delay.
+//! Creates TCP sockets for use with epoll: non-blocking, close-on-exec, and with Nagle's algorithm disabled.
 
 #![expect(unsafe_code, reason = "accept4 has no safe wrapper")]
 
@@ -60,8 +60,8 @@ pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)>
     Ok((TcpStream::from(socket), addr))
 }
 
-/// Whether a connecting socket has become its own peer. The kernel picks its port, and on loopback may pick the very
-/// one it connects to: if nobody listens there, the socket meets itself (TCP's simultaneous open) and looks connected.
+/// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the
+/// source port. If nothing listens there, TCP's simultaneous open then makes the socket look connected.
 pub(super) fn has_met_itself(socket: &Socket, to: SocketAddr) -> bool {
     let local = socket.local_addr().ok().and_then(|local| local.as_socket());
     local.is_some_and(|local| (local.ip(), local.port()) == (to.ip(), to.port()))
@@ -81,7 +81,7 @@ mod tests {
         socket.bind(&any).expect("loopback exists");
         let own = socket.local_addr().expect("bound").as_socket();
         let own = own.expect("TCP");
-        // What the kernel may do by itself when nobody listens there.
+        // The kernel can produce this self-connection by chance when nothing listens on the port.
         if let Err(error) = socket.connect(&SockAddr::from(own)) {
             assert_eq!(error.raw_os_error(), Some(libc::EINPROGRESS));
         }

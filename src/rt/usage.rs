@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Inner, Rt, linux};
 
-/// Read from the kernel's memory, without waiting for a disk, in some microseconds.
+/// The resource usage of this process. Reading it takes a few microseconds, and does not wait for a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// CPU time of all threads since the start, in user and kernel mode.
@@ -37,8 +37,8 @@ impl Rt {
         }
     }
 
-    /// Space on the file system of `dir`, which must exist. `None` where it is not known: the kernel does not answer,
-    /// the file system reports no size (ramfs, some FUSE file systems), or a simulated disk has no end.
+    /// Returns the space on the file system of `dir`, which must exist. Returns `None` if the query fails, the file
+    /// system reports no size (ramfs, some FUSE file systems), or a simulated disk has unlimited capacity.
     #[must_use]
     pub fn space(&self, dir: &Path) -> Option<Space> {
         match &self.0 {

@@ -1,4 +1,5 @@
-//! How many files a core has open for a moment: so few that descriptors are left for what must not fail.
+//! A semaphore that limits how many files a core opens temporarily, so that descriptors remain for operations that must
+//! not fail.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -6,10 +7,11 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// With two cores, and with as few descriptors as they can start with, this leaves enough for flushes and compactions.
+/// The number of permits. With two cores and the lowest descriptor limit at which they start, this leaves enough
+/// descriptors for flushes and compactions.
 const VISITS_MAX: usize = 4;
 
-/// Shared by all tasks of one core.
+/// The limiter of one core, shared by all its tasks.
 #[derive(Clone, Default)]
 pub(in crate::rt) struct Visits(Rc<State>);
 
@@ -19,7 +21,7 @@ struct State {
     waiting: RefCell<VecDeque<Waker>>,
 }
 
-/// The right to have one file open, until it is dropped.
+/// A permit to have one file open. It is released when dropped.
 pub(in crate::rt) struct Visit(Rc<State>);
 
 impl Visits {
@@ -42,7 +44,7 @@ impl Visits {
 impl Drop for Visit {
     fn drop(&mut self) {
         self.0.count.update(|count| count - 1);
-        // All of them: one that is woken may have been dropped meanwhile.
+        // Wake all waiters, because a single one may have been dropped in the meantime.
         for waker in self.0.waiting.take() {
             waker.wake();
         }

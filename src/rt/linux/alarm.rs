@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
 
+/// A wake-up signal for one core, which any thread can trigger.
 pub(super) struct Alarm {
-    /// Becomes readable when the alarm rings during a sleep.
+    /// The eventfd, which becomes readable when the alarm is triggered during a sleep.
     pub(super) fd: OwnedFd,
-    /// The alarm has rung since the last [`Alarm::listen`].
+    /// True if the alarm has been triggered since the last [`Alarm::listen`].
     rung: AtomicBool,
-    /// Writing to the eventfd costs a system call, which only a sleeping core needs.
+    /// True while the core sleeps. Only then is the system call that writes to the eventfd needed.
     asleep: AtomicBool,
 }
 
@@ -32,7 +33,7 @@ impl Alarm {
         })
     }
 
-    /// Forgets earlier rings. The caller must then check once more the condition that it waits for.
+    /// Clears the alarm. The caller must then check the condition that it waits for once more.
     pub(super) fn listen(&self) {
         self.rung.store(false, Ordering::SeqCst);
     }
@@ -53,7 +54,7 @@ impl Alarm {
         self.asleep.load(Ordering::SeqCst)
     }
 
-    /// Calls `sleep`, which must end when the descriptor becomes readable, unless the alarm has rung already.
+    /// Calls `sleep`, which must return when the descriptor becomes readable, unless the alarm is already triggered.
     pub(super) fn sleep_unless_rung<T>(&self, sleep: impl FnOnce() -> T) -> Option<T> {
         self.asleep.store(true, Ordering::SeqCst);
         let slept = (!self.is_rung()).then(sleep);

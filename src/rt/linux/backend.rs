@@ -64,7 +64,7 @@ impl Backend {
         }
     }
 
-    /// Returns after `pause`, and never before the reactor has turned.
+    /// Returns after `pause`, and never before the reactor has run.
     pub(super) async fn sleep(self, pause: Duration) {
         match self {
             Backend::IoUring => uring::sleep(pause).await,
@@ -72,7 +72,7 @@ impl Backend {
         }
     }
 
-    /// Returns after the next turn of the reactor, which fires timers and delivers wake-ups from other threads.
+    /// Returns after the next run of the reactor, which fires timers and delivers wake-ups from other threads.
     pub(super) async fn reactor_turn(self) {
         match self {
             Backend::IoUring => uring::ReactorTurn::default().await,
@@ -81,7 +81,7 @@ impl Backend {
     }
 
     /// Waits in the executor until `fd` is readable, `timeout` has passed, or `ready` returns true. Returns whether the
-    /// reactor has turned meanwhile. `armed` keeps the state of the io_uring backend between the waits for one `fd`.
+    /// reactor has run in the meantime. `armed` keeps the state of the io_uring backend between the waits for one `fd`.
     pub(super) async fn wait_readable(
         self,
         fd: BorrowedFd<'_>,

@@ -1,8 +1,9 @@
-//! SIGBUS: a page of a mapped file that the disk cannot deliver, or that a truncation has cut off. Reading a map has no
-//! other way to fail, and by default the signal ends the process without a message.
+//! The SIGBUS handler. The signal is raised when a page of a mapped file cannot be read from the disk, or was removed
+//! by a truncation. That is the only way in which reading a map fails, and by default it ends the process without a
+//! message.
 //!
-//! The handler says which file it was and exits as after any disk failure. It may interrupt anything, so it only writes
-//! bytes that were prepared before, and exits.
+//! The handler names the file and exits as after any disk failure. It can interrupt any code, so it only writes a
+//! message that was prepared in advance.
 
 #![expect(unsafe_code, reason = "signal handlers have no safe wrapper")]
 
@@ -14,16 +15,16 @@ use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 /// Exit code of a node whose disk failed (EX_IOERR), as in `cli`.
 const EXIT_IO: i32 = 74;
 
-/// The message for the file mapped last, and how many maps live.
+/// The error message for the most recently mapped file.
 static MESSAGE: AtomicPtr<Vec<u8>> = AtomicPtr::new(std::ptr::null_mut());
 static ALIVE: AtomicUsize = AtomicUsize::new(0);
 
-/// Held as long as a map.
+/// Keeps the SIGBUS message active for as long as a file is mapped.
 pub(super) struct Watched;
 
 impl Watched {
-    /// From now on the message names this path. Cores that recover at the same time overwrite each other's: the text
-    /// then says that it may have been another file.
+    /// Makes the message name `path`. Cores that recover concurrently overwrite each other's message, so the text then
+    /// says that another file may be the cause.
     pub(super) fn begin(path: &Path) -> Watched {
         static INSTALL: Once = Once::new();
         INSTALL.call_once(install);
@@ -34,7 +35,8 @@ impl Watched {
             text.extend_from_slice(b" (or of another log read at the same time)");
         }
         text.extend_from_slice(b"\nhint: check the kernel log and the disk; nothing was changed\n");
-        // Leaked: the handler may be reading the one before. A log is mapped once per start and segment.
+        // The previous message is leaked, because the handler may be reading it. Each log segment is mapped only once
+        // per start.
         MESSAGE.store(Box::into_raw(Box::new(text)), Ordering::SeqCst);
         Watched
     }
@@ -67,5 +69,5 @@ extern "C" fn on_bus(_: i32) {
             libc::_exit(EXIT_IO);
         }
     }
-    // No map of ours: the default action, which SA_RESETHAND has put back, ends the process when this returns.
+    // No file is mapped. SA_RESETHAND has restored the default action, which ends the process when this returns.
 }

@@ -1,4 +1,4 @@
-//! The memory and CPU time that this process may take: those of the machine, or the lowest limits of its control groups.
+//! The memory and CPU time available to this process: those of the host, or the lowest limits of its control groups.
 //!
 //! A process is in one group of each hierarchy that is mounted, and every group above that one limits it too.
 //!
@@ -18,7 +18,7 @@ use super::usage::memory_page_bytes;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Memory {
     pub bytes: u64,
-    /// The file with the limit of a control group; `None`: all the machine has.
+    /// The control group file that sets the limit, or `None` if the limit is the host's memory.
     pub group: Option<PathBuf>,
 }
 
@@ -134,7 +134,7 @@ fn groups_above(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf> {
     found
 }
 
-/// What a line of `mountinfo` says of this kind of hierarchy: which part of the tree is mounted, and where.
+/// Parses a line of `mountinfo`. If it mounts this kind of hierarchy, returns the mounted subtree and the mount point.
 fn mounted<'a>(line: &'a str, kind: &str, controller: &str) -> Option<(&'a str, &'a str)> {
     let (mount, system) = line.split_once(" - ")?;
     let mut system = system.split(' ');

@@ -1,4 +1,4 @@
-//! Starts one executor per CPU, runs a body on each, and makes sure that no failure goes unheard.
+//! Starts one executor per CPU, runs a main function (the body) on each, and reports every failure.
 //!
 //! No body runs before every executor has started, so a node that cannot start has served no request, and a start with
 //! io_uring that fails can be repeated with the epoll backend. A core whose body fails asks the others to stop.
@@ -54,8 +54,8 @@ impl<E> From<StartError> for RunError<E> {
 /// `seeds[i]` (its end of the mesh, say). The cores use io_uring where it works, and the epoll backend elsewhere. Call
 /// [`preflight`](super::preflight()) first; blocks the caller.
 ///
-/// Creates `data_dir` if need be, and writes `data_dir/tmp/probe`. A body's Err raises `stop` for the others. A panic
-/// in any task aborts the process: the WAL is the remedy, not unwinding.
+/// Creates `data_dir` if necessary, and writes `data_dir/tmp/probe`. If a body returns an error, `stop` is raised for
+/// the others. A panic in any task aborts the process, which relies on WAL recovery instead of unwinding.
 pub fn run<S, E, B, F>(
     cpus: &[usize],
     data_dir: &Path,
@@ -74,7 +74,8 @@ where
     cores.run(stop, seeds, body)
 }
 
-/// [`run`] without the watchdog: for the test that must see the hang it would cure.
+/// Like [`run`], but without the watchdog. It is for the test that must observe a hang from which the watchdog would
+/// recover.
 pub fn run_unwatched<S, E, B, F>(
     cpus: &[usize],
     data_dir: &Path,

@@ -77,7 +77,7 @@ fn required_alignment(file: &File) -> Option<(u32, u32)> {
     (told.stx_mask & wanted != 0).then_some((told.stx_dio_offset_align, told.stx_dio_mem_align))
 }
 
-/// The smallest unit of a read. Less than a page pays, because a block of a table seldom lies within one page.
+/// Returns the smallest unit of a read. Units below a page save I/O, because a table block seldom lies within one page.
 fn sector_bytes(alignment: Option<(u32, u32)>) -> io::Result<u64> {
     let refused = |why: String| Err(io::Error::new(ErrorKind::Unsupported, why));
     match alignment {
@@ -93,7 +93,7 @@ fn sector_bytes(alignment: Option<(u32, u32)>) -> io::Result<u64> {
 /// A file of at least one page, on which direct I/O is tried before the cores start.
 pub(super) struct Probe {
     path: PathBuf,
-    /// The file is ours, so writing is tried too.
+    /// True if this process created the file, so that writing is tested too.
     is_ours: bool,
 }
 

@@ -1,34 +1,35 @@
-//! A short sleep in `epoll_wait` itself, before a core parks in its executor.
+//! The idle wait: busy polling and a short sleep in `epoll_wait`, before a core parks in its executor.
 //!
 //! ```text
-//! nothing to do ─▶ doze, for a while ─┬─ a socket is ready, a write has ended, or the alarm was rung ─▶ go on
-//!                                     ├─ interrupted: something is for glommio's rings ─▶ reactor
-//!                                     └─ over ─▶ park in the executor
+//! no work ─▶ idle wait ─┬─ a socket is ready, a write has completed, or the alarm was triggered ─▶ continue
+//!                       ├─ interrupted: glommio's rings have work ─▶ run the reactor
+//!                       └─ timed out ─▶ park in the executor
 //! ```
 //!
-//! Under glommio, a park and its wake-up cost a dozen system calls (two rings are linked, two timers cancelled and set,
-//! a barrier sent to all CPUs); a doze costs one. Under load the next request is a few microseconds away, so most waits
-//! end here, and the CPU idles meanwhile.
+//! Under glommio, a park and its wake-up cost a dozen system calls: two rings are linked, two timers are cancelled and
+//! set, and a barrier is sent to all CPUs. An idle wait costs one. Under load the next request is a few microseconds
+//! away, so most waits end here, and the CPU idles in the meantime.
 //!
-//! A doze begins awake, polling, where its end is near: to sleep and be woken takes longer, and costs both sides more
-//! CPU time (docs/decisions/0010-awake.md):
-//! - while one short write is all that is in flight, so that few wait for it, and the disk has been quick;
-//! - while the last waits were short ([`Habit`]): a client that goes on as soon as it has its answer is back within 20
-//!   µs. Not while a crowd arrives one by one: it is cheaper to sleep until there are several.
+//! An idle wait begins with busy polling if an event is imminent, because sleeping and being woken takes longer and
+//! costs both sides more CPU time (docs/decisions/0010-awake.md). There are two such cases:
+//! - One short write is all that is in flight, so that few clients wait for it, and the disk has been fast.
+//! - The recent waits were short ([`Habit`]): a client that sends its next request as soon as it has a response is back
+//!   within 20 µs. This does not apply when many clients arrive one by one, because it is then cheaper to sleep until
+//!   several requests have gathered.
 //!
-//! Each poll yields the CPU first: a client on this CPU, or a kernel worker that has to end the write on it, would
-//! otherwise wait until the doze sleeps.
+//! Each poll yields the CPU first. Otherwise a client on this CPU, or a kernel worker that must complete the write on
+//! it, would have to wait until the core sleeps.
 //!
-//! What would wake the executor from its sleep, and how a doze deals with it:
-//! - sockets: they are in the set.
-//! - reads and writes of the io_uring backend: the core's ring is in the set (`uring/ring.rs`). The kernel finishes most
-//!   of them on this thread, which it interrupts for that; the rest make the ring readable.
-//! - calls on the I/O threads: each rings the [`Alarm`] when it has finished (`io_threads.rs`).
-//! - other cores: they wake whatever waker is registered, which here is an [`Alarm`]: a flag if this core is awake, and
-//!   an eventfd in the set if it sleeps.
-//! - timers of other tasks and pings of the watchdog: late by at most two dozes (`turn.rs`), because
-//!   a doze that brings nothing is followed by a park, an interrupted one by a turn (or, while the ring is
-//!   busy, by another doze), and none begins when the reactor is due for a turn.
+//! The idle wait handles every event that would wake the executor:
+//! - Sockets are in the epoll set.
+//! - Reads and writes of the io_uring backend use the core's ring, which is in the set (`uring/ring.rs`). The kernel
+//!   completes most of them on this thread, which it interrupts to do so. The rest make the ring readable.
+//! - Each call on an I/O thread triggers the [`Alarm`] when it has finished (`io_threads.rs`).
+//! - Other cores wake the registered waker, which here is the [`Alarm`]. It sets a flag while this core polls, and
+//!   writes to an eventfd in the set while it sleeps.
+//! - Timers of other tasks and pings of the watchdog are delayed by at most two idle waits (`turn.rs`). A wait that
+//!   times out is followed by a park. An interrupted wait is followed by a run of the reactor or, while the ring is
+//!   busy, by another wait. No wait begins when the reactor is due.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -36,35 +37,38 @@ use std::time::{Duration, Instant};
 use super::alarm::Alarm;
 use crate::rt::epoll::Epoll;
 
-/// How long a doze may stay awake for the disk: twice what a healthy one takes, and little for a slow one.
+/// How long a core may busy-poll for a disk write: twice the latency of a healthy disk, and little compared with a slow
+/// one.
 pub(super) const AWAKE_FOR_DISK_MAX: Duration = Duration::from_micros(200);
 
-/// After a write that took longer, the core sleeps through the next. That leaves room for being woken twice.
+/// After a write that took longer than this, the core sleeps through the next write. The limit allows for two wake-ups.
 pub(super) const QUICK_WRITE_MAX: Duration = Duration::from_micros(300);
 
-/// How long it may stay awake for a client. One that goes on as soon as it has its answer is back within 20 µs.
+/// How long a core may busy-poll for a client. A client that sends its next request immediately is back within 20 µs.
 const AWAKE_FOR_CLIENT_MAX: Duration = Duration::from_micros(50);
 
-/// How long a core sleeps for such a client at most: two CPUs have to wake up in between.
+/// The longest sleep that still suggests a client sending requests back to back. It allows for two CPUs waking up.
 const NEAR: Duration = Duration::from_micros(200);
 
-/// A different client that comes sooner than this is one of a crowd, which keeps the core busy by itself: a core that
-/// sleeps until more have come serves it as fast, with fewer polls.
+/// A different client that arrives sooner than this indicates many concurrent clients. A core that sleeps until more
+/// requests have gathered serves them equally fast, with fewer polls.
 const CROWDED: Duration = Duration::from_micros(8);
-/// How many clients are remembered, to tell one that is back from a new one.
+/// How many recent clients are remembered, to distinguish a returning client from a new one.
 const KNOWN: usize = 4;
 
-/// How many short sleeps in a row make a core stay awake. Doubles each time that was in vain.
+/// The initial number of consecutive short sleeps after which a core busy-polls. It doubles whenever polling was
+/// wasted.
 const TRIAL_AFTER_MIN: u32 = 2;
 const TRIAL_AFTER_MAX: u32 = 1 << 10;
 
-/// Judges by the last waits for clients whether to stay awake in the next. Where that pays less than half of the time,
-/// trials become rare: a core sleeps between requests that come at random, 100 µs apart.
+/// Decides from the recent waits for clients whether to busy-poll in the next wait. If polling succeeds less than half
+/// of the time, attempts become rare, so a core sleeps between requests that arrive at random, 100 µs apart.
 pub(super) struct Habit {
-    /// Sleeps in a row no longer than [`NEAR`].
+    /// The number of consecutive sleeps that were no longer than [`NEAR`].
     near: u32,
+    /// The number of consecutive short sleeps that is currently required before busy polling.
     trial_after: u32,
-    /// The last clients to end a wait, by token; the one at `next` is replaced next.
+    /// The tokens of the last clients that ended a wait. The entry at `next` is replaced next.
     known: [u64; KNOWN],
     next: usize,
 }
@@ -79,7 +83,7 @@ impl Habit {
         }
     }
 
-    /// How long to stay awake now.
+    /// Returns how long the next wait should busy-poll.
     pub(super) fn awake(&self) -> Duration {
         match self.near >= self.trial_after {
             true => AWAKE_FOR_CLIENT_MAX,
@@ -87,7 +91,8 @@ impl Habit {
         }
     }
 
-    /// Records the end of the wait that [`Habit::awake`] was asked about. `client` ended it, if any did.
+    /// Records the outcome of the wait for which [`Habit::awake`] was called. `client` is the connection that ended it,
+    /// if any.
     pub(super) fn note(&mut self, waited: Duration, client: Option<u64>) {
         let is_back = client.is_none_or(|client| self.is_back(client));
         let in_vain = waited > AWAKE_FOR_CLIENT_MAX || waited < CROWDED && !is_back;
@@ -112,20 +117,20 @@ impl Habit {
     }
 }
 
-/// How a doze ended.
+/// How an idle wait ended.
 #[derive(Debug)]
 pub(super) enum Dozed {
-    /// With this many events.
+    /// This many events are ready.
     Events(usize),
-    /// By the alarm alone: the condition waited for must be checked again.
+    /// Only the alarm was triggered, so the caller must check its condition again.
     Rung,
     Interrupted,
     Over,
-    /// The kernel is older than 5.11, or a filter forbids the call.
+    /// The kernel is older than 5.11, or a seccomp filter forbids `epoll_pwait2`.
     Unable,
 }
 
-/// Waits until the set has events: awake for up to `awake`, then asleep for up to `asleep`.
+/// Waits until the set has events. Busy-polls for up to `awake`, and then sleeps for up to `asleep`.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub(super) fn doze(alarm: &Alarm, set: &mut Epoll, awake: Duration, asleep: Duration) -> Dozed {
     if !awake.is_zero() {
@@ -215,7 +220,8 @@ mod tests {
         ringer.join().expect("it rang");
     }
 
-    /// Plays waits of so many µs, ended by `clients` clients in turn. Returns how many began awake.
+    /// Simulates waits of the given lengths in µs, ended by `clients` clients in rotation. Returns how many began with
+    /// busy polling.
     fn awake_of_crowd(
         habit: &mut Habit,
         clients: u64,
@@ -246,7 +252,7 @@ mod tests {
     fn a_core_sleeps_when_staying_awake_is_in_vain() {
         let mut habit = Habit::new();
         assert!(awake_of(&mut habit, [100; 10_000]) < 20);
-        // And it does not stay that way for ever.
+        // The core resumes busy polling once that pays again.
         assert!(awake_of(&mut habit, [15; 2000]) > 900);
     }
 

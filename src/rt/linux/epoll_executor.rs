@@ -1,8 +1,8 @@
 //! The single-threaded executor of the epoll backend: a run queue, timers, and a sleep in `ppoll`.
 //!
 //! It schedules as glommio does, so that the code above it is the same on both backends. Tasks run until all of them
-//! are pending. Then the reactor takes one turn: it fires timers, takes over the wake-ups from other threads, and sleeps
-//! if no task has become ready. Tasks and their wakers come from the crate `async-task`.
+//! are pending. Then the reactor runs once: it fires timers, collects the wake-ups from other threads, and sleeps if no
+//! task has become ready. Tasks and their wakers come from the crate `async-task`.
 //!
 //! The state is thread-local and is never dropped: a task that is unfinished when the core ends is leaked, as with
 //! glommio, and does not run its destructors halfway through an operation.
@@ -42,7 +42,7 @@ struct State {
     /// The descriptors that tasks wait for, by id. An entry is removed when its descriptor is readable.
     watches: BTreeMap<u64, (RawFd, Waker)>,
     last_id: u64,
-    /// The tasks that wait for the next turn of the reactor, and the number of turns so far.
+    /// The tasks that wait for the next run of the reactor.
     yielded: Vec<Waker>,
     turns: u64,
 }
@@ -97,7 +97,7 @@ impl Inbox {
 
 pub(super) struct Executor {
     inbox: Arc<Inbox>,
-    /// Buffers that each turn uses again.
+    /// Buffers that are reused by each run of the reactor.
     due: Vec<Waker>,
     polled: Vec<libc::pollfd>,
 }
@@ -133,7 +133,7 @@ impl Executor {
         with_state(|state| state.inbox = None);
     }
 
-    /// One turn of the reactor. Tasks that have yielded run last, so that they see what the turn has brought.
+    /// Runs the reactor once. Tasks that have yielded run last, so that they see the events of this run.
     fn turn(&mut self) {
         self.take_foreign_wakes();
         let now = Instant::now();
@@ -193,7 +193,8 @@ impl Executor {
     }
 }
 
-/// A signal or a shortage of memory ends the call with no descriptor marked, and the next turn repeats it.
+/// Polls the descriptors. After a signal or a memory shortage no descriptor is marked, and the next run of the reactor
+/// retries.
 fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
     let timeout = timeout.map(crate::rt::epoll::timespec);
     let timeout = timeout
@@ -212,7 +213,7 @@ pub(super) fn spawn(task: Pin<Box<dyn Future<Output = ()>>>) {
     runnable.run();
 }
 
-/// Returns after the next turn of the reactor. A wake-up from another task does not end it.
+/// Returns after the next run of the reactor. A wake-up from another task does not end the wait.
 pub(super) async fn reactor_turn() {
     let began = with_state(|state| state.turns);
     poll_fn(|cx| {

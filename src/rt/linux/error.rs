@@ -1,4 +1,4 @@
-//! Why a node cannot start, and what the person at the keyboard can do about it.
+//! The errors that prevent a node from starting, each with a hint for the operator.
 
 use std::fmt;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Nothing has been changed except that the data directory may have been created. Fix and start again.
 #[derive(Debug)]
 pub enum StartError {
-    /// The kernel, or the sandbox posing as one, does not know io_uring.
+    /// The kernel, or the sandbox that emulates it, does not support io_uring.
     IoUringMissing { kernel: String },
     /// `kernel.io_uring_disabled` forbids it to this process (1: unless in `io_uring_group`; 2: to everybody).
     IoUringDisabled { sysctl: u8 },
@@ -47,7 +47,7 @@ pub enum StartError {
     Executor { core: usize, why: String },
 }
 
-/// The process that holds what this one needs.
+/// The process that holds a port or lock that this process needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub pid: u32,
@@ -192,8 +192,8 @@ impl StartError {
     }
 }
 
-/// What to do about a file or folder that the system refuses, by the kind of its error. Too many open files and a
-/// failing disk have no kind of their own: both are in the last row, and the text of the error tells which.
+/// Returns the hint for a failed operation on a file or directory, by the kind of its error. Too many open files and a
+/// failing disk have no `ErrorKind` of their own. Both get the default hint, and the error text distinguishes them.
 #[must_use]
 pub fn remedy(kind: io::ErrorKind) -> &'static str {
     use io::ErrorKind as Kind;

@@ -1,4 +1,4 @@
-//! An open file of the real machine.
+//! An open file of the Linux runtime.
 //!
 //! With the io_uring backend, direct reads and writes go through the core's ring. Every other operation, and every
 //! operation of the epoll backend, runs on one of the core's I/O threads. glommio's own files are not used
@@ -21,7 +21,7 @@ use super::uring::{Operation, Ring};
 use super::{Core, again_if_interrupted, preflight};
 use crate::rt::file::Mode;
 
-/// A longer read belongs to a merge or a long value, and a kernel worker may have to carry it out.
+/// A longer read belongs to a compaction or a large value, and may need a kernel worker.
 const SHORT_READ_BYTES_MAX: usize = 64 << 10;
 
 pub(in crate::rt) struct File {
@@ -36,9 +36,9 @@ pub(in crate::rt) struct File {
 /// What makes a write durable before it returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Durability {
-    /// Nothing does: the caller syncs the file.
+    /// The write is not durable until the caller syncs the file.
     None,
-    /// `O_DSYNC`, on a disk that needs no flush of its cache for that.
+    /// `O_DSYNC`, on a disk that makes such a write durable without flushing its cache.
     WriteThrough,
     /// An `fdatasync` after the write (docs/decisions/0011-flush.md).
     Flush,

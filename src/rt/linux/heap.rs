@@ -1,7 +1,7 @@
-//! A thread that gives freed memory back to the system.
+//! A thread that returns freed heap memory to the operating system.
 //!
-//! The allocator keeps what was freed for the next allocation: after a burst of large values that may be a gigabyte
-//! which nobody uses. Giving it back takes milliseconds, so no serving core does it.
+//! The allocator keeps freed memory for later allocations, which after a burst of large values can be a gigabyte.
+//! Returning it takes milliseconds, so no serving core does it.
 
 #![cfg_attr(
     target_env = "gnu",
@@ -11,15 +11,15 @@
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// Between a wish and its fulfilment, so that one call serves all wishes of a burst, and a busy node does not give away
-/// what it needs again at once.
+/// The delay between a request and the trim. One trim then serves all requests of a burst, and a busy node does not
+/// release memory that it needs again immediately.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Larger buffers go back at once after [`keep_little`].
+/// After [`keep_little`], buffers above this size are returned to the operating system as soon as they are freed.
 #[cfg(target_env = "gnu")]
 const KEPT_BYTES_MAX: libc::c_int = 128 << 10;
 
-/// Where cores say that they have freed much.
+/// The handle through which cores request a trim after freeing a lot of memory.
 #[derive(Clone)]
 pub(super) struct Heap(SyncSender<()>);
 
@@ -33,7 +33,7 @@ impl Heap {
     }
 
     pub(super) fn trim(&self) {
-        // Full: the thread has been asked already.
+        // A full channel means that a request is already pending.
         self.0.try_send(()).unwrap_or_default();
     }
 }
@@ -47,15 +47,16 @@ fn serve(wishes: &Receiver<()>) {
     }
 }
 
-/// Has large buffers go back to the system as soon as they are freed. The allocator would keep them and cut them up,
-/// which takes up to twice the memory that is in use. It costs time, so it is for nodes with little memory.
+/// Makes the allocator return large buffers to the operating system as soon as they are freed. Otherwise it keeps and
+/// splits them, which takes up to twice the memory in use. This costs time, so it is meant for nodes with little
+/// memory.
 #[cfg(target_env = "gnu")]
 pub fn keep_little() {
     // SAFETY: it takes no pointers; a value that is refused changes nothing.
     unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, KEPT_BYTES_MAX) };
 }
 
-/// Other allocators decide for themselves.
+/// Does nothing: only glibc's allocator has this setting.
 #[cfg(not(target_env = "gnu"))]
 pub fn keep_little() {}
 
@@ -65,6 +66,6 @@ fn trim() {
     unsafe { libc::malloc_trim(0) };
 }
 
-/// Other allocators decide for themselves.
+/// Does nothing: only glibc's allocator has `malloc_trim`.
 #[cfg(not(target_env = "gnu"))]
 fn trim() {}

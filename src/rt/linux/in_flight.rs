@@ -1,5 +1,5 @@
-//! Counts the disk operations that one core has in flight. Its loop uses the counts to decide when to give its CPU to
-//! the threads that carry them out, and when to stay awake for the disk.
+//! Counts the disk operations that one core has in flight. The event loop uses the counts to decide when to yield its
+//! CPU to the threads that carry them out, and when to busy-poll for the disk.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -44,13 +44,13 @@ impl InFlight {
         self.on_threads.get() > 0
     }
 
-    /// Whether one page is all that is being written durably, so that few clients wait: it holds some 25 puts of 100
-    /// bytes.
+    /// True if the durable writes in flight total exactly one page, so that few clients are waiting. A page holds about
+    /// 25 PUTs of 100 bytes.
     pub(super) fn is_lone_write(&self) -> bool {
         self.durable_bytes.get() == DISK_PAGE_BYTES
     }
 
-    /// Whether the disk was quick at the last durable write, and so may be at the next.
+    /// True if the last durable write was fast, which suggests that the next one will be.
     pub(super) fn was_quick(&self) -> bool {
         self.last_write_time.get() <= QUICK_WRITE_MAX
     }

@@ -4,8 +4,8 @@
 //! behind reads or behind the removal of a large table. A pool grows only when a call finds all of its threads busy.
 //! The pool for the log starts empty, because the io_uring backend seldom needs it; the others start with one thread.
 //!
-//! A finished call wakes its task, sets a flag that makes the core's loop turn the reactor, and rings the alarm that
-//! ends a doze.
+//! A finished call wakes its task, sets a flag that makes the event loop run the reactor, and triggers the alarm that
+//! ends an idle wait.
 
 #![expect(clippy::disallowed_types, reason = "calls and results cross threads")]
 
@@ -24,7 +24,7 @@ use super::panics::AbortOnPanic;
 const THREADS_MAX: usize = 16;
 /// A thread that has been idle for this long ends, unless it is the last of its pool.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The calls are shallow: a system call and an error message.
+/// A small stack suffices, because a call only makes a system call and formats an error message.
 const STACK_BYTES: usize = 256 << 10;
 
 /// The pool that runs a call.
@@ -117,12 +117,13 @@ impl IoThreads {
         &self.pools[queue as usize]
     }
 
-    /// Whether a call has finished since [`IoThreads::clear_completions`]. Its task runs after a turn of the reactor.
+    /// True if a call has finished since [`IoThreads::clear_completions`]. Its task is polled after the next run of the
+    /// reactor.
     pub(super) fn has_completions(&self) -> bool {
         self.completions.any.load(Ordering::SeqCst)
     }
 
-    /// To be called before a turn of the reactor.
+    /// Clears the completion flag. Call this before running the reactor.
     pub(super) fn clear_completions(&self) {
         self.completions.any.store(false, Ordering::SeqCst);
     }
@@ -145,7 +146,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct Pool {
     name: &'static str,
     threads_max: usize,
-    /// Takes the jobs while this pool has no thread and the system grants none.
+    /// The pool that takes the jobs while this pool has no thread and cannot start one.
     fallback: Option<Arc<Pool>>,
     state: Mutex<State>,
     job_added: Condvar,

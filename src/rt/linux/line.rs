@@ -1,8 +1,8 @@
 //! The queue of a core's connections that are ready.
 //!
-//! A connection that is in the queue and has not been served keeps its place. One that has been read from and has more
-//! goes to the end: a few clients that always have more would otherwise use up each turn, and the rest would wait for
-//! ever.
+//! A queued connection keeps its position until it is served. A connection that has been read from and still has data
+//! moves to the back. Otherwise a few clients that always have data would use up every iteration of the event loop, and
+//! starve the rest.
 
 use std::net::TcpStream;
 
@@ -11,15 +11,17 @@ use crate::rt::net::Token;
 
 pub(super) struct Connection {
     pub(super) socket: TcpStream,
-    /// As registered in the set; 0: not in the set.
+    /// The events for which the socket is registered in the epoll set, or 0 if it is not registered.
     pub(super) interest: u32,
     /// What the kernel last reported.
     pub(super) flags: u32,
-    /// The kernel has reported it, and it has not been served since; after an edge: no read has emptied the socket.
+    /// True if the kernel has reported the connection and it has not been served since. If it is edge-triggered, this
+    /// stays true until a read empties the socket.
     pub(super) pending: bool,
-    /// It has been read from since the last [`Line::line_up`], and has more.
+    /// True if the connection has been read from since the last [`Line::line_up`], and still has data.
     pub(super) sated: bool,
-    /// The peer has ended, or has sent urgent data: only `WouldBlock` means that the socket is empty, not a short read.
+    /// True if the peer has closed or has sent urgent data. Only `WouldBlock`, not a short read, then means that the
+    /// socket is empty.
     pub(super) stops_short: bool,
 }
 
@@ -36,6 +38,7 @@ impl Connection {
     }
 }
 
+/// The ready connections, in the order in which they are to be served.
 #[derive(Default)]
 pub(super) struct Line(Vec<Token>);
 

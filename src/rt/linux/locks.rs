@@ -1,10 +1,11 @@
-//! What only one process may hold: its port and its data directory. A refusal names the holder. CPUs are claimed too, but
-//! a node that finds none left shares one.
+//! Exclusive claims on a node's port and data directory. If a claim fails, the error names the holding process. CPUs
+//! are claimed too, but a node that finds no free CPU shares one.
 //!
-//! SO_REUSEPORT lets every core listen on one port, and would let a second node share it silently: half of the requests
-//! would go astray. So a node first binds without it, which fails if anybody listens there. It also holds an abstract
-//! unix socket for each address for life, `@kvstore-127.0.0.1:8081`, its door: two nodes starting at once do not see
-//! each other's listeners yet. The kernel releases it all with the process, however it dies.
+//! SO_REUSEPORT lets every core listen on one port, but would also let a second node silently share the port and take
+//! half of the requests. A node therefore first binds without that option, which fails if any process listens there.
+//! Two nodes that start simultaneously do not see each other's listeners yet, so a node also holds a lock socket for
+//! each address: an abstract Unix socket such as `@kvstore-127.0.0.1:8081`. The kernel releases all of these when the
+//! process ends for any reason.
 
 #![expect(
     clippy::disallowed_methods,
@@ -25,7 +26,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use super::error::{Holder, StartError};
 use super::paths;
 
-/// The name of an address' door begins with this.
+/// The prefix of the name of every lock socket.
 const DOOR: &str = "kvstore-";
 
 /// How much of a holder's command line is shown.
@@ -52,7 +53,8 @@ pub struct CpuClaim {
     _door: UnixDatagram,
 }
 
-/// Claims a CPU; `None` if another node has. Containers with networks of their own do not see each other's claims.
+/// Claims a CPU, or returns `None` if another node holds it. Containers with separate network namespaces do not see
+/// each other's claims.
 #[must_use]
 pub fn claim_cpu(cpu: usize) -> Option<CpuClaim> {
     let name = UnixAddr::from_abstract_name(format!("{DOOR}cpu-{cpu}")).ok()?;
@@ -63,8 +65,8 @@ pub fn claim_cpu(cpu: usize) -> Option<CpuClaim> {
 /// How often a port in use is tried again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// As [`claim_port`], but waits up to `patience` for a port in use: a process that was killed holds its own until the
-/// kernel has taken it apart. Returns also what it had to wait for.
+/// Like [`claim_port`], but waits up to `patience` for a port that is in use, because a killed process holds its port
+/// until the kernel has cleaned it up. Also returns the first error that made it wait.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub fn await_port(
     addrs: &[SocketAddr],
@@ -121,8 +123,8 @@ fn cannot_listen(addr: SocketAddr, why: io::Error) -> StartError {
     }
 }
 
-/// A kernel without IPv6 does not know the family; one with IPv6 switched off on `lo` (usual in containers)
-/// has no `::1`.
+/// True if `why` means that IPv6 is unavailable: the kernel lacks the address family, or IPv6 is disabled on `lo`
+/// (usual in containers), so that there is no `::1`.
 fn lacks_ipv6(addr: SocketAddr, why: &io::Error) -> bool {
     match why.raw_os_error() {
         Some(libc::EAFNOSUPPORT) => true,
@@ -131,8 +133,9 @@ fn lacks_ipv6(addr: SocketAddr, why: &io::Error) -> bool {
     }
 }
 
-/// Takes the doors of these addresses. The kernel notices only equal names, so a node that has its own looks for those
-/// of others that overlap with them: of two that start at once, the later sees the earlier.
+/// Binds the lock sockets of these addresses. The kernel detects only identical names, so the node then searches for
+/// other processes' lock sockets with overlapping addresses. Of two nodes that start simultaneously, the later one sees
+/// the earlier one.
 fn hold_doors(addrs: &[SocketAddr]) -> Result<Vec<UnixDatagram>, StartError> {
     let mut doors = Vec::new();
     for addr in addrs.iter().collect::<BTreeSet<_>>() {
@@ -155,13 +158,14 @@ fn hold_doors(addrs: &[SocketAddr]) -> Result<Vec<UnixDatagram>, StartError> {
     }
 }
 
-/// Whether one of two different addresses stands for all of its kind, the other among them.
+/// True if two different addresses have the same port and family, and one of them is the wildcard address.
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port()
         && one.is_ipv4() == other.is_ipv4()
         && (one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
+/// Returns the error for an address whose lock socket another process holds.
 fn behind_door(addr: SocketAddr) -> StartError {
     let held = held_doors().into_iter().find(|(door, _)| *door == addr);
     StartError::PortTaken {
@@ -202,7 +206,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
     let mut how = OpenOptions::new();
     how.read(true).write(true).create(true).truncate(false);
     let opened = how.open(&path).or_else(|error| match error.kind() {
-        // It holds all the same.
+        // The lock also works on a read-only descriptor.
         io::ErrorKind::ReadOnlyFilesystem => File::open(&path),
         _ => Err(error),
     });
@@ -211,7 +215,8 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
-            // If it cannot be read, the error names no holder. Who holds the lock to read is not named in the file.
+            // The error names no holder if the file is unreadable, or if the lock is shared: readers do not write their
+            // pid.
             if file.try_lock_shared().is_err() {
                 file.read_to_string(&mut text).unwrap_or_default();
             }
@@ -234,14 +239,14 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
         file.write_all(text.as_bytes())
     };
     match write() {
-        // The text only names the holder: a node starts on a disk that is full or read-only, to be read from.
+        // The text is only informational, and a node must start on a full or read-only disk to serve reads.
         Err(error) if !takes_no_writes(&error) => Err(unusable(error)),
         _ => Ok(DirLock { _file: file }),
     }
 }
 
-/// Holds the directory of a stopped node: no node can start there meanwhile. Changes nothing, so a directory without a
-/// LOCK, such as a copy, is not held.
+/// Takes a shared lock on the directory of a stopped node, so that no node can start there. It changes nothing, so a
+/// directory without a LOCK file, such as a copy, is not locked.
 pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
     let unusable = |why| StartError::DirUnusable {
         dir: dir.to_owned(),
@@ -277,8 +282,8 @@ fn takes_no_writes(error: &io::Error) -> bool {
         || matches!(error.raw_os_error(), Some(libc::EBADF | libc::EINVAL))
 }
 
-/// The holder named in a LOCK file. Its command line can be looked up only on its own machine (a container counts as
-/// one: it has pids of its own).
+/// Parses the holder from a LOCK file. Its command line can be looked up only on the same host. A container counts as a
+/// separate host, because it has its own pids.
 fn named_in(text: &str) -> Option<Holder> {
     let field = |name: &str| {
         text.lines()
@@ -298,7 +303,7 @@ fn host() -> String {
     text_of("/proc/sys/kernel/hostname").trim().to_owned()
 }
 
-/// Inodes of the TCP sockets that listen on this address, or on all.
+/// Returns the inodes of the TCP sockets that listen on this address or on the wildcard address.
 fn listener_inodes(addr: SocketAddr) -> Vec<String> {
     const LISTEN: &str = "0A";
     let ip = in_proc(addr.ip());
@@ -322,7 +327,7 @@ fn listener_inodes(addr: SocketAddr) -> Vec<String> {
         .collect()
 }
 
-/// An address as `/proc/net/tcp` spells it: groups of four bytes, each as a number of this machine.
+/// Formats an address as `/proc/net/tcp` does: groups of four bytes, each as a native-endian hexadecimal number.
 fn in_proc(ip: IpAddr) -> String {
     let bytes = match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -333,7 +338,7 @@ fn in_proc(ip: IpAddr) -> String {
     groups.map(|group| format!("{group:08X}")).collect()
 }
 
-/// The doors that processes hold, and the inodes of their sockets.
+/// Returns the addresses of all lock sockets that are bound, with their inodes.
 fn held_doors() -> Vec<(SocketAddr, String)> {
     let sockets = text_of("/proc/net/unix");
     let doors = sockets.lines().filter_map(|line| {
@@ -345,7 +350,7 @@ fn held_doors() -> Vec<(SocketAddr, String)> {
     doors.collect()
 }
 
-/// The process that has the socket `inode` open; None when we may not look into it.
+/// Returns the process that has the socket `inode` open, or `None` if this process may not inspect it.
 fn holder(inode: &str) -> Option<Holder> {
     let link = PathBuf::from(format!("socket:[{inode}]"));
     std::fs::read_dir("/proc").ok()?.find_map(|process| {
@@ -400,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_cpu_is_claimed_once_at_a_time() {
-        // No machine has it, so no node that runs beside the tests holds it.
+        // No host has this CPU, so no node that runs alongside the tests holds it.
         let cpu = 1 << 20;
         let claim = claim_cpu(cpu).expect("nobody has it");
         assert!(claim_cpu(cpu).is_none());

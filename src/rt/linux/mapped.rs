@@ -1,4 +1,4 @@
-//! A whole file in memory, for recovery and for offline commands.
+//! A read-only memory map of an entire file, for recovery and for offline commands.
 
 #![expect(unsafe_code, reason = "a memory map has no safe wrapper")]
 

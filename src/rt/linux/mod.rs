@@ -1,5 +1,5 @@
-//! The real machine: one pinned executor per core, with an epoll set for its sockets and a few threads for its blocking
-//! calls. The executor is glommio's, or our own where io_uring cannot be used (`backend.rs`).
+//! The Linux runtime: one pinned executor per core, with an epoll set for its sockets and a few threads for its
+//! blocking calls. The executor is glommio's, or our own where io_uring cannot be used (`backend.rs`).
 //!
 //! ```text
 //! prepare_process ──> locks ──> Cores::start ──> Cores::run ──> body(Rt, seed) on each core
@@ -82,7 +82,7 @@ use io_threads::{IoThreads, Queue};
 use uring::Ring;
 use watchdog::Pulse;
 
-/// How long a file waits for a descriptor, and how often it looks for one.
+/// How long opening a file is retried while no descriptor is free. `OPEN_PAUSE` is the interval between attempts.
 const OPENS_WITHIN: Duration = Duration::from_secs(2);
 const OPEN_PAUSE: Duration = Duration::from_millis(5);
 
@@ -98,7 +98,7 @@ struct Inner {
     /// `None` with the epoll backend. An error says why the kernel gives no ring beside glommio's; the I/O threads then
     /// read and write.
     ring: Option<io::Result<Ring>>,
-    /// When the reactor last turned, as far as this core's loop has seen.
+    /// When the reactor last ran, as far as this core's event loop has observed.
     turned: Cell<Instant>,
     /// When [`Core::give_way`] last submitted to the ring.
     submitted: Cell<Instant>,
@@ -188,13 +188,13 @@ impl Core {
 
     pub(in crate::rt) async fn give_way(&self, crowd: bool) {
         turn::Pass::default().await;
-        // Gives the CPU to the threads that read, write or flush: on a busy CPU they would wait for the next tick. A
-        // call that has finished comes first, because another process may keep the CPU for that long too.
+        // Yield the CPU to the threads that read, write or flush, which on a busy CPU would wait for the next scheduler
+        // tick. Skip this if a call has finished, because another process may then keep the CPU for just as long.
         if self.in_flight().needs_other_threads() && !self.io_threads().has_completions() {
             std::thread::yield_now();
         }
         let now = self.now();
-        // A crowd's writes are submitted together, but none waits for long.
+        // Under load, writes are submitted in batches, but at least once per interval.
         if (!crowd || now.since(self.0.submitted.get()) >= turn::INTERVAL_MAX)
             && let Some(ring) = self.ring()
         {
@@ -206,14 +206,14 @@ impl Core {
         }
     }
 
-    /// [`Core::yield_now`] for the loop that owns the sockets, which keeps track of the reactor's turns.
+    /// The event loop's variant of [`Core::yield_now`], which also records when the reactor ran.
     async fn turn_reactor(&self) {
         self.io_threads().clear_completions();
         self.backend().reactor_turn().await;
         self.note_turn();
     }
 
-    /// Whether the reactor is due for a turn.
+    /// True if the reactor is due to run.
     fn is_overdue(&self) -> bool {
         self.is_overdue_at(self.now())
     }
@@ -223,7 +223,7 @@ impl Core {
             || self.io_threads().has_completions()
     }
 
-    /// Notes that the reactor has turned.
+    /// Records that the reactor has just run.
     fn note_turn(&self) {
         self.0.turned.set(self.now());
     }
@@ -241,7 +241,7 @@ impl Core {
         let until = self.now() + OPENS_WITHIN;
         loop {
             match File::open(self, path, mode).await {
-                // Files that were dropped are closed soon.
+                // The descriptors of dropped files are closed soon, so retry.
                 Err(error) if error.kind() == ErrorKind::ResourceBusy && self.now() < until => {
                     self.sleep(OPEN_PAUSE).await;
                 }

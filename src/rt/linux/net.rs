@@ -1,18 +1,18 @@
 //! Sockets of one core: an epoll set, parked inside the core's executor. Both backends use it.
 //!
 //! ```text
-//! token  = a ticket of base::slots; LISTENER for all listeners, ALARM for the core's alarm, RING for its ring
+//! token  = a key of `base::slots`; LISTENER for all listeners, ALARM for the core's alarm, RING for its ring
 //! poll   = epoll_wait(set, 256, 0 ms)   never sleeps
-//! park   = a doze (doze.rs) first; if it brings nothing:
+//! park   = an idle wait first; if that times out,
 //!          the executor sleeps until the set's own descriptor is readable
 //! ```
 //!
-//! To the caller readiness is a level: what it has not read is reported again. To the kernel it is an edge, for
-//! connections that only read (mostly all of them): with a level, the next `epoll_wait` checks each connection once
-//! more after every read, at a tenth of that call's cost each. A short read has emptied the socket (epoll(7)), unless
-//! the end of the stream lies behind the bytes, which the event has reported. Until the socket is empty the connection
-//! is `pending` and reported by `poll` itself. Connections that wait for room to write are reported by level, but stand
-//! in the same queue: the caller may have time for its beginning only.
+//! The caller sees readiness as level-triggered: unread data is reported again. In the kernel, connections with only
+//! read interest (usually all of them) are edge-triggered. Otherwise the next `epoll_wait` would check each connection
+//! again after every read, at a tenth of that call's cost each. A short read has emptied the socket (epoll(7)), unless
+//! the event has reported that the end of the stream follows the data. Until the socket is empty, the connection is
+//! `pending` and `poll` itself reports it. Connections with write interest are level-triggered, but use the same ready
+//! queue, because the caller may have time only for the front of it.
 //!
 //! Invariants: a stale token finds nothing. A connection with no interest is taken out of the set (epoll reports errors
 //! and hang-ups regardless of interest, and a caller that is not interested would spin on them).
@@ -37,15 +37,15 @@ use crate::rt::epoll::{BROKEN, EDGE, ENDED, Epoll, READABLE, WRITABLE};
 use crate::rt::net::{Event, Token};
 use crate::rt::tcp::{self, accept_one, has_met_itself, listener};
 
-/// More ready sockets than this are a crowd: it keeps a core busy by itself, and staying awake for each would only make
-/// its turns shorter.
+/// With more ready sockets than this, the core does not busy-poll. The load keeps it busy anyway, and polling would
+/// only make the batch of each iteration smaller.
 const FEW: usize = 2;
 const LISTENER: u64 = u64::MAX;
 const ALARM: u64 = u64::MAX - 1;
 const RING: u64 = u64::MAX - 2;
 /// Urgent data: a read stops before it, whatever comes after it.
 const URGENT: u32 = libc::EPOLLPRI as u32;
-/// Interest in reading alone: an edge, with the end of the stream reported separately.
+/// The registration for read interest alone: edge-triggered, with the end of the stream reported separately.
 const READ_EDGE: u32 = READABLE | ENDED | URGENT | EDGE;
 
 pub(in crate::rt) struct Net {
@@ -56,22 +56,22 @@ pub(in crate::rt) struct Net {
     turn: usize,
     connections: Slots<Connection>,
     line: Line,
-    /// A doze has found events; the next `poll` need not ask the kernel.
+    /// True if an idle wait has already fetched events, so that the next `poll` needs no system call.
     fetched: bool,
-    /// The core's alarm as a waker; `None`: this kernel cannot doze.
+    /// The core's alarm as a waker, or `None` if the kernel does not support the idle wait.
     waker: Option<Waker>,
     habit: Habit,
-    /// Few sockets were ready at the last `poll` that found any: the core waits for single clients, not for a crowd.
+    /// True if at most [`FEW`] sockets were ready at the last `poll` that found any.
     few: bool,
     waiting: Option<Waiting>,
-    /// Descriptors from here on are for files and for waiting, not for clients.
+    /// Descriptors from this number upwards are reserved for files and for parking, and are not used for clients.
     descriptors_high: RawFd,
     /// The descriptor of the newest connection. The kernel hands out the lowest free one, so it tells how many are in
     /// use.
     newest: RawFd,
 }
 
-/// A socket on its way between two cores: in no set.
+/// A socket that is being transferred between two cores, and is in no epoll set.
 pub(in crate::rt) struct Detached(TcpStream);
 
 impl Net {
@@ -131,7 +131,7 @@ impl Net {
             // Copied out: the struct is packed.
             let (token, flags) = (Token(happened.u64), happened.events);
             accept |= token.0 == LISTENER;
-            // None belongs to the listener, to the alarm, which has done its work, or to the ring, reaped above.
+            // The tokens of the listeners, the alarm and the ring (reaped above) match no connection.
             if let Some(connection) = self.connections.get_mut(token.0) {
                 connection.flags = flags;
                 connection.stops_short |= flags & (ENDED | URGENT) != 0;
@@ -222,7 +222,7 @@ impl Net {
         Ok(())
     }
 
-    /// Has these connections reported as readable, in their turn, until their sockets are read.
+    /// Makes `poll` report these connections as readable, in queue order, until their sockets are read.
     pub(super) fn report(&mut self, tokens: impl Iterator<Item = Token>) {
         self.line.dismiss(&self.connections);
         for token in tokens {
@@ -253,7 +253,7 @@ impl Net {
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
         let connection = self.connection(token)?;
         if connection.interest != READ_EDGE && connection.flags & READABLE == 0 {
-            // It was waiting for nothing else, and the kernel reports it again as soon as it takes more.
+            // The connection was pending only for writing, and the kernel reports it again when it can take more.
             connection.pending = false;
         }
         again_if_interrupted(|| connection.socket.write(bytes))
@@ -282,7 +282,7 @@ impl Net {
         self.set
             .watch(change, &connection.socket, interest, token.0)?;
         connection.interest = interest;
-        // The kernel has just looked at the socket again, and will report what is there.
+        // `epoll_ctl` has rechecked the socket, so the kernel will report its current readiness.
         connection.pending = false;
         Ok(())
     }
@@ -404,7 +404,8 @@ impl Net {
             }
         }
         match dozed {
-            // By the end of a transfer, which the kernel finishes on this thread, or by the step to the flush.
+            // The interruption came from a completion that the kernel processed on this thread, or from the start of a
+            // linked flush.
             Dozed::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => {
                 Dozed::Rung
             }

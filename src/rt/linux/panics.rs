@@ -1,5 +1,5 @@
 //! A panic on a core or on one of its I/O threads aborts the process, even where panics unwind, as they do in tests.
-//! The thread would otherwise die alone and leave its shards silent.
+//! Otherwise only that thread would end, and its shards would stop responding.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

@@ -10,8 +10,9 @@ use std::path::Path;
 use super::usage::space;
 use crate::rt::early;
 
-/// Says what failed. Two errors get the name that tells what to do: too many open files are [`ErrorKind::ResourceBusy`],
-/// and a file system without inodes does not pass for a full one.
+/// Adds the operation and the path to an error. Two cases are reclassified so that the operator gets the right hint:
+/// too many open files become [`ErrorKind::ResourceBusy`], and a file system without free inodes is reported as such,
+/// not as full.
 pub(super) fn named(what: &str, path: &Path, error: &io::Error) -> io::Error {
     let kind = match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE) => ErrorKind::ResourceBusy,
@@ -71,7 +72,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to).map_err(|error| named("rename", from, &error))
 }
 
-/// Gives each of two paths the name of the other.
+/// Atomically swaps two paths.
 pub(super) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     let name = |path: &Path| CString::new(path.as_os_str().as_bytes());
     let (from, to) = (name(one)?, name(other)?);

@@ -1,4 +1,4 @@
-//! Limits and facts of the machine, which are checked and set before the first core starts.
+//! Resource limits and properties of the host, which are checked and set before the first core starts.
 
 #![expect(
     unsafe_code,
@@ -22,9 +22,9 @@ pub fn preflight() -> Result<(), StartError> {
     check_io_uring()
 }
 
-/// Raises the limits this process may raise, and ignores signals that would kill it for an ordinary error. Files that
-/// are made from now on are closed to other users of the machine: a token would keep nobody out who reads them. Call
-/// once, before any thread is started.
+/// Raises the soft resource limits, and ignores signals that would kill the process for an ordinary I/O error. Also
+/// sets the umask so that other users cannot access new files, because an API token is no protection against a user who
+/// can read the data directly. Call once, before any thread is started.
 pub(crate) fn prepare_process() {
     // SAFETY: no pointers, cannot fail. The first call only asks what is in force.
     unsafe { libc::umask(libc::umask(UMASK) | UMASK) };
@@ -154,11 +154,11 @@ pub fn file_system(path: &Path) -> String {
         )
 }
 
-/// Whether a write with O_DSYNC is durable on this device without a flush of its cache: the device has no volatile
-/// cache, or writes through it when told to (FUA). False for a device that says nothing, which costs a flush at most.
+/// True if a write with O_DSYNC is durable on this device without a cache flush, because the device has no volatile
+/// cache or supports forced unit access (FUA). False if the device does not report this, which costs a flush at most.
 pub(super) fn writes_through(device: u64) -> bool {
     let numbers = format!("{}:{}", libc::major(device), libc::minor(device));
-    // The second path: of the disk a partition is on.
+    // For a partition, the second path leads to the queue of its disk.
     ["queue", "../queue"].iter().any(|queue| {
         let said = |what| words(&format!("/sys/dev/block/{numbers}/{queue}/{what}"));
         said("fua") == "1" || said("write_cache") == "write through"

@@ -1,12 +1,13 @@
-//! A core's sockets with TLS on them. A node without TLS runs none of this.
+//! A TLS layer over a core's sockets. A node without TLS runs none of this code.
 //!
 //! ```text
-//! accepted ─▶ Silent ─ first byte 0x16 ─▶ Encrypted ◀─ dialled
-//!               └─ any other ─▶ plain ◀─────┘ TLS is only offered, and the member has none: connected again
+//! accepted ─▶ undetected ─ first byte 0x16 ─▶ encrypted ◀─ outgoing
+//!               └─ any other ─▶ plaintext ◀─────┘ TLS is optional and the peer has none: reconnect
 //! ```
 //!
-//! The caller's interest is not always the socket's. During the handshake a writer waits for the other end, not for
-//! room; and TLS has records of its own to send. Bytes that are decrypted and unread are reported like those of a socket.
+//! The socket's registered interest can differ from the caller's. During the handshake a writer waits for the peer, not
+//! for buffer space, and TLS has records of its own to send. Decrypted bytes that are still unread make the connection
+//! readable.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -17,18 +18,20 @@ use crate::rt::net::{Event, Token};
 use crate::rt::tls::Tls;
 use crate::rt::tls::session::{FIRST_BYTE, SCRATCH_BYTES, Session};
 
+/// The sockets of one core, with the TLS state of each connection.
 pub(in crate::rt) struct Secured {
     pub(in crate::rt) net: Net,
     /// For new connections; open ones keep their session.
     pub(in crate::rt) tls: Tls,
     /// Plain connections have no entry.
     states: Map<Token, State>,
-    /// To be reported as readable by the next `poll`, whatever their sockets say.
+    /// The connections that the next `poll` reports as readable, regardless of their sockets.
     readable: Vec<Token>,
     scratch: Box<[u8]>,
 }
 
 enum State {
+    /// The connection was accepted and has sent nothing yet, so it is unknown whether it uses TLS.
     Silent,
     Encrypted(Box<Encrypted>),
 }
@@ -37,13 +40,13 @@ pub(in crate::rt) struct Encrypted {
     session: Session,
     /// The caller's interest: (readable, writable).
     wanted: (bool, bool),
-    /// FIN follows when `close_notify` has left.
+    /// True if FIN must be sent once `close_notify` has been written.
     owes_fin: bool,
     /// Where to connect again, without TLS, if the other end has none.
     fallback: Option<SocketAddr>,
 }
 
-/// One connection as a session sees it.
+/// Adapts one connection to `Read` and `Write`, for use by its session.
 struct Socket<'a>(&'a mut Net, Token);
 
 impl Secured {
@@ -144,7 +147,7 @@ impl Secured {
         }
     }
 
-    /// The caller notices nothing: no byte of it has been taken yet.
+    /// Reconnects without TLS. This is invisible to the caller, because none of its bytes have been accepted yet.
     fn fall_back(&mut self, token: Token, error: io::Error) -> io::Result<usize> {
         let Some(State::Encrypted(it)) = self.states.get(&token) else {
             return Err(error);
@@ -185,7 +188,7 @@ impl Secured {
         }
     }
 
-    /// For a connection that has been read from.
+    /// Removes a connection with its TLS state. The connection must have been read from.
     pub(in crate::rt) fn detach(
         &mut self,
         token: Token,
@@ -218,7 +221,8 @@ impl Secured {
         self.net.close(token);
     }
 
-    /// Acts on an encrypted connection, then tells its socket what to wait for. `None`: it is not encrypted.
+    /// Calls `act` on an encrypted connection, and then updates the interest of its socket. Returns `None` if the
+    /// connection is not encrypted.
     fn with<T>(
         &mut self,
         token: Token,

@@ -1,7 +1,7 @@
-//! SIGTERM, SIGINT, and SIGHUP from a closed terminal: the first asks the node to stop, a later one ends it at once.
+//! Handles SIGTERM, SIGINT and SIGHUP. The first signal starts a graceful shutdown, and a later one exits immediately.
 //!
-//! A process is often signalled twice at once: timeout(1) signals its child and then its group, a terminal a group
-//! whose shell passes the signal on. So signals close together are one request.
+//! A process often gets two signals at once: timeout(1) signals its child and then its group, and a terminal signals a
+//! group whose shell forwards the signal. Signals that arrive close together therefore count as one request.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ const INTERRUPTED: i32 = 130;
 /// A signal this soon after the first is part of the same request.
 const ONE_REQUEST: Duration = Duration::from_secs(1);
 
-/// From now on the first of the signals raises `stop` and calls `announce`, which must not wait; a later one ends the
-/// process at once, with `farewell`.
+/// Installs the signal handling. The first signal raises `stop` and calls `announce`, which must not block. A later
+/// signal prints `farewell` and exits immediately.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub fn raise_on_signals(
     stop: &Stop,

@@ -1,4 +1,4 @@
-//! When the loop that owns the sockets lets the reactor turn, and how it lets other tasks run in between.
+//! Decides when the event loop yields to the reactor, and lets other tasks run in between.
 //!
 //! The executors of both backends fire timers and deliver wake-ups from other threads only when every task is pending
 //! (docs/decisions/0002-yields.md).
@@ -9,15 +9,18 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// How long the reactor may be left alone. A turn of glommio's costs some five microseconds (four `io_uring_enter`, two
-/// timers): a loop with a crowd waiting takes one per interval, not one per handful of requests. A background slice
-/// takes as long (`store/pace.rs`), so timers wait no longer than behind one of those.
+/// The longest interval between two runs of the reactor while an urgent wait exists. A run of glommio's reactor costs
+/// about 5 µs (four `io_uring_enter`, two timers), so a busy event loop runs it once per interval instead of every few
+/// requests. A time quantum of background work is equally long (`store/pace.rs`), so timers are delayed no more than by
+/// one quantum.
 pub(super) const INTERVAL_MAX: Duration = Duration::from_micros(200);
 
-/// The same while nobody waits for anything soon: the reactor then brings only the ends of long sleeps, and what other
-/// threads say to background tasks. A doze lasts as long, and should not be shorter: a timer due before all others of
-/// the CPU (the clock ticks every 4 ms) is set and cancelled in hardware, for which a virtual machine must ask its
-/// host. That cost 4 µs of each wait at 1 ms, nothing at 10 ms.
+/// The longest interval between two runs of the reactor while no urgent wait exists. The reactor then only ends long
+/// sleeps and delivers other threads' wake-ups to background tasks.
+///
+/// An idle wait lasts equally long, and should not be shorter. A timer that is due before all others on the CPU (the
+/// clock ticks every 4 ms) is set and cancelled in hardware, which in a virtual machine needs an exit to the host. That
+/// cost 4 µs per wait at 1 ms, and nothing at 10 ms.
 const INTERVAL_QUIET_MAX: Duration = Duration::from_millis(10);
 
 /// A sleep of this length or more may end late by twice [`INTERVAL_QUIET_MAX`].
@@ -30,10 +33,10 @@ thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// How many generations of tasks that wake each other run before the loop dozes anyway.
+/// How many rounds of tasks that wake each other may run before the event loop starts its idle wait anyway.
 const GENERATIONS_MAX: usize = 16;
 
-/// How long the reactor may be left alone now.
+/// Returns the longest interval that is currently allowed between two runs of the reactor.
 pub(super) fn interval_max() -> Duration {
     match IMPATIENT.get() {
         0 => INTERVAL_QUIET_MAX,
@@ -62,8 +65,8 @@ impl Drop for Impatient {
     }
 }
 
-/// Lets the other ready tasks run, but not the reactor: it wakes itself, so only a caller that watches the time may use
-/// it ([`INTERVAL_MAX`]).
+/// A future that lets the other ready tasks run, but not the reactor, because it wakes itself. Only a caller that
+/// tracks when the reactor is due ([`INTERVAL_MAX`]) may use it.
 #[derive(Default)]
 pub(super) struct Pass(bool);
 
@@ -89,7 +92,7 @@ pub(super) async fn counted(task: impl Future<Output = ()>) {
     .await;
 }
 
-/// Runs all ready tasks, and those they make ready: they would otherwise wait for the whole doze.
+/// Runs all ready tasks and the tasks that they wake, which would otherwise be delayed by the entire idle wait.
 pub(super) async fn settle() {
     for _ in 0..GENERATIONS_MAX {
         let before = POLLS.get();

@@ -38,7 +38,7 @@ pub fn space(path: &Path) -> io::Result<Space> {
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
             free_inodes: match found.f_files {
-                // It has no fixed number of them.
+                // The file system has no fixed number of inodes.
                 0 => u64::MAX,
                 _ => found.f_favail,
             },
@@ -80,8 +80,8 @@ pub(super) fn memory_page_bytes() -> usize {
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }
 
-/// The size of the folder is the number of its entries. Counting them would hold up a core for milliseconds when there
-/// are many.
+/// Returns the number of open descriptors, which the kernel reports as the size of `/proc/self/fd`. Listing the entries
+/// would stall a core for milliseconds when there are many.
 fn descriptors() -> Option<u64> {
     let folder = std::fs::metadata("/proc/self/fd").ok()?;
     Some(folder.len()).filter(|count| *count > 0)

@@ -1,4 +1,5 @@
-//! A thread that asks every core for a sign of life, revives a sleeping one and ends the process for a dead one.
+//! The watchdog thread. It pings every core, which wakes a hung executor, and aborts the process if a core stays
+//! unresponsive.
 //!
 //! ```text
 //! every 20 ms:  core answered the last ping?  yes: ping again (busy: now, parked: once a second)
@@ -7,16 +8,16 @@
 //! ping = wake the core's heartbeat task from outside; answer = that task ran
 //! ```
 //!
-//! The ping is also the cure: a foreign wake revived every executor that glommio 0.9.0 had put to sleep with work at
-//! hand (59 of 59). The design leaves no known way into that sleep; this is the second line of defence.
+//! A ping also repairs a hang: a wake-up from another thread revived every executor that glommio 0.9.0 had put to sleep
+//! with runnable tasks (59 of 59). The design leaves no known way into that state, so this is a second line of defence.
 //!
-//! A core is pinged from its start, but the process is ended only for a core that has opened its sockets: recovery may
-//! read a file map for a long time, and nobody waits for answers yet.
+//! A core is pinged from its start, but can cause an abort only once it has opened its sockets. Before that, recovery
+//! may read a mapped file for a long time, and no client is waiting.
 //!
-//! Time counts only while this thread runs: after the process was stopped or the machine suspended, the cores get a
-//! chance to answer first. For a core that is ready to run, only the CPU time it got counts: on a crowded machine it
-//! may be slow without being stuck, and an abort would make that worse. The same goes for a core that the kernel holds
-//! until the disk answers (state D): the process could not end before that either.
+//! Time counts only while this thread runs, so the cores get a chance to respond after the process was stopped or the
+//! host was suspended. For a runnable core only its CPU time counts: on an overloaded host it may be slow without being
+//! stuck, and an abort would make that worse. The same applies to a core in an uninterruptible disk wait (state D),
+//! during which the process could not end anyway.
 
 #![expect(
     clippy::disallowed_types,
@@ -34,21 +35,21 @@ use crate::base::limits::WATCHDOG_PATIENCE;
 
 /// How often a busy core is pinged. The wake-up costs it no system call.
 const BUSY: Duration = Duration::from_millis(20);
-/// How often this thread looks when every core is parked.
+/// How often the watchdog checks the cores while all of them are parked.
 const IDLE: Duration = Duration::from_millis(50);
 /// How often a parked core is pinged.
 const PARKED: Duration = Duration::from_secs(1);
-/// A core that has been silent for this long is looked at more closely.
+/// Once a core has been unresponsive for this long, the watchdog takes its thread state and CPU time into account.
 const SUSPICION: Duration = Duration::from_millis(200);
 /// How long an abort waits for its message to be written.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// What a core and the watchdog share.
+/// The heartbeat state of one core, shared with the watchdog.
 #[derive(Default)]
 pub(super) struct Pulse {
     beats: AtomicU64,
     parked: AtomicBool,
-    /// Sockets are open: from now on silence is fatal.
+    /// True once the core has opened its sockets. From then on, an unresponsive core aborts the process.
     serving: AtomicBool,
     /// The body has returned: no more heartbeats are expected.
     done: AtomicBool,
@@ -60,7 +61,7 @@ pub(super) struct Pulse {
 pub(super) struct Parked<'a>(&'a Pulse);
 
 impl Pulse {
-    /// The heartbeat task: beats once for every wake-up, never ends.
+    /// The heartbeat task. It increments the counter on every wake-up, and never ends.
     pub(super) async fn beat(self: Arc<Self>) {
         poll_fn(|cx| {
             self.beats.fetch_add(1, Ordering::Release);
@@ -117,9 +118,9 @@ struct Patient {
     /// Beats counted when the last ping was sent.
     beats: u64,
     since_ping: Duration,
-    /// How long the oldest unanswered ping has waited, as far as that counts.
+    /// How long the oldest unanswered ping has waited, counting only time in which the core could have responded.
     silent: Duration,
-    /// CPU time the core's thread had used when last looked at.
+    /// The CPU time of the core's thread at the last check.
     ran: Duration,
 }
 
@@ -127,7 +128,7 @@ impl Patient {
     fn new(pulse: Arc<Pulse>) -> Patient {
         Patient {
             pulse,
-            // No core has counted so many, so the first look pings.
+            // No core reaches this count, so the first check sends a ping.
             beats: u64::MAX,
             since_ping: PARKED,
             silent: Duration::ZERO,
@@ -135,7 +136,7 @@ impl Patient {
         }
     }
 
-    /// True when the core must be given up.
+    /// Checks the core and pings it if a ping is due. Returns true if it has been unresponsive for too long.
     fn look(&mut self, passed: Duration) -> bool {
         if self.pulse.done.load(Ordering::Relaxed) {
             return false;
@@ -149,8 +150,8 @@ impl Patient {
         } else {
             Duration::ZERO
         };
-        // A ping queued at a stuck core holds a reference to its waker, and glommio counts those in 16 bits. The disk may
-        // hold a core for hours: pinged once a second, it can be silent for nine.
+        // A ping queued at a stuck core holds a reference to its waker, and glommio counts references in 16 bits. The
+        // disk may block a core for hours. At one ping per second, the counter lasts for nine hours.
         let quick = if answered {
             !self.pulse.parked.load(Ordering::Relaxed)
         } else {
@@ -175,13 +176,13 @@ impl Patient {
             return passed;
         };
         self.ran = ran;
-        // At the first look `before` is old: all of `passed` counts.
+        // At the first check `before` is outdated, so all of `passed` counts.
         ran.saturating_sub(before).min(passed)
     }
 }
 
-/// The CPU time of a thread that is ready to run or held by the disk; `None` if it sleeps, or if the kernel does not
-/// say.
+/// Returns the CPU time of a thread that is runnable or waiting for the disk. Returns `None` if it is sleeping, or if
+/// the kernel does not report it.
 fn running_time(thread: i32) -> Option<Duration> {
     let state = task_file(thread, "stat");
     let (_, state) = state.rsplit_once(") ")?;
@@ -216,10 +217,10 @@ pub(super) fn watch(pulses: Vec<Arc<Pulse>>, end: &Receiver<()>) {
     }
 }
 
-/// Ends the process: what was acknowledged is in the WAL, and a core that answers nobody helps nobody.
+/// Aborts the process because a core is unresponsive. All acknowledged writes are in the WAL.
 #[expect(
     clippy::print_stderr,
-    reason = "the last words; there is nobody left to log them"
+    reason = "the process aborts, so the log writer would not print this"
 )]
 #[expect(
     clippy::disallowed_methods,
@@ -243,7 +244,7 @@ fn give_up(core: usize, thread: i32) -> ! {
     std::process::abort()
 }
 
-/// What the kernel says the thread is doing: the first thing a reader of the message will ask.
+/// Describes the thread's state and the kernel function in which it waits, for the abort message.
 fn whereabouts(thread: i32) -> String {
     let status = task_file(thread, "status");
     let state = status
@@ -256,7 +257,7 @@ fn whereabouts(thread: i32) -> String {
     )
 }
 
-/// What the kernel tells of a thread; empty when it does not.
+/// Reads a file of the thread from `/proc`. Returns an empty string on failure.
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 fn task_file(thread: i32, name: &str) -> String {
     std::fs::read(format!("/proc/self/task/{thread}/{name}"))
@@ -272,7 +273,8 @@ mod tests {
 
     use super::*;
 
-    /// Waits until `count` stands still (`standstill`) or moves, for at most `patience`. Returns whether it did.
+    /// Waits up to `patience` until `count` stops changing (if `standstill`) or changes (otherwise). Returns whether
+    /// that happened.
     #[expect(clippy::disallowed_methods, reason = "the observer is a plain thread")]
     fn comes_to(count: &AtomicU64, standstill: bool, patience: Duration) -> bool {
         const STILL: Duration = Duration::from_millis(300);
@@ -301,7 +303,7 @@ mod tests {
         let pulse = Arc::<Pulse>::default();
         *pulse.heart.lock().expect("no panic") = Some(Arc::clone(&pings).into());
         pulse.serve();
-        // This thread takes the part of the core: it is ready to run, and gets next to no CPU time.
+        // This thread acts as the core: it is runnable, but uses almost no CPU time.
         pulse.runs_on(super::super::preflight::thread_id());
         let mut patient = Patient::new(pulse);
         let seconds = 20;
@@ -312,8 +314,8 @@ mod tests {
         assert!((seconds - 2..seconds + 20).contains(&pings), "{pings}");
     }
 
-    /// Provokes the hang this design avoids, with a short preemption timer and a latency queue. An executor that sleeps
-    /// with a task at hand has no timer and no event left to wake it; only the ping does.
+    /// Provokes the hang that the design avoids, with a short preemption timer and a latency queue. An executor that
+    /// sleeps with a runnable task has no timer or event left to wake it, so only the ping does.
     #[test]
     fn a_ping_revives_an_executor_that_sleeps_with_work_at_hand() {
         if let Err(why) = super::super::preflight() {

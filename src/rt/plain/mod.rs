@@ -1,8 +1,7 @@
-//! Clock, threads and client sockets without io_uring, for tools that talk to servers.
+//! The threaded runtime of the client commands: a clock, threads and client sockets, without io_uring.
 //!
-//! The load generator must cost less than what it measures, and needs no files and no tasks, so it runs on plain threads
-//! with an epoll set each. Threads share nothing; [`threads`] carries
-//! their messages.
+//! The load generator must cost less than the server that it measures, and needs neither files nor tasks. It therefore
+//! runs on ordinary threads with one epoll set each. The threads share no state, and send messages through [`threads`].
 
 #![expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 
@@ -13,7 +12,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::time::{Instant, nanos};
 
-/// Monotonic time since the start. Copies agree.
+/// A monotonic clock that counts from its creation. Copies of a clock return the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(std::time::Instant);
 

@@ -1,11 +1,12 @@
 //! Client sockets of one thread: non-blocking, in one edge-triggered epoll set.
 //!
-//! A socket enters the set once, for reading and writing, and stays: no system call per change of interest. So a caller
-//! that is told "readable" must read until nothing is left, and one that could not write all is told when there is room
-//! again. A short read has emptied the socket too, unless the event says that the peer has ended: bytes and end may
-//! come as one event, and no other would report the end.
+//! A socket is registered once, for both reading and writing, so a change of interest needs no system call. After a
+//! readable event the caller must therefore read until the socket is empty. After a short write it gets a writable
+//! event when buffer space is free again. A short read also means that the socket is empty, unless the event says that
+//! the peer has closed: data and the end of the stream may arrive as one event, and no later event would report the
+//! end.
 //!
-//! With TLS the handshake is part of connecting: `wait` carries it on, and reports the socket when it has ended.
+//! With TLS the handshake is part of connecting: `wait` drives it, and reports the socket once it has finished.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,10 +18,10 @@ use crate::rt::tcp::connect;
 use crate::rt::tls::Trust;
 use crate::rt::tls::session::{SCRATCH_BYTES, Session};
 
-/// What may be done with one socket.
+/// The readiness of one socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// The caller's number for it.
+    /// The number that the caller gave the socket.
     pub socket: usize,
     /// Bytes, the end or an error can be read.
     pub readable: bool,
@@ -33,15 +34,15 @@ pub struct Ready {
 pub struct Sockets {
     set: Epoll,
     slots: Vec<Slot>,
-    /// Kernels before 5.11 wait in milliseconds.
+    /// True if the kernel (before 5.11) supports only timeouts in milliseconds.
     coarse: bool,
-    /// Empty until a socket has TLS.
+    /// The buffer for TLS records. Empty until a socket uses TLS.
     scratch: Vec<u8>,
 }
 
 #[derive(Default)]
 struct Slot {
-    /// Tells the events of this socket from those of the one before it.
+    /// Distinguishes this socket's events from those of earlier sockets in the same slot.
     generation: u32,
     socket: Option<TcpStream>,
     session: Option<Box<Session>>,
@@ -74,7 +75,8 @@ impl Sockets {
         Ok(())
     }
 
-    /// As [`Sockets::open`], with TLS: the server must prove to the installed [`Trust`] that it is the host of `authority`.
+    /// Like [`Sockets::open`], but with TLS. The server's certificate must be valid for the host of `authority` under
+    /// the installed [`Trust`].
     pub fn open_secured(
         &mut self,
         number: usize,

@@ -1,4 +1,4 @@
-//! Plain threads, and their messages to the thread that started them.
+//! Scoped threads that send messages to the thread that started them.
 
 #![expect(
     unsafe_code,

@@ -1,4 +1,4 @@
-//! One node's drive, and the fault model.
+//! The simulated drive of one node, and its fault model.
 //!
 //! What a power loss (`World::crash`, [`Disk::crash_at`]) does, all at once and drawn from the seed:
 //! - Each 512-byte sector written since the last sync of its file is, independently, as it was before, as one of the
@@ -14,12 +14,12 @@
 //! names covered by a directory sync; `create_dir` is durable when it returns. A SIGKILL (`World::kill`) loses
 //! only writes in flight.
 //!
-//! Faults by operation number (every await on the disk is one operation, `replace` is five, numbered from 0 over the
-//! drive's whole life): [`Disk::crash_at`] stops the node dead there, the operation half done; [`Disk::fail_at`] and
-//! [`Disk::fail_from`] answer with an error after doing part of it, or flip a bit of what is read. After a failed sync
-//! the bytes it covered are lost to every later sync, though still seen by reads. [`Disk::rot_reads`] keeps flipping a
-//! bit in some reads of some files. A write that would exceed [`Disk::set_capacity`] bytes is `StorageFull`, after
-//! writing a part.
+//! Faults are injected by operation number. Every await on the disk is one operation (`replace` is five), and the
+//! numbers count from 0 across all incarnations. [`Disk::crash_at`] crashes the node with the operation half done.
+//! [`Disk::fail_at`] and [`Disk::fail_from`] return an error after doing part of it, or flip a bit of the data read.
+//! After a failed sync, no later sync persists the bytes that it covered, although reads still see them.
+//! [`Disk::rot_reads`] keeps flipping a bit in some reads of some files. A write that would exceed
+//! [`Disk::set_capacity`] writes a part and returns `StorageFull`.
 //!
 //! [`Disk::lie`] makes syncs of some paths do nothing but report success. It stands for a forgotten sync in the code
 //! under test: tests show that every sync the code makes is one it needs.
@@ -68,8 +68,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The error an operation reports, `None` when this fault does not concern it. `takes_space`: so it does on a real
-    /// disk, at the latest when it is synced.
+    /// Returns the error that an operation reports, or `None` if this fault does not affect it. `takes_space` is true
+    /// if the operation needs space on a real disk, at the latest when it is synced.
     pub(super) fn error(self, takes_space: bool) -> Option<io::Error> {
         match self {
             Fault::ReadOnly => takes_space.then(|| io::ErrorKind::ReadOnlyFilesystem.into()),
@@ -109,7 +109,7 @@ impl Disk {
         self.with(|drive| drive.log.clone())
     }
 
-    /// Stops the node dead at operation number `op`.
+    /// Crashes the node at operation number `op`.
     pub fn crash_at(&self, op: u64) {
         self.with(|drive| drive.crash_at = Some(op));
     }
@@ -135,7 +135,7 @@ impl Disk {
         self.with(|drive| drive.rot = Some((part.to_owned(), one_in)));
     }
 
-    /// Ends [`Disk::rot_reads`]. Single faults asked for remain.
+    /// Ends [`Disk::rot_reads`]. Faults injected for single operations remain.
     pub fn end_rot(&self) {
         self.with(|drive| drive.rot = None);
     }
@@ -151,7 +151,7 @@ impl Disk {
         self.with(|drive| drive.slowness = by);
     }
 
-    /// Forgets every crash and failure asked for (lies go on); the capacity becomes unlimited.
+    /// Clears all injected crashes, faults and delays, except those of [`Disk::lie`]. The capacity becomes unlimited.
     pub fn heal(&self) {
         self.with(|drive| {
             drive.crash_at = None;
@@ -255,7 +255,7 @@ pub(super) struct Drive {
     fail_from: Option<(u64, Fault)>,
     pub(super) capacity_bytes: Option<u64>,
     lies: Vec<(Op, String)>,
-    /// Part of a path; one in this many reads of such files is wrong.
+    /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,
     rotten_reads: u64,
     pub(super) slowness: Duration,
@@ -311,7 +311,7 @@ fn not_found() -> io::Error {
 }
 
 impl Drive {
-    /// Counts an operation and says what happens to it: `Err` is the crash asked for.
+    /// Counts an operation and returns its injected fault, if any. `Err` means an injected crash.
     pub(super) fn begin(&mut self, kind: Op) -> Result<Option<Fault>, ()> {
         let op = self.log.len() as u64;
         self.log.push(kind);
@@ -323,7 +323,7 @@ impl Drive {
         Ok(self.faults.remove(&op).or(lasting.map(|(_, fault)| fault)))
     }
 
-    /// Whether this operation on `path` only pretends to succeed.
+    /// True if this operation on `path` reports success without making anything durable.
     pub(super) fn pretends(&self, kind: Op, path: &Path) -> bool {
         let path = format!("{}$", path.display());
         let mut lies = self.lies.iter();
@@ -340,7 +340,7 @@ impl Drive {
         rots
     }
 
-    /// What the capacity asked for leaves; `None`: none was asked for.
+    /// Returns the space under the configured capacity, or `None` if the capacity is unlimited.
     pub(super) fn space(&self) -> Option<Space> {
         self.capacity_bytes.map(|total_bytes| Space {
             free_bytes: self.free_bytes(),
@@ -435,7 +435,7 @@ impl Drive {
         Ok(())
     }
 
-    /// Whatever was changed below them before is on stable storage first, as in the journal of a file system.
+    /// Swaps two directories. Earlier changes below them become durable first, as in the journal of a file system.
     pub(super) fn exchange_dirs(&mut self, one: &Path, other: &Path) -> io::Result<()> {
         if !self.has_dir(one) || !self.has_dir(other) {
             return Err(not_found());
@@ -460,7 +460,7 @@ impl Drive {
         self.dirs = dirs.map(|path| exchanged(path, one, other)).collect();
     }
 
-    /// Durable at once, like its creation, and so are the removals in it.
+    /// Removes an empty directory. This is durable at once, like its creation, and so are the earlier removals in it.
     pub(super) fn remove_dir(&mut self, dir: &Path) -> io::Result<()> {
         if !self.list(dir)?.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
@@ -494,7 +494,7 @@ impl Drive {
         });
     }
 
-    /// The point up to which a directory sync that begins now will reach.
+    /// Returns the sequence number up to which a directory sync that begins now makes changes durable.
     pub(super) fn dir_mark(&self, dir: &Path) -> io::Result<u64> {
         self.has_dir(dir)
             .then_some(self.stamp)
@@ -540,7 +540,7 @@ impl Drive {
         }
     }
 
-    /// Called when the process using this drive has ended. With `power_lost`, chance decides about unsynced changes.
+    /// Called when the process that uses this drive has ended. With `power_lost`, unsynced changes survive at random.
     pub(super) fn end(&mut self, power_lost: bool, rng: &mut fastrand::Rng) {
         for flight in std::mem::take(&mut self.flights).into_values() {
             if power_lost || rng.bool() {

@@ -1,4 +1,4 @@
-//! The scheduler of the simulated world: tasks, virtual clock, one stream of chance.
+//! The scheduler of the simulator: tasks, the virtual clock and one random number generator.
 //!
 //! ```text
 //! step: alarms that are due fire -> one runnable task, picked by chance, is polled -> the clock moves a little
@@ -10,8 +10,7 @@
 //! depends on an address or a hash: the same seed gives the same history. [`Exec::trace`] folds that history into one
 //! number so that tests can compare two runs.
 //!
-//! Each poll costs some virtual nanoseconds. Without that a task that only yields would stop the clock for
-//! everybody.
+//! Each poll costs some virtual nanoseconds. Otherwise a task that only yields would stop the clock.
 
 #![expect(
     clippy::disallowed_types,
@@ -33,11 +32,11 @@ use super::net::Signal;
 use crate::base::hash::Map;
 use crate::base::time::Instant;
 
-/// Tasks, clock and chance of one world.
+/// The tasks, clock and random number generator of one simulation.
 pub(super) struct Exec {
     rng: RefCell<fastrand::Rng>,
     now_ns: Cell<u64>,
-    /// When nothing was runnable for the last time.
+    /// The last time at which no task was runnable.
     rested_ns: Cell<u64>,
     trace: Cell<u64>,
     tasks: RefCell<Map<u64, Task>>,
@@ -56,7 +55,7 @@ pub(super) enum Alarm {
 
 /// What a step found to do.
 pub(super) enum Step {
-    /// An alarm for the network: the caller owns the network and acts.
+    /// A network timer is due. The caller owns the network, and must handle it.
     Signal(Signal),
     /// The task with this id is to be polled.
     Task(u64),
@@ -119,7 +118,7 @@ impl Exec {
         Instant(self.now_ns.get())
     }
 
-    /// When nothing was runnable for the last time, and the clock jumped.
+    /// Returns the last time at which no task was runnable, so that the clock jumped.
     pub(super) fn rested(&self) -> Instant {
         Instant(self.rested_ns.get())
     }
@@ -129,7 +128,7 @@ impl Exec {
         draw(&mut self.rng.borrow_mut())
     }
 
-    /// Folds a fact into the trace.
+    /// Mixes a value into the trace hash.
     pub(super) fn note(&self, fact: u64) {
         let mixed = (self.trace.get() ^ fact).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.trace.set(mixed.rotate_left(23));
@@ -146,8 +145,8 @@ impl Exec {
         next
     }
 
-    /// Adds a task and polls it at once, inside the task that spawns it, as glommio does. A `RefCell` that both borrow
-    /// is found out here.
+    /// Adds a task and polls it at once, inside the spawning task, as glommio does. This exposes a `RefCell` that both
+    /// tasks borrow.
     pub(super) fn spawn(&self, life: &Rc<Life>, future: impl Future<Output = ()> + 'static) {
         let waker = self.waker();
         let id = waker.id;
@@ -260,7 +259,7 @@ impl Exec {
             let mut tasks = self.tasks.borrow_mut();
             let gone = tasks.iter().filter(|(_, task)| gone(task));
             let mut ids: Vec<u64> = gone.map(|(id, _)| *id).collect();
-            // What their destructors do is part of the history.
+            // Drop in a fixed order, because the effects of destructors are part of the history.
             ids.sort_unstable();
             ids.iter().filter_map(|id| tasks.remove(id)).collect()
         };
@@ -290,8 +289,8 @@ impl Exec {
     }
 }
 
-/// A sleep until an instant; forgets its alarm when dropped, so that an abandoned deadline neither hides a
-/// deadlock nor drags the clock along.
+/// A sleep until an instant. Dropping it cancels its timer, so that an abandoned deadline neither hides a deadlock nor
+/// advances the clock.
 pub(super) struct Sleep {
     exec: Rc<Exec>,
     at: Instant,

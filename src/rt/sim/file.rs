@@ -6,7 +6,7 @@
 //! end:   the effect takes place
 //! ```
 //!
-//! A future dropped during the pause leaves its write to chance: done but not synced, or not done at all.
+//! If a future is dropped during the pause, its write is at random either done but unsynced, or not done at all.
 
 use std::cell::Cell;
 use std::future::pending;
@@ -30,7 +30,7 @@ pub(in crate::rt) struct File {
     len: Cell<u64>,
 }
 
-/// A write in flight; resolved exactly once, by its end or by its drop.
+/// A write in flight. It is resolved exactly once, when it completes or is dropped.
 struct InFlight<'a> {
     process: &'a Process,
     id: u64,
@@ -60,7 +60,8 @@ impl Process {
         act(drives.entry(self.node).or_default())
     }
 
-    /// Starts an operation. When the node is to crash here, `half` is what the operation may have done by then.
+    /// Starts an operation and returns its injected fault. If the node crashes here, `half` may be applied first, as
+    /// the operation's partial effect.
     async fn begin(&self, kind: Op, half: impl FnOnce(&mut Drive)) -> Option<Fault> {
         self.live().await;
         let exec = &self.shared.exec;
@@ -78,7 +79,7 @@ impl Process {
         }
     }
 
-    /// The time the device takes: mostly microseconds, now and then a stall.
+    /// Waits for the simulated device latency: usually microseconds, and occasionally a stall.
     async fn device(&self) {
         let pause_ns = self.shared.exec.chance(|rng| match rng.u8(..32) {
             0 => rng.u64(1_000_000..20_000_000),
@@ -89,7 +90,7 @@ impl Process {
         self.live().await;
     }
 
-    /// One operation on names: all or nothing.
+    /// Runs one atomic operation on directory entries.
     async fn name_op<T>(
         &self,
         kind: Op,
@@ -297,7 +298,7 @@ impl File {
         self.process.drive(|drive| drive.pretends(kind, &self.path))
     }
 
-    /// How much of a write the device takes, in bytes.
+    /// Returns how many bytes of a write the device accepts.
     fn fitting(&self, flight: &Flight, fault: Option<Fault>) -> usize {
         let len = flight.bytes.len();
         let cut = || {
@@ -319,7 +320,7 @@ impl File {
         let fault = self.process.begin(Op::Sync, |_| ()).await;
         let mark = self.link.borrow().mark();
         self.process.device().await;
-        // Nothing can wait for a sync on a file system that takes no writes.
+        // A read-only file system has nothing to sync, so this fault does not apply.
         let fault = fault.filter(|fault| *fault != Fault::ReadOnly);
         match fault.and_then(|fault| fault.error(true)) {
             Some(error) => {

@@ -1,10 +1,10 @@
-//! One stored file: what processes see, what is on stable storage, and what lies between.
+//! One simulated file: its visible content, its durable content, and the unsynced writes in between.
 //!
 //! ```text
-//! write_at ──> seen ──────────────> read_at
+//! write_at ──> visible ──────────────> read_at
 //!                └─ pending: writes since the last sync, oldest first
-//! sync     ──> kept   (every version written before the sync began)
-//! crash    ──> per pending sector: kept, one of the versions, zeroes or garbage
+//! sync     ──> durable   (every version written before the sync began)
+//! crash    ──> per pending sector: the durable bytes, one of the versions, zeroes or garbage
 //! ```
 
 use std::borrow::Cow;
@@ -12,11 +12,10 @@ use std::collections::BTreeMap;
 
 use super::pages::Pages;
 
-/// What a power loss never splits.
+/// The unit that a power loss never tears.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// How hard a power loss hits what was not synced; drawn once per crash, so that the clean extremes come up
-/// as often as the mixtures.
+/// How much unsynced data a power loss destroys. It is drawn once per crash, so that the two extremes occur often too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     /// Nothing unsynced survives.
@@ -39,7 +38,7 @@ impl Loss {
         }
     }
 
-    /// Whether one unsynced thing that cannot be torn survives.
+    /// Decides whether one unsynced atomic change survives.
     pub(super) fn spares(self, rng: &mut fastrand::Rng) -> bool {
         match self {
             Loss::All => false,
@@ -55,7 +54,7 @@ pub(super) struct Inode {
     kept: Pages,
     /// Writes no sync has covered, oldest first.
     pending: Vec<Write>,
-    /// Truncated since the last sync: `kept` may come back whole.
+    /// True if the file was truncated since the last sync, so that a crash may restore all of `kept`.
     cut: bool,
     stamp: u64,
 }
@@ -65,12 +64,12 @@ struct Write {
     /// A page boundary.
     pos: usize,
     bytes: Pages,
-    /// A sync that failed gave this up: no later sync saves it (fsyncgate).
+    /// True if a sync of this write has failed. No later sync persists it (as in "fsyncgate").
     abandoned: bool,
 }
 
 impl Write {
-    /// Takes over the bytes of a newer write that is now on stable storage: they stay, whatever becomes of this one.
+    /// Copies in the overlapping bytes of a newer, durable write, so that they survive whatever happens to this write.
     fn yield_to(&mut self, newer: &Write) {
         if newer.pos >= self.pos {
             self.bytes.put_within(newer.pos - self.pos, &newer.bytes);
@@ -81,7 +80,7 @@ impl Write {
     }
 }
 
-/// The point in a file's history a sync covers.
+/// The point in a file's history up to which a sync persists writes.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
     stamp: u64,
@@ -150,7 +149,7 @@ impl Inode {
         }
     }
 
-    /// Saves everything written up to the mark.
+    /// Persists everything that was written up to the sync point.
     pub(super) fn sync(&mut self, mark: Mark) {
         self.settle_cut();
         let (covered, mut rest): (Vec<Write>, Vec<Write>) = std::mem::take(&mut self.pending)
@@ -169,14 +168,14 @@ impl Inode {
         }
     }
 
-    /// A sync up to the mark failed.
+    /// Records that a sync up to this sync point has failed.
     pub(super) fn abandon(&mut self, mark: Mark) {
         for write in &mut self.pending {
             write.abandoned |= write.stamp <= mark.stamp;
         }
     }
 
-    /// Power loss.
+    /// Applies a power loss to the unsynced writes.
     pub(super) fn tear(&mut self, loss: Loss, rng: &mut fastrand::Rng) {
         let pending = std::mem::take(&mut self.pending);
         if self.cut && !loss.spares(rng) {

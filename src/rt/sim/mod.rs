@@ -1,16 +1,17 @@
-//! The simulated world: one thread, one seed, a virtual clock, disks that tear and networks that misbehave.
+//! The deterministic simulated runtime: one thread, one seed, a virtual clock, and disks and a network with injected
+//! faults.
 //!
 //! ```text
-//! World ── exec   who runs next, what time it is, all chance
+//! World ── exec   scheduler, virtual clock, random numbers
 //!   │
-//!   ├── disk    one drive per node: what a crash may take back (the fault model is the header of `disk`)
+//!   ├── disk    one drive per node: what a crash may lose (the fault model is in the header of `disk`)
 //!   └── net     sockets between all nodes
 //!
 //! World::boot(node, cores) -> one Rt per core: an incarnation of that node; ends with crash, kill or World
 //! ```
 //!
-//! A crashed incarnation never runs again: its tasks are dropped, and code that still holds its `Rt` waits for ever on
-//! every operation. The next incarnation finds what it left on the drive.
+//! An incarnation is one run of a node's process. After a crash it never runs again: its tasks are dropped, and every
+//! operation on its `Rt` stays pending forever. The next incarnation finds what it left on the drive.
 //!
 //! The same seed and the same calls give the same history ([`World::trace`]).
 
@@ -53,12 +54,12 @@ pub(crate) fn wall_ms_at(now: Instant) -> u64 {
 /// One `run` that takes more steps than this is a livelock.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// One simulated universe. Dropping it ends every process in it.
+/// One simulation, with all its nodes, disks and network. Dropping it ends every process in it.
 pub struct World {
     shared: Rc<Shared>,
 }
 
-/// The node whose future was being run stopped dead: `World::crash` or `Disk::crash_at`.
+/// The node whose future was being run has crashed, through `World::crash` or `Disk::crash_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Crashed;
 
@@ -69,7 +70,7 @@ struct Shared {
     net: RefCell<Network>,
     lives: RefCell<BTreeMap<u16, Rc<Life>>>,
     skews_ms: RefCell<BTreeMap<u16, i64>>,
-    /// A process ended and its tasks may still be there.
+    /// True if a process has ended and its tasks may not have been dropped yet.
     unburied: Cell<bool>,
 }
 
@@ -79,7 +80,7 @@ struct Life {
     stop: Stop,
     room: Room,
     paused: Cell<bool>,
-    /// Tasks whose turn came during a pause.
+    /// The tasks that were scheduled while the process was paused.
     held: RefCell<Vec<Arc<TaskWaker>>>,
 }
 
@@ -98,7 +99,7 @@ impl Life {
         self.alive.get()
     }
 
-    /// Whether the task has to wait for the end of a pause, after which it is woken.
+    /// If the process is paused, defers the task until it resumes, and returns true.
     fn holds(&self, task: &Arc<TaskWaker>) -> bool {
         if self.paused.get() {
             self.held.borrow_mut().push(Arc::clone(task));
@@ -140,13 +141,13 @@ impl World {
         self.shared.exec.now()
     }
 
-    /// When nobody had anything to do for the last time. Long ago: some task spins.
+    /// Returns the last time at which no task was runnable. If that is long ago, some task is spinning.
     #[must_use]
     pub fn rested(&self) -> Instant {
         self.shared.exec.rested()
     }
 
-    /// A number that depends on everything that has happened.
+    /// Returns a hash of the history so far, by which two runs can be compared.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.shared.exec.trace()
@@ -241,13 +242,13 @@ impl World {
         }
     }
 
-    /// Power loss: tasks gone, connections reset, unsynced disk state torn.
+    /// Simulates a power loss: tasks are dropped, connections are reset, and unsynced disk state may be lost or torn.
     pub fn crash(&self, node: u16) {
         self.shared.end(node, true);
         self.shared.bury();
     }
 
-    /// SIGKILL: tasks gone, connections reset; everything the kernel had taken stays.
+    /// Simulates SIGKILL: tasks are dropped and connections are reset, but all completed writes stay.
     pub fn kill(&self, node: u16) {
         self.shared.end(node, false);
         self.shared.bury();
@@ -260,8 +261,8 @@ impl World {
         }
     }
 
-    /// SIGSTOP: none of its tasks runs until [`World::resume`]. Its kernel goes on: connections are accepted and bytes
-    /// taken, up to its socket buffers. An operation of the disk that is under way ends after the pause.
+    /// Simulates SIGSTOP: none of the node's tasks runs until [`World::resume`]. Its kernel still accepts connections
+    /// and data, up to its socket buffers. A disk operation in flight completes after the pause.
     pub fn pause(&self, node: u16) {
         if let Some(life) = self.shared.lives.borrow().get(&node) {
             life.paused.set(true);
@@ -293,12 +294,12 @@ impl World {
         Disk::new(Rc::clone(&self.shared), node)
     }
 
-    /// Cuts the direction `from` -> `to`: bytes and connects wait until [`World::heal`].
+    /// Partitions the direction from `from` to `to`. Data and connection attempts are delayed until [`World::heal`].
     pub fn partition(&self, from: u16, to: u16) {
         self.shared.net.borrow_mut().partition(from, to);
     }
 
-    /// From now on sockets take in megabytes at once, as Linux' do on loopback.
+    /// Enlarges the socket buffers to megabytes, like those of Linux on loopback.
     pub fn widen_sockets(&self) {
         self.shared.net.borrow_mut().wide = true;
     }
@@ -308,8 +309,8 @@ impl World {
         self.shared.net.borrow_mut().heal(&self.shared.exec);
     }
 
-    /// Resets some connections between two nodes, as a machine between them might, losing what is in flight. Returns
-    /// how many.
+    /// Resets some connections between two nodes, as a middlebox might, and loses the data in flight. Returns their
+    /// number.
     pub fn sever(&self, one: u16, other: u16) -> u64 {
         let exec = &self.shared.exec;
         self.shared.net.borrow_mut().sever(one, other, exec)
@@ -402,7 +403,7 @@ impl Process {
         self.live().await;
     }
 
-    /// In simulation every yield is a full one.
+    /// In simulation this is an ordinary yield.
     pub(in crate::rt) async fn give_way(&self, _crowd: bool) {
         self.yield_now().await;
     }

@@ -1,4 +1,4 @@
-//! Sockets between all simulated nodes: byte streams that are slow, split anywhere and cut at will.
+//! The simulated network between all nodes: byte streams with random delays, random splits and partitions.
 //!
 //! ```text
 //! write ──> pipe of the receiving end ──(random delay, random split, partition: wait)──> inbox ──> read
@@ -42,18 +42,18 @@ pub struct Counters {
     pub resets: u64,
 }
 
-/// What one node has asked of its sockets, each call a system call on a real machine.
+/// The socket usage of one node. Each counted call would be a system call on a real host.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Traffic {
     pub sends: u64,
     pub receives: u64,
     pub bytes_sent: u64,
-    /// Those that are open now.
+    /// The number of sockets that are open now.
     pub sockets: u64,
 }
 
-/// The next thing in the pipe of this end is due.
+/// A timer event: the next packet in the pipe to this endpoint is due.
 pub(super) struct Signal(u64);
 
 /// Every socket of the world.
@@ -78,11 +78,12 @@ pub(super) struct Host {
     pub(super) listen: Vec<SocketAddr>,
     pub(super) accepting: bool,
     pub(super) backlog: VecDeque<u64>,
-    /// The ends that it has accepted, connected or adopted.
+    /// The endpoints that this core has accepted, connected or adopted.
     pub(super) own: BTreeSet<u64>,
     pub(super) waker: Option<Waker>,
 }
 
+/// One endpoint of a connection.
 pub(super) struct End {
     pub(super) host: u64,
     pub(super) peer_addr: SocketAddr,
@@ -97,12 +98,13 @@ pub(super) struct End {
     pub(super) wants_write: bool,
 }
 
+/// The packets in flight towards one endpoint.
 pub(super) struct Pipe {
     pub(super) from: u16,
     pub(super) to: u16,
     pub(super) queue: VecDeque<Parcel>,
     pub(super) bytes: usize,
-    /// An alarm is set for the first parcel.
+    /// True if a timer is set for the first packet.
     pub(super) moving: bool,
 }
 
@@ -189,7 +191,7 @@ impl Network {
         }
     }
 
-    /// Adds an end to those of a host, which hears of it from now on.
+    /// Assigns an endpoint to a host, which receives its events from now on.
     pub(super) fn own(&mut self, host: u64, end: u64) {
         if let Some(host) = self.hosts.get_mut(&host) {
             host.own.insert(end);
@@ -210,7 +212,7 @@ impl Network {
         }
     }
 
-    /// Puts a parcel into the pipe towards `to`.
+    /// Queues a packet in the pipe towards `to`.
     pub(super) fn send(&mut self, to: u64, parcel: Parcel, exec: &Exec) {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
@@ -222,7 +224,7 @@ impl Network {
         self.start(to, exec);
     }
 
-    /// Sets the alarm for the first parcel, unless one is set or the way is cut.
+    /// Sets the timer for the first packet, unless it is set already or the direction is partitioned.
     fn start(&mut self, to: u64, exec: &Exec) {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
@@ -307,7 +309,7 @@ impl Network {
         self.wake(host);
     }
 
-    /// A connect reaches the node it is for.
+    /// Handles a connection attempt that has reached its destination node.
     fn arrive(&mut self, id: u64, from: SocketAddr, to: SocketAddr, exec: &Exec) {
         let Some(pipe) = self.pipes.get(&id) else {
             return;
@@ -402,7 +404,7 @@ impl End {
             eof: false,
             error: None,
             shut: false,
-            // As in production: its first event says that it is connected.
+            // As in production, the first event of an outgoing connection reports that it is connected.
             wants_read: connected,
             wants_write: !connected,
         }

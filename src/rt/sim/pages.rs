@@ -1,5 +1,6 @@
-//! Bytes of a simulated file as shared pages: seen, kept and pending copies of a page share one allocation, and a page
-//! of zeroes needs none. Files are mostly zeroes written ahead, and every new world writes them again.
+//! The content of a simulated file, as copy-on-write pages. The visible, durable and pending versions of a page share
+//! one allocation, and a page of zeroes needs none. This matters because files consist mostly of preallocated zeroes,
+//! which every simulation writes again.
 
 use std::rc::Rc;
 

@@ -25,8 +25,9 @@ pub(in crate::rt) struct Net {
     host: u64,
 }
 
-/// A connection between two cores of a node. It still belongs to the old one, which gets no events for it. If dropped,
-/// it stays open until that core's sockets close (a plain number is all that may cross cores).
+/// A connection that is being transferred between two cores of a node. It still belongs to the old core, which gets no
+/// events for it. If dropped, it stays open until that core's sockets close, because only a plain number may cross
+/// cores.
 pub(in crate::rt) struct Detached(u64);
 
 impl Process {

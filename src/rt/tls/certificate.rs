@@ -1,4 +1,5 @@
-//! Pure. Certificates and keys from PEM text. Errors are worded to follow the name of the file, and never quote it.
+//! Pure. Parses certificates and keys from PEM text. Errors are worded to follow the file's name, and never quote its
+//! content.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +15,7 @@ use super::PROVIDER;
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 
-/// At least one. In a chain the node's own comes first.
+/// A non-empty list of certificates. In a chain, the node's own certificate comes first.
 #[derive(Clone, Debug)]
 pub struct Certificates(pub(super) Vec<CertificateDer<'static>>);
 
@@ -33,7 +34,7 @@ impl Certificates {
         }
     }
 
-    /// As [`Certificates::parse`], for what a server is to show.
+    /// Like [`Certificates::parse`], but also checks that a server can present the first certificate.
     pub fn parse_chain(pem: &str) -> Result<Certificates, &'static str> {
         let chain = Certificates::parse(pem)?;
         match ParsedCertificate::try_from(&chain.0[0]) {
@@ -44,7 +45,7 @@ impl Certificates {
         }
     }
 
-    /// When the first one is valid, in seconds since 1970.
+    /// Returns the validity period of the first certificate, in seconds since 1970.
     #[must_use]
     pub fn validity(&self) -> RangeInclusive<u64> {
         validity(&self.0[0]).expect("parse has read it")
@@ -110,12 +111,12 @@ impl<'a> Summary<'a> {
     }
 }
 
-/// When a certificate is valid, in seconds since 1970.
+/// Returns the validity period of a certificate, in seconds since 1970.
 pub(super) fn validity(der: &[u8]) -> Option<RangeInclusive<u64>> {
     Summary::of(der).map(|it| it.validity)
 }
 
-/// Takes the next element: its tag and its content.
+/// Consumes the next DER element, and returns its tag and content.
 pub(super) fn take<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let tag = *der.split_off_first()?;
     let length = match usize::from(*der.split_off_first()?) {

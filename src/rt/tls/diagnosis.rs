@@ -1,7 +1,7 @@
-//! Pure. Explains to the operator why a key or a certificate is refused, and what cures it.
+//! Pure. Explains to the operator why a key or a certificate is refused, and how to fix it.
 //!
-//! The texts do not change with the time, so that a repeated error is logged once. They quote nothing from the
-//! certificate of the other end.
+//! The texts do not depend on the time, so that a repeated error is logged only once. They quote nothing from the
+//! peer's certificate.
 
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{CertificateError, Error};

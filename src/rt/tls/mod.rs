@@ -1,14 +1,14 @@
-//! TLS 1.3 and 1.2, by rustls. No other module names that library.
+//! TLS 1.3 and 1.2, implemented with rustls. No other module uses that library directly.
 //!
 //! ```text
 //! certificate   PEM text ─▶ certificates, their dates, keys
 //! diagnosis     why a key or a certificate is refused
-//! trust         whose certificates are believed
+//! trust         which certificates are trusted
 //! session       one connection: plain bytes <-> records, over any socket that does not block
 //! ```
 //!
-//! `linux::secured` puts sessions under a core's sockets, `plain::net` under those of commands. The simulator has none.
-//! Reasons: docs/decisions/0016-tls.md.
+//! `linux::secured` adds sessions to a core's sockets, and `plain::net` to the sockets of the client commands. The
+//! simulator has no TLS. The reasons are in docs/decisions/0016-tls.md.
 
 mod certificate;
 mod diagnosis;
@@ -34,10 +34,10 @@ pub use self::trust::Trust;
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(ring::default_provider()));
 
-/// Bytes that both ends of one TLS connection know, and nobody else (RFC 9266).
+/// A TLS channel binding: bytes that only the two endpoints of one connection know (RFC 9266).
 pub type Binding = [u8; 32];
 
-/// Whether a connection could not be opened because the other end has no TLS, or none that is acceptable.
+/// True if a connection failed because the peer does not use TLS, or its TLS is not acceptable.
 #[must_use]
 pub fn is_tls_failure(error: &io::Error) -> bool {
     let is_ours = error.raw_os_error().is_none();
@@ -48,17 +48,17 @@ pub fn is_tls_failure(error: &io::Error) -> bool {
         )
 }
 
-/// TLS_MODE.
+/// The value of the setting `TLS_MODE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     #[default]
     Off,
-    /// The port takes both; members are dialled with TLS unless they answer that they have none.
+    /// The port accepts both TLS and plaintext. Connections to members use TLS unless the member answers in plain HTTP.
     Offer,
     Require,
 }
 
-/// What a node shows and believes. Clones share it.
+/// A node's TLS configuration: the certificate that it presents and the authorities that it trusts. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Tls {
     server: Arc<ServerConfig>,
@@ -69,7 +69,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Err: why the key cannot be used with this chain, to follow the name of the key's file.
+    /// Builds the configuration. An error explains why the key cannot be used with this chain, and is worded to follow
+    /// the name of the key file.
     pub fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_safe_default_protocol_versions()
@@ -79,7 +80,7 @@ impl Tls {
             })
             .map_err(|error| diagnosis::explain_key(&key.0, &error))?;
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
-        // Clients keep what resumes their sessions, so cores share no cache.
+        // Sessions are resumed with tickets that the clients keep, so the cores need no shared cache.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.ticketer =
             ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
@@ -103,7 +104,7 @@ impl Tls {
         Ok(Session::new(connection.map_err(io::Error::other)?.into()))
     }
 
-    /// `authority`: `host:port`; the certificate of the other end must be for that host.
+    /// Starts a client session. `authority` is `host:port`, and the server's certificate must be valid for that host.
     pub(super) fn dial(&self, authority: &str) -> io::Result<Session> {
         trust::dial(&self.client, authority)
     }

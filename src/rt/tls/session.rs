@@ -1,10 +1,11 @@
-//! One TLS connection over a socket that does not block. `read` and `write` mean what they mean for the socket.
+//! One TLS connection over a non-blocking socket. `read` and `write` have the same semantics as on the socket.
 //!
-//! * A byte counts as written only when its record has left. While the socket has not taken all records, the last byte
-//!   in them is reported as not taken. So the caller waits for room, keeps its deadline, and does not close early. It
-//!   must offer that byte again.
-//! * One record may hold more than the caller has room for. [`Session::is_readable`] tells, as the socket will not.
-//! * An error stays, and comes after the bytes that were received before it.
+//! * A byte counts as written only when its record has been sent. While records are waiting for the socket, their last
+//!   byte is reported as not accepted, and the caller must offer it again. The caller thus waits for buffer space,
+//!   keeps its deadline, and does not close early.
+//! * A record may hold more than fits into the caller's buffer. [`Session::is_readable`] reports the remainder, because
+//!   the socket does not.
+//! * An error is permanent, and is reported after the bytes that were received before it.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
@@ -17,18 +18,19 @@ use crate::base::planted::{self, Bug};
 
 /// Size of the buffer through which the sessions of one thread read records.
 pub(in crate::rt) const SCRATCH_BYTES: usize = 64 << 10;
-/// The most bytes that are encrypted before the socket has taken those in front of them.
+/// The most bytes that are encrypted at once. The next chunk waits until the socket has accepted these.
 const SEALED_BYTES_MAX: usize = 64 << 10;
-/// What a session takes between requests: its keys, its state and the buffer that rustls keeps. Measured.
+/// The measured memory of an idle session: its keys, its state and the buffer that rustls keeps.
 const IDLE_BYTES: usize = 8 << 10;
-/// Every connection begins with this byte, in both directions, and no HTTP does.
+/// The first byte of every TLS connection, in both directions. No HTTP message begins with it.
 pub(in crate::rt) const FIRST_BYTE: u8 = 0x16;
 
 pub(in crate::rt) struct Session {
     connection: Connection,
     /// Decrypted, and not yet read.
     unread: VecDeque<u8>,
-    /// Bytes received since the last that could be decrypted: about what rustls holds of unfinished records.
+    /// The bytes received since the last decrypted record, which approximates what rustls buffers of incomplete
+    /// records.
     unfinished: usize,
     /// The first byte of the next write has been encrypted already.
     is_ahead: bool,
@@ -55,24 +57,24 @@ impl Session {
         self.connection.is_handshaking() && self.failure.is_none()
     }
 
-    /// Whether `read` has bytes, the end or an error to tell without the socket.
+    /// True if `read` can return data, the end of the stream or an error without reading the socket.
     pub(in crate::rt) fn is_readable(&self) -> bool {
         let has_bytes = !self.unread.is_empty() && !planted::is(Bug::DecryptedUnreported);
         has_bytes || self.has_ended || self.failure.is_some()
     }
 
-    /// Whether records wait for room in the socket.
+    /// True if records are waiting for buffer space in the socket.
     pub(in crate::rt) fn has_unsent(&self) -> bool {
         self.connection.wants_write() && self.failure.is_none()
     }
 
-    /// Its memory, with what the other end makes it hold.
+    /// Estimates the session's memory in bytes, including the data that the peer causes it to buffer.
     pub(in crate::rt) fn held_bytes(&self) -> usize {
         let unsent = usize::from(self.is_ahead) * SEALED_BYTES_MAX;
         IDLE_BYTES + self.unread.len() + self.unfinished + unsent
     }
 
-    /// `None` during the handshake.
+    /// Returns the channel binding, or `None` during the handshake.
     pub(in crate::rt) fn binding(&self) -> Option<Binding> {
         let label = b"EXPORTER-Channel-Binding";
         self.connection
@@ -80,7 +82,8 @@ impl Session {
             .ok()
     }
 
-    /// `InvalidData`: TLS has failed. `Unsupported`: the other end answers in plain HTTP. Others are the socket's.
+    /// Returns the session's error, if any. `InvalidData` means that TLS has failed, and `Unsupported` that the peer
+    /// answers in plain HTTP. Other errors come from the socket.
     pub(in crate::rt) fn check(&self) -> io::Result<()> {
         match &self.failure {
             Some((kind, text)) => Err(io::Error::new(*kind, text.as_str())),
@@ -148,7 +151,8 @@ impl Session {
         count
     }
 
-    /// An end without `close_notify` is an end too: requests, answers and frames tell their own length.
+    /// Returns the result of a read. A close without `close_notify` counts as a normal end of the stream, because
+    /// requests, responses and frames carry their own length.
     fn outcome(&self, filled: usize) -> io::Result<usize> {
         if filled == 0 {
             self.check()?;
@@ -196,7 +200,7 @@ impl Session {
         buf: &mut [u8],
     ) -> usize {
         if !std::mem::replace(&mut self.has_heard, true) && records.starts_with(b"H") {
-            // A full node says so before it has read what the client speaks.
+            // A node at its connection limit sends 503 before it has seen whether the client uses TLS.
             match records.starts_with(b"HTTP/1.1 503") {
                 true => self.fail(ErrorKind::ConnectionRefused, "it has too many connections"),
                 false => self.fail(ErrorKind::Unsupported, "it speaks plain HTTP, not TLS"),
@@ -235,7 +239,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes nothing during the handshake.
+    /// Encrypts and sends `bytes`, and returns how many were accepted. Accepts nothing during the handshake.
     pub(in crate::rt) fn write(
         &mut self,
         socket: &mut impl Write,

@@ -20,16 +20,17 @@ use super::diagnosis::explain;
 use super::session::Session;
 use crate::rt::reload::Latest;
 
-/// What the commands of this process believe.
+/// The TLS client configuration of the commands in this process.
 static OF_COMMANDS: LazyLock<Latest<Option<Arc<ClientConfig>>>> =
     LazyLock::new(|| Latest::new(None));
 
-/// Believes what its authorities have signed, and their own certificates: a self-signed one is its own authority.
+/// A trust store. It accepts the certificates that its authorities have signed, and the authorities' own certificates,
+/// so a self-signed certificate can be its own authority.
 #[derive(Clone, Debug)]
 pub struct Trust {
     roots: RootCertStore,
     listed: Vec<CertificateDer<'static>>,
-    /// The address of this machine's own node, for which its certificate need not be made out.
+    /// The address of the local node, whose certificate is accepted without a name check.
     own: Option<ServerName<'static>>,
 }
 
@@ -45,7 +46,8 @@ impl Trust {
         }
     }
 
-    /// Lets the node at `authority` go by any name, and believes the first of `chain` whoever has signed it.
+    /// Skips the name check for the node at `authority`, and trusts the first certificate of `chain` regardless of its
+    /// issuer.
     #[must_use]
     pub fn with_own_node(mut self, authority: &str, chain: Option<Certificates>) -> Trust {
         self.own = name(authority).ok();
@@ -53,7 +55,8 @@ impl Trust {
         self
     }
 
-    /// Makes this what all sockets of `plain::net` believe. The first call counts; before it they believe nobody.
+    /// Installs this trust store for all sockets of `plain::net`. Only the first call has an effect, and before it no
+    /// certificate is trusted.
     pub fn install(self) {
         if OF_COMMANDS.get().is_none() {
             self.replace_installed();
@@ -69,7 +72,7 @@ impl Trust {
         &self.listed
     }
 
-    /// The session of a command with the server at `authority`.
+    /// Starts a client session of a command with the server at `authority`.
     pub(in crate::rt) fn dial(authority: &str) -> io::Result<Session> {
         let config = OF_COMMANDS.get();
         dial(
@@ -78,7 +81,7 @@ impl Trust {
         )
     }
 
-    /// Judges a chain as if `authority` had shown it.
+    /// Verifies a chain as if the server at `authority` had presented it.
     pub fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
         let name = name(authority).map_err(|error| error.to_string())?;
         let judged =
@@ -96,7 +99,7 @@ impl Trust {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self))
             .with_no_client_auth();
-        // Each connection checks a certificate, and threads share no cache.
+        // Resumption is disabled, so that every connection verifies a certificate and threads share no cache.
         config.resumption = Resumption::disabled();
         Arc::new(config)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants (the reasons are in docs/decisions/0001-nested-epoll.md and 0002-yields.md): one task queue per executor,
 //! no `Latency::Matters`, no glommio TCP, a preemption timer of an hour, and every yield goes through the reactor. Each
-//! of them closes one way for glommio 0.9.0 to sleep although there is work.
+//! of them prevents one way in which glommio 0.9.0 can sleep while tasks are runnable.
 
 mod availability;
 mod reactor_turn;
@@ -23,7 +23,7 @@ pub(super) use reactor_turn::ReactorTurn;
 pub(super) use ring::{Operation, Ring};
 pub(super) use waiting::{Waiting, wait_readable};
 
-/// Nothing may interrupt a task queue: preemption is what makes glommio sleep with work at hand.
+/// The preemption timer, which is so long that it does not fire: preemption can make glommio sleep with runnable tasks.
 const PREEMPT: Duration = Duration::from_secs(3600);
 /// glommio's rings carry only timers and polls, and it needs no I/O memory. Both count as locked memory, so they are
 /// kept small.
@@ -53,8 +53,8 @@ pub(super) async fn sleep(pause: Duration) {
         polled
     })
     .await;
-    // A short pause may be over at the first poll (it was zero, or the thread lost its CPU), and then the reactor has
-    // not turned.
+    // A short pause may have elapsed by the first poll, because it was zero or the thread lost its CPU. The reactor has
+    // not run in that case.
     if !has_waited {
         ReactorTurn::default().await;
     }

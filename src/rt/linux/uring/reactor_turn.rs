@@ -1,13 +1,13 @@
-//! The one yield under glommio: it is pending until the reactor itself has turned.
+//! The only valid yield under glommio: a future that stays pending until the reactor has run.
 //!
-//! glommio looks at its rings only when every task of the queue is pending, so a future that wakes itself is not a
-//! yield: it keeps the queue busy and starves disk, timers and wake-ups from other threads (measured: until the
-//! preemption timer fires, which we set to an hour). What works is to wait for a timer that is due by the time the
-//! reactor looks: the executor then neither runs us again at once nor goes to sleep.
+//! glommio polls its rings only when every task of the queue is pending. A future that wakes itself keeps the queue
+//! busy, and so starves the disk, timers and wake-ups from other threads (measured: until the preemption timer fires,
+//! which is set to an hour). This future instead waits for a timer that is already due when the reactor runs, so the
+//! executor neither polls the task again immediately nor goes to sleep.
 //!
-//! Trap: the timer must not carry the task's own waker, or the yield ends at *any* wake-up. Two tasks that
-//! wake each other around their yields would then alternate for ever inside one pass and the reactor would
-//! never be visited. So the timer wakes a [`Bell`], which only the reactor rings.
+//! The timer must not hold the task's own waker, or *any* wake-up would end the yield. Two tasks that wake each other
+//! around their yields would then alternate forever, and the reactor would never run. The timer therefore wakes a
+//! [`Bell`], which only the reactor triggers.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,12 +20,14 @@ use glommio::timer::Timer;
 
 use crate::rt::linux::ready_if;
 
-/// Longer than it takes to create and poll a timer, or it would be over before it is registered.
+/// The timer's delay. It must exceed the time to create and poll a timer, or the timer would expire before it is
+/// registered.
 const AHEAD: Duration = Duration::from_nanos(400);
 
 #[derive(Default)]
 pub(in crate::rt::linux) struct ReactorTurn(Option<(Timer, Arc<Bell>)>);
 
+/// A waker that records that the timer has fired, and then wakes the task.
 struct Bell {
     rung: AtomicBool,
     task: Waker,
@@ -71,7 +73,7 @@ impl Future for ReactorTurn {
     }
 }
 
-/// Spins until the timer is due: if it were not when the reactor looks, that would cost a sleep and a wake-up.
+/// Spins until the timer is due. If it were not due when the reactor runs, that would cost a sleep and a wake-up.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 fn wait_for_timer(ahead: Duration) {
     let began = std::time::Instant::now();

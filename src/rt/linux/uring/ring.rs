@@ -1,14 +1,13 @@
-//! Direct reads and writes, on an io_uring of the core's own beside those of glommio.
+//! Direct reads and writes on a separate io_uring for each core, in addition to glommio's rings.
 //!
 //! ```text
 //! run ─▶ backlog ─ submit: one io_uring_enter ─▶ kernel: write, flush ─▶ completion queue ─ reap ─▶ waker
 //!                                                                        (no system call)
 //! ```
 //!
-//! glommio submits an operation, and learns of its end, only in a turn of its reactor, which takes four
-//! `io_uring_enter`. Here submitting takes one call, and learning of the end takes none
-//! (docs/decisions/0008-durable-ring.md). A durable write is linked to an `fdatasync`, which runs on this CPU
-//! (docs/decisions/0011-flush.md).
+//! glommio submits operations and collects completions only when its reactor runs, which takes four `io_uring_enter`
+//! calls. Here submitting takes one call, and collecting a completion takes none (docs/decisions/0008-durable-ring.md).
+//! A durable write is linked to an `fdatasync`, which runs on this CPU (docs/decisions/0011-flush.md).
 //!
 //! The ring's descriptor is in the epoll set of the core's sockets, so a completion ends whatever the loop sleeps in.
 //! The loop submits before it sleeps and reaps whenever it polls. While the loop is parked, a transfer is submitted as
@@ -42,7 +41,7 @@ use crate::rt::linux::ready_if;
 
 /// The most durable writes in the kernel; a shard has one at a time. Further ones wait in the backlog.
 const DURABLE_WRITES_MAX: usize = 128;
-/// The same for all other reads and writes.
+/// The most reads and non-durable writes in the kernel at once.
 const OTHER_TRANSFERS_MAX: usize = 256;
 const SUBMISSION_ENTRIES: u32 = 64;
 /// A durable write and its flush have one completion each.
@@ -80,7 +79,7 @@ pub(in crate::rt::linux) struct Ring {
     is_attended: Cell<bool>,
     /// The loop has polled since [`Ring::reap_for_absent_loop`] last checked.
     loop_has_polled: Cell<bool>,
-    /// Wakes that task at the next transfer.
+    /// The waker of [`Ring::reap_for_absent_loop`] while it is idle. The next transfer wakes it.
     idle_reaper: Cell<Option<Waker>>,
 }
 
@@ -116,8 +115,9 @@ impl Ring {
     pub(in crate::rt::linux) fn new() -> io::Result<Ring> {
         let mut plain = IoUring::builder();
         plain.setup_cqsize(COMPLETION_ENTRIES);
-        // The end of a write need not interrupt a busy core: its next system call sees it, and those are never farther
-        // apart than a slice of background work (`base::limits::SLICE`). Kernels before 6.0 do without.
+        // A completion need not interrupt a busy core. The core's next system call processes it, and system calls are
+        // never farther apart than one time quantum of background work (`base::limits::SLICE`). Kernels before 6.0 lack
+        // these flags.
         let ring = plain
             .clone()
             .setup_coop_taskrun()
@@ -196,8 +196,8 @@ impl Ring {
         Awaited { ring: self, ticket }
     }
 
-    /// Submits the transfers that have been begun, as far as their lanes allow. Returns false if the kernel was short
-    /// of something, so that the call has to be repeated.
+    /// Submits the queued transfers, up to the limits of their lanes. Returns false after a transient error, in which
+    /// case the call must be repeated.
     pub(in crate::rt::linux) fn submit(&self) -> bool {
         let mut inner = self.inner.borrow_mut();
         loop {
@@ -207,7 +207,8 @@ impl Ring {
                 return true;
             }
             match inner.ring.submit() {
-                // A flush taken separately might run before its write. Only a kernel out of memory takes a part.
+                // A flush submitted separately might run before its write. A partial submission happens only if the
+                // kernel is out of memory.
                 Ok(count) => assert_eq!(count, queued, "io_uring_enter took a part"),
                 Err(error) if is_passing(&error) => return false,
                 Err(error) => panic!("io_uring_enter: {error}"),
@@ -390,7 +391,7 @@ fn stay_on_this_cpu(ring: &IoUring) -> io::Result<()> {
     ring.submitter().register_iowq_aff(&set)
 }
 
-/// Whether `io_uring_enter` was interrupted or short of something: the entries then stay in the queue.
+/// True if `io_uring_enter` was interrupted or temporarily lacked resources. The entries then stay in the queue.
 fn is_passing(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),

@@ -26,8 +26,8 @@ pub(in crate::rt::linux) async fn wait_readable(
     timeout: Option<Duration>,
     ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
 ) -> bool {
-    // A completion found at the first look is stale: the last park ended before it came. A new POLL_ADD looks at the
-    // set when it is submitted, so nothing since the last look at the sockets is missed.
+    // A completion found at the first poll is stale: it arrived after the previous park had ended. A new POLL_ADD
+    // checks the set when it is submitted, so no event since the last poll of the sockets is missed.
     let mut fresh = false;
     let mut timer = timeout.map(Timer::new);
     let mut nap: Option<Timer> = None;
@@ -50,8 +50,8 @@ pub(in crate::rt::linux) async fn wait_readable(
                 Some(armed) => armed,
                 None => match Waiting::arm(set) {
                     Ok(armed) => waiting.insert(armed),
-                    // No descriptor left to wait with: look at the sockets every few milliseconds until
-                    // something has been closed.
+                    // No descriptor is free for the wait, so poll the sockets every few milliseconds until one has been
+                    // closed.
                     Err(_) => {
                         let nap = nap.insert(Timer::new(ACCEPT_PAUSE));
                         return Pin::new(nap).poll(cx).map(drop);

@@ -220,7 +220,7 @@ fn closing_with_unread_bytes_is_a_reset_and_without_an_end() {
     }
 }
 
-/// A connection from one node to the other, both ends at rest.
+/// Returns an idle connection from one node to the other.
 fn connected(world: &World, server: &Rt, client: &Rt) -> [(net::Net, Token); 2] {
     let mut listening = server.net(&[address(1)]).unwrap();
     let mut net = client.net(&[]).unwrap();

@@ -1,4 +1,4 @@
-//! Two sessions, joined by sockets that hold as few bytes as a test likes.
+//! Tests of two sessions that are connected by in-memory sockets with a configurable capacity.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 
@@ -35,7 +35,7 @@ impl Write for Socket {
     }
 }
 
-/// A node named `db`, whose certificate is valid in these years. It believes whoever has signed it.
+/// A node named `db`, whose certificate is valid in these years. It trusts the issuer of that certificate.
 fn node(years: [i32; 2], is_self_signed: bool) -> Tls {
     let [key, ca_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let mut own = CertificateParams::new(["db".to_owned(), "::1".to_owned()]).unwrap();
@@ -54,8 +54,8 @@ fn node(years: [i32; 2], is_self_signed: bool) -> Tls {
 
 const ALWAYS: [i32; 2] = [1975, 9000];
 
-/// Sends `text` from the first to the second as a core's loop would, which calls a session only when it has a reason.
-/// Returns what has arrived when nothing moves any more.
+/// Sends `text` from the first session to the second. Like the event loop, it calls a session only when that is ready.
+/// Returns what has arrived once no more progress is made.
 fn carry([from, to]: &mut [Session; 2], mut text: &[u8], room: usize) -> io::Result<Vec<u8>> {
     let [mut near, mut far] = [(); 2].map(|()| Socket {
         room,
@@ -63,7 +63,7 @@ fn carry([from, to]: &mut [Session; 2], mut text: &[u8], room: usize) -> io::Res
     });
     let (mut scratch, mut buf, mut arrived) = (vec![0; SCRATCH_BYTES], [0; 100], Vec::new());
     loop {
-        // A sender whose bytes are all taken may close at once.
+        // A sender may close as soon as all its bytes have been accepted.
         if !text.is_empty() {
             from.shake_hands(&mut near, &mut scratch);
             text = &text[from.write(&mut near, text).unwrap_or(0)..];
