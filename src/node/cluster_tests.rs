@@ -495,7 +495,7 @@ fn a_stranger_is_turned_away_by_the_length_of_its_frame() {
         client.send(&long[..500]).await;
         client.until_closed().await;
     });
-    assert!(town.logged(A, "link of peer b:1: it sends no frames: Length("));
+    assert!(town.logged(A, "link of peer b:1: it sent an invalid frame: Length("));
 }
 
 /// A member sends its handshake on a connection that still has a large response pending. The handshake waits until the

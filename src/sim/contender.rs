@@ -116,7 +116,7 @@ impl Contender {
         );
         // When its replicas change, a key gets another proposer, and for a moment it has two.
         let is_excused =
-            invoke < self.book.changing_until.get() && reply.show().contains("were disturbed");
+            invoke < self.book.changing_until.get() && reply.show().contains("interrupted consensus");
         let noted = match self.mind.note(bid, (invoke, complete), &reply) {
             _ if is_calm && !done && !is_excused => {
                 Err("refused although nothing is wrong".to_owned())

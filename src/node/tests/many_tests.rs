@@ -44,7 +44,7 @@ fn batches_delete_and_reads_show_rows_in_every_form() {
             get("/scan?keys=a,b"),
             "400 keys, count and reverse are true or false",
         ),
-        (get("/scan?keys&count"), "400 count goes with none"),
+        (get("/scan?keys&count"), "400 count cannot be combined"),
         (get("/mget?key=a&key="), "400 missing query parameter: key"),
         (
             get("/mget?key=a&r=1&r=1"),
@@ -56,7 +56,7 @@ fn batches_delete_and_reads_show_rows_in_every_form() {
         ),
         (
             post("/batch", r#"{"items":[],"delete":true}"#),
-            "400 delete is no field",
+            "400 delete is not a field",
         ),
     ];
     for seed in 0..12 {

@@ -144,7 +144,7 @@ pub(super) fn prepare(trio: &Trio) {
 
 #[test]
 fn every_method_of_every_route_is_answered_through_each_proxy() {
-    let table = include_str!("../../../src/node/client/routes.rs").lines();
+    let table = include_str!("../../../src/node/api/request/routes.rs").lines();
     let in_table = table.filter(|line| line.starts_with("    route(")).count();
     let mut routes: Vec<&str> = CASES.iter().map(Case::route).collect();
     routes.dedup();

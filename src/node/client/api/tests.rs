@@ -100,7 +100,7 @@ fn parameters_without_effect_are_refused() {
     }
     let long = format!("?{}=1", "x".repeat(1000));
     assert!(put(&long).len() < 200);
-    let both = "400 consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of copies";
+    let both = "400 consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of replicas";
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
     assert_eq!(
