@@ -85,6 +85,8 @@ mod tar;
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]
+mod serialized_tests;
+#[cfg(test)]
 mod tests;
 
 use std::io;
