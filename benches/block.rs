@@ -24,7 +24,7 @@ use kvstore::store::format::table::BLOCK_TRAILER_BYTES;
 const KEYS: usize = 400_000;
 const KEYS_PER_BLOCK: usize = 128;
 /// The number of steps timed together.
-const SLICE: usize = 1000;
+const SCANS_PER_SAMPLE: usize = 1000;
 
 fn main() {
     let mut rng = fastrand::Rng::with_seed(1);
@@ -39,11 +39,11 @@ fn main() {
     filters(&keys, &absent, &order);
     let (blocks, index) = table(&keys);
     // The keys are laid out in the order of use. Otherwise fetching them would cost more than the lookups.
-    let asked = |keys: &[String]| -> Vec<(usize, Box<[u8]>)> {
+    let queries = |keys: &[String]| -> Vec<(usize, Box<[u8]>)> {
         let row = |&i: &usize| (i / KEYS_PER_BLOCK, keys[i].as_bytes().into());
         order.iter().map(row).collect()
     };
-    lookups(&asked(&keys), &asked(&absent), &blocks, &index);
+    lookups(&queries(&keys), &queries(&absent), &blocks, &index);
     streams(&keys, &blocks);
 }
 
@@ -64,17 +64,17 @@ fn filters(keys: &[String], absent: &[String], order: &[usize]) {
 }
 
 /// The index of the block that holds a key, or would hold it, and the key.
-type Asked = (usize, Box<[u8]>);
+type Lookup = (usize, Box<[u8]>);
 
-fn lookups(present: &[Asked], absent: &[Asked], blocks: &[Rc<Block>], index: &SparseIndex) {
+fn lookups(present: &[Lookup], absent: &[Lookup], blocks: &[Rc<Block>], index: &SparseIndex) {
     measure("index: find the block", present, |(block, key)| {
         assert_eq!(index.find(key), *block);
     });
-    let hot = |asked: &[Asked]| -> Vec<Asked> {
-        let in_hot = asked.iter().filter(|(block, _)| *block < 32);
+    let hot = |queries: &[Lookup]| -> Vec<Lookup> {
+        let in_hot = queries.iter().filter(|(block, _)| *block < 32);
         in_hot.cloned().collect()
     };
-    for (what, asked, there) in [
+    for (what, queries, is_present) in [
         (
             "block: get, key is there, 0.5 MB of blocks",
             &hot(present),
@@ -91,9 +91,9 @@ fn lookups(present: &[Asked], absent: &[Asked], blocks: &[Rc<Block>], index: &Sp
             true,
         ),
     ] {
-        measure(what, asked, |(block, key)| {
+        measure(what, queries, |(block, key)| {
             let found = black_box(blocks[*block].get(key));
-            assert_eq!(found.expect("a sound block").is_some(), there);
+            assert_eq!(found.expect("a sound block").is_some(), is_present);
         });
     }
 }
@@ -159,14 +159,14 @@ fn table(keys: &[String]) -> (Vec<Rc<Block>>, SparseIndex) {
 
 /// Prints the median time of a step.
 fn measure<T>(what: &str, steps: &[T], mut step: impl FnMut(&T)) {
-    let mut slices: Vec<f64> = steps
-        .chunks(SLICE)
+    let mut samples: Vec<f64> = steps
+        .chunks(SCANS_PER_SAMPLE)
         .map(|slice| {
             let start = Instant::now();
             slice.iter().for_each(&mut step);
             start.elapsed().as_nanos() as f64 / slice.len() as f64
         })
         .collect();
-    slices.sort_by(f64::total_cmp);
-    println!("{what:<44}{:>8.1}", slices[slices.len() / 2]);
+    samples.sort_by(f64::total_cmp);
+    println!("{what:<44}{:>8.1}", samples[samples.len() / 2]);
 }

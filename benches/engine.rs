@@ -45,10 +45,10 @@ use kvstore::base::version::Version;
 use kvstore::rt::stop::Stop;
 use kvstore::rt::{Rt, uring};
 use kvstore::store::format::compress::Compression;
-use kvstore::store::format::newborn;
+use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
 use kvstore::store::shared::Shared;
-use kvstore::store::{Got, ScanRange, Store};
+use kvstore::store::{Lookup, ScanRange, Store};
 
 /// Bytes of the values of one batch.
 const BATCH_BYTES: usize = 100_000;
@@ -59,7 +59,7 @@ const PHASES: [&str; 9] = [
 /// How long each phase of reads takes.
 const ROUND: Duration = Duration::from_secs(2);
 
-struct Wanted {
+struct BenchOptions {
     dir: PathBuf,
     keys: u64,
     value_bytes: usize,
@@ -67,9 +67,9 @@ struct Wanted {
     phases: Vec<String>,
 }
 
-impl Wanted {
-    fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
-        let mut wanted = Wanted {
+impl BenchOptions {
+    fn parse(args: impl Iterator<Item = String>) -> Result<BenchOptions, String> {
+        let mut bench_options = BenchOptions {
             dir: PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("bench-engine"),
             keys: 1_000_000,
             value_bytes: 100,
@@ -78,50 +78,51 @@ impl Wanted {
         };
         for arg in args.filter(|arg| arg != "--bench") {
             if let Some(keys) = arg.strip_prefix("keys=") {
-                wanted.keys = keys.parse().map_err(|_| format!("not a number: {keys}"))?;
+                bench_options.keys = keys.parse().map_err(|_| format!("not a number: {keys}"))?;
             } else if let Some(bytes) = arg.strip_prefix("value=") {
                 let even = bytes.parse().ok().filter(|it| *it > 0 && it % 2 == 0);
-                wanted.value_bytes = even.ok_or(format!("not an even number above 0: {bytes}"))?;
+                bench_options.value_bytes =
+                    even.ok_or(format!("not an even number above 0: {bytes}"))?;
             } else if arg == "compression=lz4" {
-                wanted.compression = Compression::Lz4;
+                bench_options.compression = Compression::Lz4;
             } else if PHASES.contains(&arg.as_str()) {
-                wanted.phases.push(arg);
+                bench_options.phases.push(arg);
             } else if arg.contains('/') {
-                wanted.dir = PathBuf::from(arg);
+                bench_options.dir = PathBuf::from(arg);
             } else {
                 return Err(format!(
                     "{arg} is neither a folder, keys=N, value=BYTES, compression=lz4 nor one of {PHASES:?}"
                 ));
             }
         }
-        if wanted.phases.is_empty() {
-            wanted.phases = PHASES.map(str::to_owned).into();
+        if bench_options.phases.is_empty() {
+            bench_options.phases = PHASES.map(str::to_owned).into();
         }
-        Ok(wanted)
+        Ok(bench_options)
     }
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let wanted = Wanted::parse(std::env::args().skip(1))?;
+    let bench_options = BenchOptions::parse(std::env::args().skip(1))?;
     uring::preflight()?;
     let cpus = uring::available_cpus()?;
-    if wanted.phases.iter().any(|phase| phase == "load") {
-        std::fs::remove_dir_all(&wanted.dir).unwrap_or_default();
+    if bench_options.phases.iter().any(|phase| phase == "load") {
+        std::fs::remove_dir_all(&bench_options.dir).unwrap_or_default();
     }
-    std::fs::create_dir_all(&wanted.dir)?;
-    let (name, bytes) = newborn(0);
-    let newborn = wanted.dir.join(name);
-    if !newborn.exists() {
-        std::fs::create_dir_all(newborn.parent().ok_or("a file lies in a folder")?)?;
-        std::fs::write(&newborn, bytes)?;
+    std::fs::create_dir_all(&bench_options.dir)?;
+    let (name, bytes) = initial_current(0);
+    let initial_file = bench_options.dir.join(name);
+    if !initial_file.exists() {
+        std::fs::create_dir_all(initial_file.parent().ok_or("a file lies in a folder")?)?;
+        std::fs::write(&initial_file, bytes)?;
     }
-    let dir = wanted.dir.clone();
+    let dir = bench_options.dir.clone();
     uring::run(
         &cpus[..1],
         &dir,
         &Stop::default(),
-        vec![wanted],
-        |rt, wanted| async move { in_a_loop(&rt, measure(&rt, &wanted)).await },
+        vec![bench_options],
+        |rt, bench_options| async move { run_in_event_loop(&rt, measure(&rt, &bench_options)).await },
     )
     .map_err(|error| error.to_string())?;
     Ok(())
@@ -129,21 +130,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Runs `work` as a node runs its requests. The event loop polls its sockets before each poll of `work`, and in between
 /// it waits for the sockets and the disk.
-async fn in_a_loop(rt: &Rt, work: impl Future<Output = ()>) -> std::io::Result<()> {
+async fn run_in_event_loop(rt: &Rt, work: impl Future<Output = ()>) -> std::io::Result<()> {
     let mut net = rt.net(&[])?;
     let mut work = pin!(work);
-    let mailbox = Arc::new(Mailbox::default());
-    let waker = Waker::from(Arc::clone(&mailbox));
+    let wake_flag = Arc::new(WakeFlag::default());
+    let waker = Waker::from(Arc::clone(&wake_flag));
     loop {
         net.poll(&mut Vec::new())?;
-        mailbox.has_news.store(false, Ordering::Relaxed);
+        wake_flag.is_woken.store(false, Ordering::Relaxed);
         let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
         if polled.is_ready() {
             return Ok(());
         }
         let ready = &mut |cx: &mut Context<'_>| {
-            *mailbox.waiter.lock().expect("nobody panics") = Some(cx.waker().clone());
-            mailbox.has_news.load(Ordering::Relaxed)
+            *wake_flag.waiter.lock().expect("nobody panics") = Some(cx.waker().clone());
+            wake_flag.is_woken.load(Ordering::Relaxed)
         };
         net.park(None, ready).await?;
     }
@@ -151,23 +152,23 @@ async fn in_a_loop(rt: &Rt, work: impl Future<Output = ()>) -> std::io::Result<(
 
 /// Tells the loop that the work can go on.
 #[derive(Default)]
-struct Mailbox {
-    has_news: AtomicBool,
+struct WakeFlag {
+    is_woken: AtomicBool,
     waiter: Mutex<Option<Waker>>,
 }
 
-impl Wake for Mailbox {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
-        self.has_news.store(true, Ordering::Relaxed);
+        self.is_woken.store(true, Ordering::Relaxed);
         if let Some(waiter) = self.waiter.lock().expect("nobody panics").take() {
             waiter.wake();
         }
     }
 }
 
-async fn measure(rt: &Rt, wanted: &Wanted) {
+async fn measure(rt: &Rt, bench_options: &BenchOptions) {
     let options = Options {
-        dir: wanted.dir.clone(),
+        dir: bench_options.dir.clone(),
         shard: 0,
         node_uuid: 7,
         memtable_bytes: 8 << 20,
@@ -181,7 +182,7 @@ async fn measure(rt: &Rt, wanted: &Wanted) {
         gc_grace: Duration::from_secs(864_000),
     };
     let shared = Shared::new(rt, CACHE_BYTES, Rc::new(|line: &str| println!("{line}")));
-    shared.compress_tables(wanted.compression);
+    shared.compress_tables(bench_options.compression);
     let (store, _) = Store::open(rt, options, &shared).await.expect("it opens");
     println!(
         "{:<8}{:>10}{:>8}{:>8}{:>9}{:>9}{:>9}{:>10}{:>10}",
@@ -191,11 +192,11 @@ async fn measure(rt: &Rt, wanted: &Wanted) {
         rt,
         store: &store,
         shared: &shared,
-        dir: &wanted.dir,
-        keys: wanted.keys,
-        value_bytes: wanted.value_bytes,
+        dir: &bench_options.dir,
+        keys: bench_options.keys,
+        value_bytes: bench_options.value_bytes,
     };
-    for phase in &wanted.phases {
+    for phase in &bench_options.phases {
         bench.run(phase).await;
     }
     store.close().await;
@@ -267,22 +268,22 @@ impl Bench<'_> {
                         entry: entry(value),
                     })
                     .collect();
-                let begun = self.rt.now();
+                let started = self.rt.now();
                 self.store
                     .write(&rows, batches)
                     .expect("one batch waits at a time");
                 poll_fn(|cx| self.shared.completions().poll_any(cx)).await;
                 self.shared.completions().take(&mut Vec::new());
-                meter.add(self.rt.now().since(begun));
+                meter.add(self.rt.now().since(started));
             }
         };
         self.meter("load", batch, work).await;
-        self.tell_tables();
+        self.print_table_stats();
     }
 
     async fn settle(&self) {
         let work = async |meter: &mut Meter| {
-            let begun = self.rt.now();
+            let started = self.rt.now();
             let mut before = disk_bytes();
             loop {
                 self.rt.sleep(Duration::from_secs(1)).await;
@@ -290,16 +291,16 @@ impl Bench<'_> {
                     break;
                 }
             }
-            meter.add(self.rt.now().since(begun));
+            meter.add(self.rt.now().since(started));
         };
         self.meter("settle", 1, work).await;
-        self.tell_tables();
+        self.print_table_stats();
         let loaded = self.keys * (16 + self.value_bytes as u64);
         let written = disk_bytes().1 as f64 / loaded as f64;
         println!("        {written:.1} bytes written for each one loaded");
     }
 
-    fn tell_tables(&self) {
+    fn print_table_stats(&self) {
         let stats = self.store.stats();
         println!(
             "        {} flushes, {} compactions, {} tables ({} in level 0) with {} MiB; indexes {} KiB",
@@ -320,17 +321,17 @@ impl Bench<'_> {
             while self.rt.now() < end {
                 let key = key(rng.u64(..keys), last);
                 let hash = KeyHash::of(&key);
-                let begun = self.rt.now();
+                let started = self.rt.now();
                 let got = self.store.get(&key, hash, |entry| entry.is_some());
                 found += u64::from(match got.expect("readable") {
-                    Got::Answer(found) => found,
-                    Got::Disk(_) => {
+                    Lookup::Answer(found) => found,
+                    Lookup::Disk(_) => {
                         let entry = self.store.get_from_disk(&key, hash).await;
                         entry.expect("readable").is_some()
                     }
                 });
-                meter.add(self.rt.now().since(begun));
-                self.breathe(meter.0.len()).await;
+                meter.add(self.rt.now().since(started));
+                self.yield_if_due(meter.0.len()).await;
             }
         };
         if keys < self.keys {
@@ -349,11 +350,11 @@ impl Bench<'_> {
                     from: Some(key(rng.u64(..keys), b'0').into()),
                     ..ScanRange::default()
                 };
-                let begun = self.rt.now();
+                let started = self.rt.now();
                 let page = self.store.scan(&range, rows, 1 << 20).await;
                 page.expect("readable");
-                meter.add(self.rt.now().since(begun));
-                self.breathe(meter.0.len()).await;
+                meter.add(self.rt.now().since(started));
+                self.yield_if_due(meter.0.len()).await;
             }
         };
         if keys < self.keys {
@@ -369,14 +370,14 @@ impl Bench<'_> {
                 let key = key(n, b'0');
                 let entry = self.store.get_from_disk(&key, KeyHash::of(&key)).await;
                 entry.expect("readable");
-                self.breathe(n).await;
+                self.yield_if_due(n).await;
             }
         }
     }
 
     /// Yields periodically. Reads that are served from memory never wait, so the watchdog would otherwise end the
     /// process.
-    async fn breathe(&self, steps: u64) {
+    async fn yield_if_due(&self, steps: u64) {
         if steps.is_multiple_of(4096) {
             self.rt.yield_now().await;
         }
@@ -386,10 +387,10 @@ impl Bench<'_> {
     async fn meter(&self, phase: &str, each: u64, work: impl AsyncFnOnce(&mut Meter)) {
         let mut meter =
             Meter(Histogram::new_with_max(3_600_000_000_000, 3).expect("an hour in three digits"));
-        let (begun, cpu, io) = (self.rt.now(), self.rt.usage(self.dir).cpu, disk_bytes());
+        let (started, cpu, io) = (self.rt.now(), self.rt.usage(self.dir).cpu, disk_bytes());
         work(&mut meter).await;
         let operations = (meter.0.len() * each).max(1) as f64;
-        let seconds = self.rt.now().since(begun).as_secs_f64();
+        let seconds = self.rt.now().since(started).as_secs_f64();
         let cpu = self.rt.usage(self.dir).cpu - cpu;
         let (read, written) = disk_bytes();
         let at = |quantile| meter.0.value_at_quantile(quantile) as f64 / 1e3;

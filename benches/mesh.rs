@@ -29,7 +29,7 @@ fn main() {
         return;
     }
     let cpus = available_cpus().expect("preflight has passed");
-    let [asks, answers, ..] = cpus[..] else {
+    let [requester_cpu, responder_cpu, ..] = cpus[..] else {
         println!("skipped: two CPUs are needed");
         return;
     };
@@ -37,7 +37,7 @@ fn main() {
     for in_flight in [1, 64] {
         let before = cpu_time();
         let began = Instant::now();
-        let trips = round_trips(&[asks, answers], in_flight);
+        let trips = round_trips(&[requester_cpu, responder_cpu], in_flight);
         let (wall, cpu) = (began.elapsed(), cpu_time() - before);
         println!(
             "{in_flight:>9}   {:>13.0}   {:>10.2}",
@@ -64,12 +64,12 @@ fn round_trips(cpus: &[usize], in_flight: u64) -> u64 {
         move |rt, (port, count)| async move {
             match rt.core() {
                 0 => {
-                    let trips = ask(&rt, port, in_flight).await?;
+                    let trips = run_requester(&rt, port, in_flight).await?;
                     count.send(trips).map_err(std::io::Error::other)?;
                     rt.stop().raise();
                     Ok(())
                 }
-                _ => answer(&rt, port).await,
+                _ => run_responder(&rt, port).await,
             }
         },
     );
@@ -77,7 +77,7 @@ fn round_trips(cpus: &[usize], in_flight: u64) -> u64 {
     counted.recv().expect("core 0 has counted")
 }
 
-async fn ask(rt: &Rt, mut port: Port<Message>, in_flight: u64) -> std::io::Result<u64> {
+async fn run_requester(rt: &Rt, mut port: Port<Message>, in_flight: u64) -> std::io::Result<u64> {
     let mut net = rt.net(&[])?;
     let (mut arrived, mut trips) = (Vec::new(), 0);
     for message in 0..in_flight {
@@ -102,7 +102,7 @@ async fn ask(rt: &Rt, mut port: Port<Message>, in_flight: u64) -> std::io::Resul
     Ok(trips)
 }
 
-async fn answer(rt: &Rt, mut port: Port<Message>) -> std::io::Result<()> {
+async fn run_responder(rt: &Rt, mut port: Port<Message>) -> std::io::Result<()> {
     let mut net = rt.net(&[])?;
     let mut arrived = Vec::new();
     let stop = rt.stop().clone();

@@ -12,9 +12,9 @@ use kvstore::http::date::Date;
 use kvstore::http::parser::{Next, Parser};
 use kvstore::http::query;
 use kvstore::http::request::Request;
-use kvstore::http::response::{Frame, Kind};
+use kvstore::http::response::{ContentType, Frame};
 use kvstore::http::status::Status;
-use kvstore::node::client::body;
+use kvstore::node::api::request::body;
 
 const WRK_GET: &[u8] = b"GET /get?key=user:1001 HTTP/1.1\r\nHost: 127.0.0.1:8081\r\n\r\n";
 const CURL_GET: &[u8] = b"GET /get?key=user%3A1001 HTTP/1.1\r\nHost: localhost:8081\r\nUser-Agent: curl/7.88.1\r\nAccept: */*\r\n\r\n";
@@ -57,7 +57,7 @@ fn main() {
             sink,
             &date,
             Status::Ok,
-            Kind::Text,
+            ContentType::Text,
             &[],
             &[b'v'; 64][..64 - value],
         );

@@ -19,7 +19,7 @@ use kvstore::base::version::Version;
 use kvstore::cluster::merge::{Merge, Next};
 use kvstore::rt::Rt;
 use kvstore::rt::sim::World;
-use kvstore::store::format::newborn;
+use kvstore::store::format::initial_current;
 use kvstore::store::options::Options;
 use kvstore::store::shared::Shared;
 use kvstore::store::{Page, ScanRange, Store};
@@ -27,13 +27,13 @@ use kvstore::store::{Page, ScanRange, Store};
 const KEYS: u64 = 100_000;
 const ROWS: usize = 100;
 /// The number of scans timed together.
-const SLICE: usize = 50;
-const SLICES: usize = 400;
+const SCANS_PER_SAMPLE: usize = 50;
+const SAMPLES: usize = 400;
 
 fn main() {
     let world = World::new(1);
     let dir = PathBuf::from("/data");
-    let (path, bytes) = newborn(0);
+    let (path, bytes) = initial_current(0);
     world.disk(1).write(&dir.join(path), &bytes);
     let rt = world.boot(1, 1).remove(0);
     println!("{KEYS} keys of 17 bytes, values of 100, {ROWS} rows from anywhere");
@@ -99,23 +99,23 @@ fn key_of(n: u64) -> String {
 
 async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
     let (mut pages, mut merges) = (Vec::new(), Vec::new());
-    for _ in 0..SLICES {
-        let ranges: Vec<ScanRange> = (0..SLICE)
+    for _ in 0..SAMPLES {
+        let ranges: Vec<ScanRange> = (0..SCANS_PER_SAMPLE)
             .map(|_| ScanRange {
                 from: Some(key_of(rng.u64(..KEYS - ROWS as u64)).into_bytes().into()),
                 ..ScanRange::default()
             })
             .collect();
         let start = Instant::now();
-        let mut found: Vec<Page> = Vec::with_capacity(SLICE);
+        let mut found: Vec<Page> = Vec::with_capacity(SCANS_PER_SAMPLE);
         for range in &ranges {
             let page = store.scan(range, ROWS + 1, 1 << 20).await;
             found.push(page.expect("readable"));
         }
-        pages.push(start.elapsed().as_secs_f64() * 1e6 / SLICE as f64);
+        pages.push(start.elapsed().as_secs_f64() * 1e6 / SCANS_PER_SAMPLE as f64);
         let start = Instant::now();
         found.into_iter().for_each(merge);
-        merges.push(start.elapsed().as_secs_f64() * 1e6 / SLICE as f64);
+        merges.push(start.elapsed().as_secs_f64() * 1e6 / SCANS_PER_SAMPLE as f64);
     }
     let median = |times: &mut Vec<f64>| {
         times.sort_by(f64::total_cmp);
@@ -130,7 +130,7 @@ async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
 
 fn merge(page: Page) {
     let mut merge = Merge::new(1);
-    merge.wanted().expect("the only stream");
+    merge.next_page_request().expect("the only stream");
     merge.add(0, page.rows, page.resume).expect("in order");
     for _ in 0..ROWS {
         let Next::Row(row) = merge.next() else {

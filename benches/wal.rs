@@ -24,7 +24,7 @@ use kvstore::rt::file::Mode;
 use kvstore::rt::stop::Stop;
 use kvstore::rt::{Rt, uring};
 use kvstore::store::format::Owner;
-use kvstore::store::replay::replay;
+use kvstore::store::wal::replay::replay;
 use kvstore::store::wal::{Wal, WalPolicy};
 
 const ROUND: Duration = Duration::from_secs(4);

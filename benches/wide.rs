@@ -11,7 +11,7 @@ use std::cell::Cell;
 
 use kvstore::http::request::Method;
 use kvstore::sim::Violation;
-use kvstore::sim::wide::Wide;
+use kvstore::sim::scenarios::scale::ScaleCluster;
 
 const CONNECTIONS_PER_CORE: usize = 16;
 
@@ -20,10 +20,10 @@ thread_local! {
     static GROWN: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
-struct Counting;
+struct CountingAllocator;
 
 #[global_allocator]
-static HEAP: Counting = Counting;
+static HEAP: CountingAllocator = CountingAllocator;
 
 fn count(bytes: isize) {
     let (now, most) = GROWN.get();
@@ -31,7 +31,7 @@ fn count(bytes: isize) {
 }
 
 // SAFETY: the system's allocator does all the work, and counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
         // SAFETY: the caller's promises are passed on.
@@ -48,7 +48,7 @@ unsafe impl GlobalAlloc for Counting {
 fn main() -> Result<(), Violation> {
     println!("nodes cores        sends receives  sent B  held B  links of a node");
     for (nodes, cores) in [(3, 1), (3, 4), (3, 64), (50, 4)] {
-        let wide = Wide::start(nodes, cores);
+        let wide = ScaleCluster::start(nodes, cores);
         let connections = usize::from(nodes * cores) * CONNECTIONS_PER_CORE;
         // Links are dialled when they are first needed.
         wide.load(Method::Put, connections)?;

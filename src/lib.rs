@@ -1,33 +1,35 @@
-//! kvstore: a distributed key-value store, one shard per core, nothing shared.
+//! kvstore is a distributed key-value store with one thread per core and no shared state.
 //!
-//! Read the modules in this order; a module names only the rows in its "may name" cell, and a module marked
-//! pure holds no `async` and touches neither clock, file, socket nor thread. `tests/tidy` parses this
-//! very table and fails when the code and the table disagree.
+//! The supported interfaces are the command line and the HTTP API. The library is public for the tests and benchmarks.
+//! Its released names keep working, through the hidden aliases in the `released.rs` of each layer.
+//!
+//! Read the modules in the order of this table. A module may use only those in its "may name" column. A pure module has
+//! no `async` code and touches no clock, file, socket or thread. `tests/tidy` checks the code against this table.
 //!
 //! ```text
-//! | module | may name               | pure | what it is
-//! | base   |                        | yes  | words everyone shares: versions, hashes, limits, byte codecs
-//! | rt     | base                   |      | the only doorway outside: cores, clock, files, sockets; real or simulated
-//! | http   | base                   | yes  | HTTP/1.1 bytes <-> requests and responses
-//! | wire   | base                   | yes  | bytes between nodes <-> messages
-//! | store  | base rt                |      | one LSM tree, owned by one core
-//! | cluster | base wire             | yes  | replication as state machines: ring, quorums, hints, failure detection
-//! | node   | base rt http wire store cluster |  | joins connections, machines and stores on each core: this is the server
-//! | remote | base rt http           |      | a server seen from outside: one request, one answer
-//! | judge  | base rt http remote    |      | whether the answers that clients got keep the promises
-//! | load   | base rt http remote judge |   | the load generator: it sees a server as HTTP and nothing else
-//! | sim    | base rt http wire store cluster node judge | | the whole server in one thread under a seed, with faults, and judged
-//! | cli    | base rt http wire store cluster node remote judge load sim | | words typed by people: flags, settings, banner
+//! | module  | may name                    | pure | what it is
+//! | base    |                             | yes  | shared types: versions, hashes, limits and byte codecs
+//! | rt      | base                        |      | cores, clocks, files and sockets, real or simulated
+//! | http    | base                        | yes  | the encoding of HTTP/1.1 requests and responses
+//! | wire    | base                        | yes  | the encoding of messages between nodes
+//! | store   | base rt                     |      | one LSM tree, owned by one core
+//! | cluster | base wire                   | yes  | replication as state machines: ring, quorums, hints, Paxos
+//! | node    | base rt http wire store cluster |  | the server: joins connections, state machines and stores
+//! | remote  | base rt http                |      | an HTTP client for the commands
+//! | checker | base rt http remote         |      | checks the responses that clients got against the guarantees
+//! | load    | base rt http remote checker |      | the load generator, which knows a server only through HTTP
+//! | sim     | base rt http wire store cluster node checker | | whole clusters in one thread, with seeded faults
+//! | cli     | base rt http wire store cluster node remote checker load sim | | flags, settings and commands
 //! ```
 //!
-//! What is absent on purpose: only `rt` names glommio, `std::fs`, `std::net`, `std::thread` or a clock; `store`
-//! does not know that HTTP exists; `http` never asserts on input; nothing but `rt` shares memory between cores.
+//! Only `rt` uses glommio, `std::fs`, `std::net`, `std::thread` or a clock, and only `rt` shares memory between cores.
+//! `store` knows nothing of HTTP, and `http` never asserts on its input.
 
 pub mod base;
+pub mod checker;
 pub mod cli;
 pub mod cluster;
 pub mod http;
-pub mod judge;
 pub mod load;
 pub mod node;
 pub mod remote;
@@ -35,3 +37,6 @@ pub mod rt;
 pub mod sim;
 pub mod store;
 pub mod wire;
+
+#[doc(hidden)]
+pub use crate::checker::released::in_root::*;

@@ -37,7 +37,7 @@ fn curl_is_missing() -> bool {
     missing
 }
 
-fn passes(name: &str, settings: &[(&str, &str)]) {
+fn assert_script_passes(name: &str, settings: &[(&str, &str)]) {
     if curl_is_missing() {
         return;
     }
@@ -53,64 +53,64 @@ fn passes(name: &str, settings: &[(&str, &str)]) {
 }
 
 #[test]
-fn ingress() {
-    passes("ingress_script.sh", &[]);
+fn ingress_script_passes() {
+    assert_script_passes("ingress_script.sh", &[]);
 }
 
 #[test]
-fn cluster() {
-    passes("test_cluster.sh", &[]);
+fn cluster_script_passes() {
+    assert_script_passes("test_cluster.sh", &[]);
 }
 
 #[test]
-fn failover() {
-    passes("test_failover.sh", &[("KEYS", "60")]);
+fn failover_script_passes() {
+    assert_script_passes("test_failover.sh", &[("KEYS", "60")]);
 }
 
 #[test]
-fn scaling() {
-    passes("test_scaling.sh", &[("SECONDS_OF_LOAD", "12")]);
+fn scaling_script_passes() {
+    assert_script_passes("test_scaling.sh", &[("SECONDS_OF_LOAD", "12")]);
 }
 
 #[test]
-fn recovery() {
-    passes(
+fn recovery_script_passes() {
+    assert_script_passes(
         "test_recovery.sh",
         &[("ROUNDS", "1"), ("ANSWERS_MIN", "100")],
     );
 }
 
 #[test]
-fn intensity() {
+fn load_scripts_pass() {
     let few = [("CONNECTIONS", "3"), ("REQUESTS", "50"), ("KEYS", "600")];
     for name in [
         "test_read_intensity.sh",
         "test_write_intensity.sh",
         "test_mixed_workload.sh",
     ] {
-        passes(name, &few);
+        assert_script_passes(name, &few);
     }
 }
 
 /// The commands that `start_cluster.sh` suggests work, and SIGTERM makes it stop all three nodes.
 #[test]
-fn the_cluster_of_a_newcomer() {
+fn start_cluster_suggests_working_commands_and_stops_its_nodes() {
     if curl_is_missing() {
         return;
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("target/tmp is writable");
-    let place = dir.path().to_str().expect("the path is UTF-8");
-    let mut child = script("start_cluster.sh", &[("DIR", place)])
+    let dir_path = dir.path().to_str().expect("the path is UTF-8");
+    let mut child = script("start_cluster.sh", &[("DIR", dir_path)])
         .stdout(Stdio::piped())
         .spawn()
         .expect("timeout is there");
     let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
-    let mut said = String::new();
-    while !said.contains("Ctrl-C stops") {
-        let read = out.read_line(&mut said).expect("it prints text");
-        assert!(read > 0, "it ended:\n{said}");
+    let mut printed = String::new();
+    while !printed.contains("Ctrl-C stops") {
+        let read = out.read_line(&mut printed).expect("it prints text");
+        assert!(read > 0, "it ended:\n{printed}");
     }
-    let mut commands = said
+    let mut commands = printed
         .lines()
         .map(str::trim)
         .filter(|it| it.starts_with("curl "));
@@ -124,17 +124,17 @@ fn the_cluster_of_a_newcomer() {
         };
         tries.find(|answer| !is_early(answer)).unwrap_or_default()
     };
-    assert_eq!(answer(), b"OK", "{said}");
-    assert_eq!(answer(), b"Alice Smith", "{said}");
-    assert!(answer().starts_with(b"{\"status\":\"ok\""), "{said}");
+    assert_eq!(answer(), b"OK", "{printed}");
+    assert_eq!(answer(), b"Alice Smith", "{printed}");
+    assert!(answer().starts_with(b"{\"status\":\"ok\""), "{printed}");
     let kill = format!("kill -TERM {}", child.id());
     let sent = Command::new("sh").args(["-c", &kill]).status();
     assert!(sent.expect("a shell").success());
-    out.read_to_string(&mut said).expect("it prints text");
+    out.read_to_string(&mut printed).expect("it prints text");
     let status = child.wait().expect("it is our child");
     // `timeout` passes the signal on and the script's exit code back.
-    assert!(status.success(), "{status}\n{said}");
-    assert!(said.contains("\nstopped; the data is in "), "{said}");
+    assert!(status.success(), "{status}\n{printed}");
+    assert!(printed.contains("\nstopped; the data is in "), "{printed}");
     for at in 1..=3 {
         let node = dir.path().join(format!("node{at}/NODE"));
         assert!(node.exists(), "the data stays");

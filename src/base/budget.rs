@@ -17,6 +17,9 @@ use std::collections::VecDeque;
 
 use super::limits::{CACHE_BYTES_PER_CORE, MEMORY_BYTES_MIN};
 
+#[doc(hidden)]
+pub use crate::base::released::in_budget::*;
+
 /// The memory that a shard needs for writes, as a multiple of the memtable size. A shard has one active memtable and up
 /// to three that wait for their flush. Its hint store has as many, each a quarter of the size.
 const MEMTABLES: u64 = 5;
@@ -41,7 +44,7 @@ pub struct Budget {
 impl Budget {
     /// Returns the smallest memory limit that works with this many cores and shards.
     #[must_use]
-    pub fn least(cores: usize, shards: u16) -> u64 {
+    pub fn min_limit(cores: usize, shards: u16) -> u64 {
         let cores = cores as u64 * CORE_BYTES_MIN;
         let shards = u64::from(shards) * SHARD_BYTES_MIN;
         MEMORY_BYTES_MIN.max(cores).max(shards)
@@ -73,11 +76,11 @@ impl Budget {
         self.limit * 3 / 10 / self.cores.max(1) as u64
     }
 
-    /// Returns the size of one core's block cache before table indexes and filters are subtracted. `wanted` is
+    /// Returns the size of one core's block cache before table indexes and filters are subtracted. `configured` is
     /// `CACHE_SIZE`, if that is set.
     #[must_use]
-    pub fn cache_bytes(self, wanted: Option<u64>) -> u64 {
-        let shared = wanted.map(|all| all / self.cores.max(1) as u64);
+    pub fn cache_bytes(self, configured: Option<u64>) -> u64 {
+        let shared = configured.map(|all| all / self.cores.max(1) as u64);
         shared
             .unwrap_or(CACHE_BYTES_PER_CORE)
             .min(self.table_bytes())
@@ -86,25 +89,25 @@ impl Budget {
 
 /// Accounts for the memory of requests, and queues the large requests that wait for a reservation.
 #[derive(Debug)]
-pub struct Turns {
+pub struct WaitQueue {
     /// The bytes available to all requests together.
     size: u64,
     /// The bytes reserved by large requests.
-    taken: u64,
+    reserved: u64,
     /// The bytes in use without a reservation: unsent responses, scans and small requests.
-    others: u64,
+    unreserved: u64,
     /// The ticket and the requested bytes of each waiting request, in order of arrival.
     waiting: VecDeque<(u64, u64)>,
     last_ticket: u64,
 }
 
-impl Turns {
+impl WaitQueue {
     #[must_use]
-    pub fn new(size: u64) -> Turns {
-        Turns {
+    pub fn new(size: u64) -> WaitQueue {
+        WaitQueue {
             size,
-            taken: 0,
-            others: 0,
+            reserved: 0,
+            unreserved: 0,
             waiting: VecDeque::new(),
             last_ticket: 0,
         }
@@ -117,26 +120,26 @@ impl Turns {
     /// Returns all bytes that requests hold, with or without a reservation.
     #[must_use]
     pub fn held(&self) -> u64 {
-        self.taken + self.others
+        self.reserved + self.unreserved
     }
 
     /// Reserves `bytes` immediately, and returns true. Returns false if they do not fit or if other requests are
     /// waiting.
     pub fn take(&mut self, bytes: u64) -> bool {
-        let takes = self.waiting.is_empty() && self.fits(bytes);
-        self.taken += if takes { bytes } else { 0 };
-        takes
+        let granted = self.waiting.is_empty() && self.fits(bytes);
+        self.reserved += if granted { bytes } else { 0 };
+        granted
     }
 
     /// Grows an existing reservation if the bytes fit, and returns whether they did. It bypasses the queue, because the
     /// queued requests may be waiting for this reservation to be released.
     pub fn extend(&mut self, bytes: u64) -> bool {
-        let fits = self.taken + self.others + bytes <= self.size;
-        self.taken += if fits { bytes } else { 0 };
+        let fits = self.reserved + self.unreserved + bytes <= self.size;
+        self.reserved += if fits { bytes } else { 0 };
         fits
     }
 
-    /// Joins the queue and returns a ticket. [`Turns::call`] returns the same ticket once the bytes have been reserved.
+    /// Joins the queue and returns a ticket. [`WaitQueue::grant_next`] returns the same ticket once the bytes have been reserved.
     pub fn wait(&mut self, bytes: u64) -> u64 {
         self.last_ticket += 1;
         self.waiting.push_back((self.last_ticket, bytes));
@@ -149,30 +152,30 @@ impl Turns {
     }
 
     /// Releases reserved bytes.
-    pub fn give_back(&mut self, bytes: u64) {
-        self.taken -= bytes;
+    pub fn release(&mut self, bytes: u64) {
+        self.reserved -= bytes;
     }
 
-    /// Adds `more`, which may be negative, to the bytes that are in use without a reservation.
-    pub fn count_others(&mut self, more: i64) {
-        self.others = self.others.saturating_add_signed(more);
+    /// Adds `delta`, which may be negative, to the bytes that are in use without a reservation.
+    pub fn add_unreserved(&mut self, delta: i64) {
+        self.unreserved = self.unreserved.saturating_add_signed(delta);
     }
 
     /// Reserves memory for the first request in the queue if it fits, and returns the request's ticket.
-    pub fn call(&mut self) -> Option<u64> {
+    pub fn grant_next(&mut self) -> Option<u64> {
         let (ticket, bytes) = *self.waiting.front()?;
         if !self.fits(bytes) {
             return None;
         }
         self.waiting.pop_front();
-        self.taken += bytes;
+        self.reserved += bytes;
         Some(ticket)
     }
 
     /// Returns true if `bytes` can be reserved. The first reservation always fits, regardless of its size and of
     /// unreserved memory, so that the queue always makes progress.
     fn fits(&self, bytes: u64) -> bool {
-        self.taken == 0 || self.held() + bytes <= self.size / 4 * 3
+        self.reserved == 0 || self.held() + bytes <= self.size / 4 * 3
     }
 }
 
@@ -181,42 +184,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_given_in_the_order_of_asking() {
-        let mut turns = Turns::new(100);
+    fn reservations_are_granted_in_order_of_arrival() {
+        let mut queue = WaitQueue::new(100);
         assert!(
-            turns.take(40) && turns.take(35) && !turns.take(1),
+            queue.take(40) && queue.take(35) && !queue.take(1),
             "a quarter is left"
         );
-        let (large, small) = (turns.wait(60), turns.wait(5));
-        assert_eq!(turns.call(), None);
-        turns.give_back(40);
-        assert_eq!(turns.call(), None, "the small one does not overtake");
-        assert!(!turns.take(1), "nor does a new one");
-        turns.give_back(35);
-        assert_eq!((turns.call(), turns.call()), (Some(large), Some(small)));
-        assert_eq!(turns.held(), 65);
+        let (large, small) = (queue.wait(60), queue.wait(5));
+        assert_eq!(queue.grant_next(), None);
+        queue.release(40);
+        assert_eq!(queue.grant_next(), None, "the small one does not overtake");
+        assert!(!queue.take(1), "nor does a new one");
+        queue.release(35);
+        assert_eq!(
+            (queue.grant_next(), queue.grant_next()),
+            (Some(large), Some(small))
+        );
+        assert_eq!(queue.held(), 65);
     }
 
     #[test]
-    fn one_request_has_room_whatever_others_hold() {
-        let mut turns = Turns::new(100);
-        turns.count_others(90);
-        assert!(turns.take(500) && !turns.extend(1) && !turns.take(1));
-        let (gone, next) = (turns.wait(10), turns.wait(10));
-        turns.leave(gone);
-        turns.give_back(500);
-        assert_eq!((turns.call(), turns.call()), (Some(next), None));
-        turns.count_others(-90);
-        assert!(turns.extend(90) && !turns.extend(1));
+    fn the_first_reservation_always_fits() {
+        let mut queue = WaitQueue::new(100);
+        queue.add_unreserved(90);
+        assert!(queue.take(500) && !queue.extend(1) && !queue.take(1));
+        let (cancelled, next) = (queue.wait(10), queue.wait(10));
+        queue.leave(cancelled);
+        queue.release(500);
+        assert_eq!((queue.grant_next(), queue.grant_next()), (Some(next), None));
+        queue.add_unreserved(-90);
+        assert!(queue.extend(90) && !queue.extend(1));
     }
 
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn parts_stay_within_the_whole() {
+    fn shares_add_up_to_at_most_the_limit() {
         for (limit, cores, shards) in [(96, 1, 1), (192, 2, 2), (192, 2, 8), (4096, 64, 1024)] {
             let limit = limit * MIB;
-            assert!(limit >= Budget::least(cores, shards));
+            assert!(limit >= Budget::min_limit(cores, shards));
             let budget = Budget {
                 limit,
                 cores,

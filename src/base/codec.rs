@@ -80,7 +80,7 @@ impl<'a> Cursor<'a> {
             _ => match self.varint_in_a_word() {
                 Some((word, len)) => {
                     self.rest = self.rest.get(len..).ok_or(Short)?;
-                    Ok(seven_of_eight(word))
+                    Ok(pack_varint_bits(word))
                 }
                 None => self.long_varint(),
             },
@@ -119,8 +119,8 @@ impl<'a> Cursor<'a> {
     #[inline]
     fn varint_in_a_word(&self) -> Option<(u64, usize)> {
         let word = u64::from_le_bytes(*self.rest.first_chunk::<8>()?);
-        let ends = !word & 0x8080_8080_8080_8080;
-        let bits = (ends != 0).then(|| ends.trailing_zeros() + 1)?;
+        let terminators = !word & 0x8080_8080_8080_8080;
+        let bits = (terminators != 0).then(|| terminators.trailing_zeros() + 1)?;
         Some((word & (u64::MAX >> (64 - bits)), bits as usize / 8))
     }
 
@@ -132,7 +132,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// Packs the lower seven bits of each byte together.
-fn seven_of_eight(word: u64) -> u64 {
+fn pack_varint_bits(word: u64) -> u64 {
     let pairs = (word & 0x007f_007f_007f_007f) | ((word & 0x7f00_7f00_7f00_7f00) >> 1);
     let fours = (pairs & 0x0000_3fff_0000_3fff) | ((pairs & 0x3fff_0000_3fff_0000) >> 2);
     (fours & 0x0fff_ffff) | ((fours & 0x0fff_ffff_0000_0000) >> 4)

@@ -37,12 +37,12 @@ pub struct Proposal {
 impl Condition {
     /// Parses the value of the `if` parameter.
     #[must_use]
-    pub fn of_word(word: &[u8]) -> Option<Condition> {
-        match word {
+    pub fn parse(text: &[u8]) -> Option<Condition> {
+        match text {
             b"any" => Some(Condition::Any),
             b"absent" => Some(Condition::Absent),
             b"present" => Some(Condition::Present),
-            _ => Version::parse(word).map(Condition::Is),
+            _ => Version::parse(text).map(Condition::Is),
         }
     }
 }

@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::base::released::in_limits::*;
+
 /// The maximum length of a key. A longer key gets 400.
 pub const KEY_BYTES_MAX: usize = 4096;
 /// The maximum length of a key in a store: a client's key, possibly with an internal prefix such as the one that the
@@ -10,7 +13,7 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// The maximum length of a value. A longer value gets 413.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
-/// The maximum length of a value in a store: a client's value and its row metadata (`base::fields`). A longer value
+/// The maximum length of a value in a store: a client's value and its row metadata (`base::row_meta`). A longer value
 /// means that the file is corrupt.
 pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
 /// The minimum time to live of a value. A shorter one gets 400.
@@ -19,7 +22,7 @@ pub const TTL_MIN: Duration = Duration::from_secs(1);
 pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
 /// time gets 400.
-pub(crate) const ENDS_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
+pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.
@@ -56,7 +59,7 @@ pub const CLIENT_TOKEN_BYTES_MAX: usize = 1024;
 /// The interval at which token and certificate files are polled. A change takes effect at the second poll that sees it.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long before a certificate expires the node starts to warn about it.
-pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 /// The maximum number of tokens of one kind, because each request is compared with all of them. With more, the node
 /// does not start.
 pub const CLIENT_TOKENS_MAX: usize = 64;
@@ -73,14 +76,14 @@ pub const READ_BYTES_GUESS: usize = 64 << 10;
 pub const READS_WAITING_MAX: usize = 1024;
 /// The size up to which a request never waits for memory. A connection that holds no more than this is not penalised
 /// for the memory that others hold, unless they are far over the budget.
-pub const HELD_BYTES_FREE: usize = 256 << 10;
+pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The number of copies of a request body that are in memory at once on its way to the WAL. This multiple of the body's
 /// size is reserved before the body is read.
 pub const BODY_COPIES: usize = 2;
 /// How long a large request waits for memory while no reservation is granted to any request. After that, it gets 503.
-pub const ROOM_PATIENCE: Duration = Duration::from_secs(10);
+pub const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate time for which one iteration of the event loop serves sockets before the core's other tasks run.
-pub const TURN_BUDGET: Duration = Duration::from_millis(1);
+pub const LOOP_ITERATION_BUDGET: Duration = Duration::from_millis(1);
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
 /// The size of a core's read buffer, which all its connections share.
@@ -108,7 +111,7 @@ pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node keeps accepting connections after it was asked to shut down. Meanwhile each response closes its
 /// connection, so that keep-alive clients move to another node instead of finding a closed socket.
-pub const STOP_NOTICE: Duration = Duration::from_secs(1);
+pub const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time that requests in flight get during a shutdown, after which their connections are closed.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
@@ -164,17 +167,17 @@ pub const PEER_REQUESTS_MAX: usize = 4096;
 /// reads that have already arrived are refused as busy.
 pub const PEER_UNSENT_BYTES_MAX: usize = 32 << 20;
 /// The row limit of one anti-entropy page, which takes about a millisecond of a core on each side.
-pub const COMPARE_ROWS: usize = 512;
+pub const ANTI_ENTROPY_PAGE_ROWS: usize = 512;
 /// The byte limit of one anti-entropy page.
-pub const COMPARE_BYTES_MAX: usize = 256 << 10;
+pub const ANTI_ENTROPY_PAGE_BYTES_MAX: usize = 256 << 10;
 /// The number of rows whose versions one anti-entropy response lists. The response may exceed it by up to one page, and
 /// the remaining rows are requested again.
-pub const COMPARE_HEADS_MAX: usize = 4096;
+pub const ANTI_ENTROPY_VERSIONS_MAX: usize = 4096;
 /// The maximum number of pages that are scanned for one anti-entropy response.
-pub const COMPARE_PAGES_MAX: usize = 16;
+pub const ANTI_ENTROPY_PAGES_MAX: usize = 16;
 /// Anti-entropy skips rows that are younger than this, or than `GC_GRACE` if that is less, because they may still be in
 /// flight.
-pub const COMPARE_AGE_MIN: Duration = Duration::from_secs(60);
+pub const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
 /// The maximum number of members that a warning about tombstone purging names. Further members are only counted.
 pub(crate) const PURGE_MEMBERS_NAMED_MAX: usize = 8;
 /// The maximum bytes of hints that a node keeps for one peer. Further hints only mark their slices as dirty, and those
@@ -185,15 +188,15 @@ pub const HINT_BYTES_PER_MEMBER_MAX: u64 = 2 << 30;
 /// from the clocks of most members.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 /// The clock skew to a peer above which a message is logged.
-pub const CLOCK_SKEW_TOLD: Duration = Duration::from_millis(100);
+pub const CLOCK_SKEW_LOGGED: Duration = Duration::from_millis(100);
 /// The maximum length of the status that a member reports for `GET /cluster`. A longer message is malformed.
-pub const VITALS_BYTES_MAX: usize = 16 << 10;
+pub const MEMBER_STATUS_BYTES_MAX: usize = 16 << 10;
 /// The maximum length of the body of `POST /cluster`, which may name the maximum number of members several times. A
 /// longer body gets 413.
-pub const ORDER_BYTES_MAX: usize = 256 << 10;
+pub const CHANGE_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of a membership RPC request or response. It fits two epochs, each with two configurations of the
 /// maximum size.
-pub const QUESTION_BYTES_MAX: usize = 2 << 20;
+pub const EPOCH_RPC_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 256;
 /// The maximum length of a ring name: a host name of 253 bytes, a colon and a port. With a longer name, the node does
@@ -218,15 +221,15 @@ pub const MGET_BYTES_MAX: usize = 16 << 20;
 pub const WATCHES_PER_CORE_MAX: usize = 1024;
 /// The interval at which a watch stream sends its resume token as a heartbeat. A longer silence means that the
 /// connection is broken.
-pub const WATCH_BEAT: Duration = Duration::from_secs(15);
+pub const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);
 /// The number of changes in its shards after which a watch stream sends its resume token early, so that the token's
 /// positions are still in the change feeds when the client resumes.
-pub(crate) const WATCH_BEAT_CHANGES: u64 = 1024;
+pub(crate) const WATCH_HEARTBEAT_CHANGES: u64 = 1024;
 /// The maximum number of expiry times that one watch stream tracks for shards that do not report expiries. Beyond it,
 /// the stream sends the current state again when an untracked expiry has passed.
-pub const WATCH_ENDS_MAX: usize = 65_536;
-/// The minimum delay before a watch stream that has exceeded `WATCH_ENDS_MAX` sends the current state again.
-pub const WATCH_RESTATE_PAUSE: Duration = Duration::from_secs(60);
+pub const WATCH_EXPIRIES_MAX: usize = 65_536;
+/// The minimum delay before a watch stream that has exceeded `WATCH_EXPIRIES_MAX` sends the current state again.
+pub const WATCH_RESYNC_PAUSE: Duration = Duration::from_secs(60);
 /// The maximum `wait` of a long poll. A longer one gets 400.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of changed keys in a shard's change feed. A watch stream that is further behind sends the current
@@ -238,14 +241,14 @@ pub const FEED_BYTES_PER_CORE_MAX: usize = 16 << 20;
 pub const FEED_LINGER: Duration = Duration::from_secs(600);
 /// The time after which an idle subscription to expiries ends while half of the shard's memory for subscriptions is in
 /// use.
-pub(crate) const FEED_LINGER_CROWDED: Duration = Duration::from_secs(40);
+pub(crate) const FEED_LINGER_LOW_MEMORY: Duration = Duration::from_secs(40);
 /// The maximum time for which a change feed request waits for a change.
-pub const FOLLOW_WAIT: Duration = Duration::from_secs(5);
+pub const FEED_WAIT: Duration = Duration::from_secs(5);
 /// The maximum bytes of rows in the response to a change feed request that waits. Further rows need another request.
-pub const FOLLOW_SMALL_BYTES: usize = 4096;
+pub const FEED_WAIT_RESPONSE_BYTES: usize = 4096;
 /// The maximum memory of the change feed requests that wait on one core. Further requests are refused as busy, and are
 /// retried shortly.
-pub const FOLLOWERS_BYTES_MAX: usize = 16 << 20;
+pub const FEED_WAITERS_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum length of a backup's name. A longer name gets 400.
 pub const BACKUP_NAME_BYTES_MAX: usize = 64;
@@ -277,13 +280,13 @@ pub const VERIFY_RECORDS_MAX: usize = 2_000_000;
 
 /// The time quantum of background work. Each quantum is followed by a pause of the same length, or only by a yield when
 /// writers are waiting, so that the core goes idle and the reactor runs (docs/decisions/0002-yields.md).
-pub const SLICE: Duration = Duration::from_micros(200);
+pub const TIME_QUANTUM: Duration = Duration::from_micros(200);
 /// The time for which a busy core may leave the watchdog's ping unanswered. After that, the core counts as stuck and
 /// the process aborts.
-pub const WATCHDOG_PATIENCE: Duration = Duration::from_secs(2);
+pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 // The key versions of an anti-entropy response fit one message.
-const _: () = assert!(COMPARE_HEADS_MAX + COMPARE_ROWS <= MESSAGE_ROWS_MAX);
+const _: () = assert!(ANTI_ENTROPY_VERSIONS_MAX + ANTI_ENTROPY_PAGE_ROWS <= MESSAGE_ROWS_MAX);
 // The largest WAL record fits its queue. That includes a batch, because values only shrink when they are decoded from
 // JSON.
 const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));

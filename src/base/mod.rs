@@ -2,28 +2,32 @@
 //!
 //! Code that waits, reads a clock, or depends on HTTP or the disk layout does not belong here.
 
-pub(crate) mod bell;
 pub mod budget;
+pub mod changefeed;
+pub mod checksummed;
 pub mod codec;
 pub mod condition;
-pub mod durations;
-pub mod fields;
-pub mod follow;
+pub mod consistency;
 pub mod hash;
-pub mod level;
+pub mod histogram;
+pub mod injected_bugs;
 pub mod limits;
 pub mod member;
-pub mod planted;
+pub(crate) mod notify;
 pub(crate) mod prefetch;
 pub mod record;
+mod released;
+pub mod row_meta;
 pub mod rows;
-pub mod sealed;
+pub(crate) mod slab;
 pub mod slices;
-pub(crate) mod slots;
 pub mod text;
 pub mod time;
 pub mod units;
 pub mod version;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// Golden files: the expected output of tests, kept as readable text in `tests/golden`. `UPDATE=1` rewrites them.
 #[cfg(test)]
@@ -39,17 +43,17 @@ pub(crate) mod golden {
     }
 
     /// Checks a golden file of test cases that are separated by blank lines. Each case has a title line, its input, a
-    /// `----` line and the expected output, which `answer` computes from the input.
-    pub(crate) fn check_stories(folder: &str, answer: impl Fn(&[&str]) -> String) {
+    /// `----` line and the expected output, which `run` computes from the input.
+    pub(crate) fn check_cases(folder: &str, run: impl Fn(&[&str]) -> String) {
         let file = format!("{folder}/stories.txt");
         let text = read(&file);
-        let stories = text.trim_end().split("\n\n").map(|story| {
-            let (title_and_input, _) = story.split_once("\n----").expect("a ---- line");
+        let cases = text.trim_end().split("\n\n").map(|case| {
+            let (title_and_input, _) = case.split_once("\n----").expect("a ---- line");
             let (_, input) = title_and_input.split_once('\n').expect("a title line");
             let lines: Vec<&str> = input.lines().collect();
-            format!("{title_and_input}\n----\n{}", answer(&lines))
+            format!("{title_and_input}\n----\n{}", run(&lines))
         });
-        check(&file, &stories.collect::<Vec<_>>().join("\n"));
+        check(&file, &cases.collect::<Vec<_>>().join("\n"));
     }
 
     fn read(file: &str) -> String {

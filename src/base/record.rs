@@ -147,15 +147,15 @@ mod tests {
     }
 
     #[test]
-    fn larger_version_wins_and_ties_are_decided_alike_everywhere() {
+    fn higher_version_wins_and_ties_are_broken_deterministically() {
         assert_eq!(live(2, b"a").order(&live(1, b"z")), Ordering::Greater);
         assert_eq!(live(1, b"a").order(&live(1, b"b")), Ordering::Less);
-        let grave = Entry {
+        let tombstone = Entry {
             version: Version { hlc: 1, origin: 1 },
             state: State::Deleted,
         };
-        assert_eq!(grave.order(&live(1, b"b")), Ordering::Greater);
-        assert_eq!(live(1, b"b").order(&grave), Ordering::Less);
-        assert_eq!(grave.order(&grave), Ordering::Equal);
+        assert_eq!(tombstone.order(&live(1, b"b")), Ordering::Greater);
+        assert_eq!(live(1, b"b").order(&tombstone), Ordering::Less);
+        assert_eq!(tombstone.order(&tombstone), Ordering::Equal);
     }
 }

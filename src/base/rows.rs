@@ -15,12 +15,12 @@ use super::version::Version;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
     bytes: Vec<u8>,
-    places: Vec<Place>,
+    spans: Vec<RowSpan>,
 }
 
 /// The location of one row in the buffer, with its version and kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct RowSpan {
     start: usize,
     key_len: u32,
     value_len: u32,
@@ -37,14 +37,14 @@ enum Kind {
 impl Rows {
     /// Reserves capacity for `rows` more rows whose keys and values have `bytes` bytes in total.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
-        self.places.reserve(rows);
+        self.spans.reserve(rows);
         self.bytes.reserve(bytes);
     }
 
     /// Frees the unused capacity if less than half of the capacity for rows is in use.
     pub fn trim(&mut self) {
-        if self.places.len() < self.places.capacity() / 2 {
-            self.places.shrink_to_fit();
+        if self.spans.len() < self.spans.capacity() / 2 {
+            self.spans.shrink_to_fit();
             self.bytes.shrink_to_fit();
         }
     }
@@ -52,7 +52,7 @@ impl Rows {
     /// Returns the bytes of memory that are allocated, including unused capacity.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.capacity() + self.places.capacity() * size_of::<Place>()
+        self.bytes.capacity() + self.spans.capacity() * size_of::<RowSpan>()
     }
 
     /// Appends a copy of `row`.
@@ -62,11 +62,11 @@ impl Rows {
             State::Deleted => (Kind::Deleted, &[][..]),
             State::Live { value, text } => (Kind::Live { text }, value),
         };
-        let short = |len| u32::try_from(len).expect("keys and values are bounded by base::limits");
-        self.places.push(Place {
+        let to_u32 = |len| u32::try_from(len).expect("keys and values are bounded by base::limits");
+        self.spans.push(RowSpan {
             start: self.bytes.len(),
-            key_len: short(row.key.len()),
-            value_len: short(value.len()),
+            key_len: to_u32(row.key.len()),
+            value_len: to_u32(value.len()),
             version: row.entry.version,
             kind,
         });
@@ -76,31 +76,31 @@ impl Rows {
 
     /// Removes the last row, and returns its version.
     pub(crate) fn pop(&mut self) -> Option<Version> {
-        let place = self.places.pop()?;
-        self.bytes.truncate(place.start);
-        Some(place.version)
+        let span = self.spans.pop()?;
+        self.bytes.truncate(span.start);
+        Some(span.version)
     }
 
     /// Returns the row at index `at`.
     #[must_use]
     #[inline]
     pub fn get(&self, at: usize) -> Option<Row<'_>> {
-        self.places.get(at).map(|place| self.show(place))
+        self.spans.get(at).map(|span| self.row_at(span))
     }
 
     #[must_use]
     pub fn last(&self) -> Option<Row<'_>> {
-        self.places.last().map(|place| self.show(place))
+        self.spans.last().map(|span| self.row_at(span))
     }
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.spans.len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.spans.is_empty()
     }
 
     /// Returns the total length of all keys and values.
@@ -111,20 +111,20 @@ impl Rows {
 
     /// Iterates over the rows from first to last.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_>> + ExactSizeIterator {
-        self.places.iter().map(|place| self.show(place))
+        self.spans.iter().map(|span| self.row_at(span))
     }
 
     #[inline]
-    fn show(&self, place: &Place) -> Row<'_> {
-        let (key, rest) = self.bytes[place.start..].split_at(place.key_len as usize);
-        let state = match place.kind {
+    fn row_at(&self, span: &RowSpan) -> Row<'_> {
+        let (key, rest) = self.bytes[span.start..].split_at(span.key_len as usize);
+        let state = match span.kind {
             Kind::Deleted => State::Deleted,
             Kind::Live { text } => State::Live {
-                value: &rest[..place.value_len as usize],
+                value: &rest[..span.value_len as usize],
                 text,
             },
         };
-        let version = place.version;
+        let version = span.version;
         Row {
             key,
             entry: Entry { version, state },

@@ -95,7 +95,7 @@ impl Slices {
 
     /// Returns true if the two sets have a slice in common.
     #[must_use]
-    pub fn meets(&self, other: &Slices) -> bool {
+    pub fn intersects(&self, other: &Slices) -> bool {
         let mut words = self.0.iter().zip(other.0);
         words.any(|(mine, theirs)| mine & theirs != 0)
     }
@@ -109,8 +109,8 @@ impl Slices {
     #[must_use]
     pub fn to_bytes(&self) -> [u8; SLICES_BYTES] {
         let mut bytes = [0; SLICES_BYTES];
-        for (place, word) in bytes.chunks_exact_mut(8).zip(self.0) {
-            place.copy_from_slice(&word.to_le_bytes());
+        for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.0) {
+            chunk.copy_from_slice(&word.to_le_bytes());
         }
         bytes
     }
@@ -119,8 +119,8 @@ impl Slices {
     pub fn from_bytes(bytes: &[u8; SLICES_BYTES]) -> Slices {
         let (words, _) = bytes.as_chunks::<8>();
         let mut slices = Slices::NONE;
-        for (place, word) in slices.0.iter_mut().zip(words) {
-            *place = u64::from_le_bytes(*word);
+        for (target, word) in slices.0.iter_mut().zip(words) {
+            *target = u64::from_le_bytes(*word);
         }
         slices
     }
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_holds_what_was_put_in_and_survives_as_bytes() {
+    fn set_operations_work_and_a_set_round_trips_through_bytes() {
         let mut set = Slices::NONE;
         assert!(set.is_empty());
         let some = [Slice(0), Slice(63), Slice(64), Slice(4095)];
@@ -182,22 +182,22 @@ mod tests {
         other.insert(Slice(7));
         other.union(&set);
         assert_eq!((other.len(), Slices::ALL.len()), (4, SLICES));
-        assert!(other.meets(&set) && !Slices::NONE.meets(&set));
+        assert!(other.intersects(&set) && !Slices::NONE.intersects(&set));
         other.subtract(&set);
-        assert!(!other.meets(&set));
+        assert!(!other.intersects(&set));
         assert_eq!(other.iter().collect::<Vec<_>>(), [Slice(7)]);
     }
 
     #[test]
-    fn a_set_goes_through_json() {
+    fn a_set_round_trips_through_json() {
         for set in [Slices::NONE, Slices::ALL, [Slice(7)].into_iter().collect()] {
             let text = serde_json::to_string(&set).unwrap();
             assert_eq!(serde_json::from_str::<Slices>(&text).unwrap(), set);
         }
-        for nonsense in ["0", "zz", "00"] {
+        for invalid in ["0", "zz", "00"] {
             assert!(
-                serde_json::from_value::<Slices>(nonsense.into()).is_err(),
-                "{nonsense}"
+                serde_json::from_value::<Slices>(invalid.into()).is_err(),
+                "{invalid}"
             );
         }
     }

@@ -45,15 +45,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_that_editors_save_reads_the_same() {
-        const WANTED: &str = "A=1\nB=\u{e9}\u{1f600}\n";
-        let dos = WANTED.replace('\n', "\r\n");
+    fn all_encodings_and_line_endings_decode_to_the_same_text() {
+        const EXPECTED: &str = "A=1\nB=\u{e9}\u{1f600}\n";
+        let dos = EXPECTED.replace('\n', "\r\n");
         let little: Vec<u8> = dos.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = dos.encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in [
-            WANTED.as_bytes().to_vec(),
+            EXPECTED.as_bytes().to_vec(),
             dos.as_bytes().to_vec(),
-            WANTED.replace('\n', "\r").into_bytes(),
+            EXPECTED.replace('\n', "\r").into_bytes(),
             [b"\xef\xbb\xbf", dos.as_bytes()].concat(),
             [b"\xff\xfe", &little[..]].concat(),
             [b"\xfe\xff", &big[..]].concat(),
@@ -61,13 +61,17 @@ mod tests {
             big,
         ] {
             let read = decode(&bytes);
-            assert_eq!((&*read.text, read.is_damaged), (WANTED, false), "{bytes:?}");
+            assert_eq!(
+                (&*read.text, read.is_damaged),
+                (EXPECTED, false),
+                "{bytes:?}"
+            );
         }
         assert_eq!(decode(b"").text, "");
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_marked() {
+    fn invalid_bytes_are_replaced_and_reported() {
         for (bytes, text, is_damaged) in [
             (&b"A=\xe9\n"[..], "A=\u{fffd}\n", true),
             (b"\xff\xfeA\0=", "A\u{fffd}", true),

@@ -41,8 +41,8 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Instant;
     /// Saturates at about 584 years, which stands for "never".
-    fn add(self, rest: Duration) -> Instant {
-        Instant(self.0.saturating_add(nanos(rest)))
+    fn add(self, duration: Duration) -> Instant {
+        Instant(self.0.saturating_add(nanos(duration)))
     }
 }
 

@@ -54,18 +54,18 @@ pub fn parse_seconds(text: &str) -> Option<Duration> {
 
 /// Multiplies a decimal `number` ("1", "1.5", ".5") by `scale`, and truncates the result to an integer.
 fn decimal_times(number: &str, scale: u128) -> Option<u128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if (integer.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
-    let mut total = match whole {
+    let mut total = match integer {
         "" => 0,
         digits => digits.parse::<u128>().ok()?.checked_mul(scale)?,
     };
-    let mut place = scale;
+    let mut digit_scale = scale;
     for digit in fraction.bytes() {
-        place /= 10;
-        total = total.checked_add(u128::from(digit - b'0') * place)?;
+        digit_scale /= 10;
+        total = total.checked_add(u128::from(digit - b'0') * digit_scale)?;
     }
     Some(total)
 }

@@ -2,7 +2,7 @@
 //! writes to a key wins (last-write-wins).
 //!
 //! A version is assigned once, by the core that coordinates the write, and stays with the row in the WAL, in SSTables
-//! and on all replicas. The higher version wins everywhere. Only a Paxos round (`cluster::decide`) writes an existing
+//! and on all replicas. The higher version wins everywhere. Only a Paxos round (`cluster::cas`) writes an existing
 //! value again under a new version.
 //!
 //! ```text
@@ -10,8 +10,8 @@
 //! | wall clock, ms since 1970: 48 | counter 16 | metadata 1 | random 11 | node 8 | core 12 |
 //! ```
 //!
-//! The metadata bit is set if the stored value begins with row metadata (`base::fields`). The random bits are zero
-//! unless the version was assigned ahead of the clock by [`Clock::stamp_beyond`].
+//! The metadata bit is set if the stored value begins with row metadata (`base::row_meta`). The random bits are zero
+//! unless the version was assigned ahead of the clock by [`Clock::version_above`].
 //!
 //! The clock follows Kulkarni et al., "Logical Physical Clocks" (2014). It never goes back, even when the wall clock
 //! does, and it stays within the skew of the wall clocks involved.
@@ -40,10 +40,10 @@ pub const ORIGIN_CORE_BITS: u32 = 12;
 /// The number of counter bits below the milliseconds of an HLC timestamp.
 const COUNTER_BITS: u32 = 16;
 /// The number of bits of an origin that identify the node and the core together.
-const ORIGIN_PLACE_BITS: u32 = 20;
+const ORIGIN_ID_BITS: u32 = 20;
 /// The bit of an origin that is set if the stored value begins with row metadata.
-const ORIGIN_FIELDS: u32 = 1 << 31;
-const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_PLACE_BITS);
+const ORIGIN_HAS_META: u32 = 1 << 31;
+const _: () = assert!(MEMBERS_MAX << ORIGIN_CORE_BITS <= 1 << ORIGIN_ID_BITS);
 
 impl Version {
     /// A version that is lower than any that a clock assigns.
@@ -65,14 +65,14 @@ impl Version {
     /// Returns true if the value stored under this version begins with row metadata.
     #[must_use]
     #[inline]
-    pub fn has_fields(self) -> bool {
-        self.origin & ORIGIN_FIELDS != 0
+    pub fn has_meta(self) -> bool {
+        self.origin & ORIGIN_HAS_META != 0
     }
 
     /// Returns the same version with the metadata bit set or cleared.
     #[must_use]
-    pub fn with_fields(self, fields: bool) -> Version {
-        let origin = self.origin & !ORIGIN_FIELDS | if fields { ORIGIN_FIELDS } else { 0 };
+    pub fn with_meta(self, has_meta: bool) -> Version {
+        let origin = self.origin & !ORIGIN_HAS_META | if has_meta { ORIGIN_HAS_META } else { 0 };
         Version { origin, ..self }
     }
 
@@ -133,7 +133,7 @@ impl Clock {
 
     /// Returns the next version. Its timestamp is the wall clock if that has advanced, and otherwise the last timestamp
     /// plus one.
-    pub fn stamp(&mut self, wall_ms: u64) -> Version {
+    pub fn next_version(&mut self, wall_ms: u64) -> Version {
         self.last = (wall_ms << COUNTER_BITS).max(self.last + 1);
         Version {
             hlc: self.last,
@@ -142,14 +142,14 @@ impl Clock {
     }
 
     /// Returns a version just above `seen`, for the case that `seen` is too far ahead for the clock to advance to it.
-    /// The clock does not move and so cannot remember the result. Instead, 20 bits of `chance` make two such versions
+    /// The clock does not move and so cannot remember the result. Instead, 20 bits of `random` make two such versions
     /// differ.
     #[must_use]
-    pub fn stamp_beyond(&self, seen: Version, chance: u64) -> Version {
-        let in_origin = 1 + (chance >> 9) as u32 % ((ORIGIN_FIELDS >> ORIGIN_PLACE_BITS) - 1);
+    pub fn version_above(&self, seen: Version, random: u64) -> Version {
+        let origin_random = 1 + (random >> 9) as u32 % ((ORIGIN_HAS_META >> ORIGIN_ID_BITS) - 1);
         Version {
-            hlc: seen.hlc + 1 + chance % (1 << 9),
-            origin: self.origin | in_origin << ORIGIN_PLACE_BITS,
+            hlc: seen.hlc + 1 + random % (1 << 9),
+            origin: self.origin | origin_random << ORIGIN_ID_BITS,
         }
     }
 
@@ -163,7 +163,7 @@ impl Clock {
 
     /// Returns a version that is lower than every version that this clock assigns later.
     #[must_use]
-    pub fn reached(&self) -> Version {
+    pub fn current(&self) -> Version {
         Version {
             hlc: self.last,
             origin: self.origin,
@@ -182,14 +182,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_increase_while_the_wall_clock_stands_still_or_steps_back() {
+    fn versions_increase_while_the_wall_clock_stands_still_or_steps_back() {
         let mut clock = Clock::new(7);
-        let a = clock.stamp(1_000);
-        let b = clock.stamp(1_000);
-        let c = clock.stamp(400);
+        let a = clock.next_version(1_000);
+        let b = clock.next_version(1_000);
+        let c = clock.next_version(400);
         assert!(a < b && b < c);
         assert_eq!(c.wall_ms(), 1_000);
-        assert!(clock.stamp(2_000).wall_ms() == 2_000);
+        assert!(clock.next_version(2_000).wall_ms() == 2_000);
     }
 
     #[test]
@@ -200,20 +200,20 @@ mod tests {
             origin: 9,
         };
         clock.observe(recovered);
-        assert!(clock.stamp(10) > recovered);
+        assert!(clock.next_version(10) > recovered);
     }
 
     #[test]
-    fn a_clock_gone_wild_is_not_followed() {
+    fn a_version_too_far_ahead_does_not_advance_the_clock() {
         let mut clock = Clock::new(1);
         clock.observe_within(Version::at_ms(10_400), 10_000);
-        assert!(clock.stamp(10_000) > Version::at_ms(10_400));
+        assert!(clock.next_version(10_000) > Version::at_ms(10_400));
         clock.observe_within(Version::at_ms(99_000), 10_000);
-        assert!(clock.stamp(10_000) < Version::at_ms(10_401));
+        assert!(clock.next_version(10_000) < Version::at_ms(10_401));
     }
 
     #[test]
-    fn text_is_read_back_and_nothing_else_is() {
+    fn parse_accepts_only_the_display_form() {
         let version = Version {
             hlc: 0xfedc_ba98_7654_3210,
             origin: 0x89ab_cdef,

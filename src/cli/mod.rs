@@ -8,11 +8,11 @@
 //! | none | `server` | runs a node |
 //! | `get`, `put`, `del`, `scan`, `watch` | `client` | read and write through a running node |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
-//! | `cluster` | `client` | shows and changes the members |
+//! | `config::cluster` | `client` | shows and changes the members |
 //! | `bench` | `bench` | generates load |
 //! | `status` | `commands` | shows the state of running nodes |
 //! | `verify` | `commands` | checks the consistency guarantees of a live cluster |
-//! | `sim` | `commands` | runs simulated clusters |
+//! | `commands::sim` | `commands` | runs simulated clusters |
 //! | `check` | `offline` | finds corruption in the files of a stopped node |
 //! | `salvage` | `offline` | copies the readable data to a new directory |
 //! | `reshard` | `offline` | copies a data directory to a different number of shards |
@@ -26,48 +26,24 @@
 
 pub mod args;
 mod backups;
-pub mod banner;
 pub mod bench;
-pub mod check;
 mod client;
-pub mod cluster;
-pub mod compare;
-mod completion;
-mod cpus;
-mod damage;
-pub mod env_file;
-mod gather;
-pub mod identity;
-pub mod log;
-mod memory;
-mod names;
-mod paths;
-mod places;
-mod reload;
-mod reshard;
-pub mod salvage;
-pub mod serve;
-pub mod settings;
-pub mod sim;
-mod sources;
-pub mod status;
-mod stopped;
-pub mod tls;
-mod tokens;
-mod values;
-pub mod verify;
-mod web_names;
-mod words;
-
-pub use crate::base::units;
+pub mod commands;
+pub mod config;
+pub mod offline;
+mod released;
+pub mod server;
 
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-use self::gather::gather;
-use self::settings::{BadValue, Source};
-use self::words::spelt_out;
+use self::args::subcommand::expand_help_and_version;
+use self::config::load::load_settings;
+use self::config::settings::{BadValue, Source};
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,16 +76,16 @@ impl StartError {
 /// The entry point of the program. Runs the command line of the process, and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    tell_bugs_in_plain_words();
-    match start() {
+    install_panic_hook();
+    match dispatch() {
         Ok(code) => code,
         Err(failure) => {
             let text = format!(
                 "error: {}\nhint: {}\n",
-                log::escape(&failure.error),
-                log::escape(&failure.hint)
+                server::log::escape(&failure.error),
+                server::log::escape(&failure.hint)
             );
-            say(&mut std::io::stderr(), &text);
+            print_to(&mut std::io::stderr(), &text);
             ExitCode::from(failure.exit)
         }
     }
@@ -117,30 +93,33 @@ pub fn main() -> ExitCode {
 
 /// Makes a panic print an `error:` line and a `hint:` line. The process then ends, because a core that has hit a bug
 /// must not serve. If `RUST_BACKTRACE` is set, Rust's default report is kept.
-fn tell_bugs_in_plain_words() {
+fn install_panic_hook() {
     if std::env::var_os("RUST_BACKTRACE").is_some() {
         return;
     }
-    std::panic::set_hook(Box::new(|bug| {
-        let payload = bug.payload();
-        let what = payload
+    std::panic::set_hook(Box::new(|panic_info| {
+        let payload = panic_info.payload();
+        let message = payload
             .downcast_ref::<&str>()
             .copied()
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message");
-        let place = bug.location().map(ToString::to_string).unwrap_or_default();
+        let location = panic_info
+            .location()
+            .map(ToString::to_string)
+            .unwrap_or_default();
         let text = format!(
-            "error: kvstore has a bug and stops: {} ({place})\n\
+            "error: kvstore has a bug and stops: {} ({location})\n\
              hint: please report this line; the node can be restarted, and every acknowledged write is on disk\n",
-            log::escape(what)
+            server::log::escape(message)
         );
-        say(&mut std::io::stderr(), &text);
+        print_to(&mut std::io::stderr(), &text);
     }));
 }
 
 /// Runs the subcommand that the command line names, or a node if it names none.
-fn start() -> Result<ExitCode, StartError> {
-    let argv = spelt_out(std::env::args_os().skip(1).collect());
+fn dispatch() -> Result<ExitCode, StartError> {
+    let argv = expand_help_and_version(std::env::args_os().skip(1).collect());
     if let Some((command, rest)) = client::command(&argv) {
         return client::run(command, rest);
     }
@@ -157,40 +136,40 @@ fn start() -> Result<ExitCode, StartError> {
     let out = &mut std::io::stdout();
     match argv.split_first().map(|(word, rest)| (&**word, rest)) {
         Some(("sim", rest)) => {
-            return match help(rest, args::SIM_USAGE, out) {
+            return match help_if_requested(rest, args::SIM_USAGE, out) {
                 Some(code) => Ok(code),
-                None => Ok(sim::run(args::parse_sim(rest)?, out)),
+                None => Ok(commands::sim::run(args::parse_sim(rest)?, out)),
             };
         }
         Some(("bench", rest)) => return bench::bench(rest),
-        Some(("verify", rest)) => return verify::verify(rest, out),
-        Some(("status", rest)) => return status::status(rest, out),
-        Some(("completion", rest)) => return completion::completion(rest, out),
-        Some(("check", rest)) => return check::check(rest, out),
-        Some(("salvage", rest)) => return salvage::salvage(rest, out),
+        Some(("verify", rest)) => return commands::verify::verify(rest, out),
+        Some(("status", rest)) => return commands::status::status(rest, out),
+        Some(("completion", rest)) => return args::completion::completion(rest, out),
+        Some(("check", rest)) => return offline::check::check(rest, out),
+        Some(("salvage", rest)) => return offline::salvage::salvage(rest, out),
         Some(("restore", rest)) => return backups::restore::restore(rest, out),
-        Some(("reshard", rest)) => return reshard::reshard(rest, out),
+        Some(("reshard", rest)) => return offline::reshard::reshard(rest, out),
         _ => {}
     }
     let args = args::parse(&argv)?;
     if args.help {
-        say(out, &args::help());
+        print_to(out, &args::help());
         return Ok(ExitCode::SUCCESS);
     }
     if args.version {
-        say(out, &format!("kvstore {VERSION}\n"));
+        print_to(out, &format!("kvstore {VERSION}\n"));
         return Ok(ExitCode::SUCCESS);
     }
-    let (mut settings, mut warnings) = gather(&args)?;
+    let (mut settings, mut warnings) = load_settings(&args)?;
     warnings.extend(backups::start::prepare(&mut settings)?);
-    serve::serve_with(&settings, &warnings)
+    server::serve::serve_with(&settings, &warnings)
 }
 
 /// Version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Converts an invalid setting into an error. It is a usage error if the value came from a flag.
-fn refused(bad: BadValue) -> StartError {
+fn invalid_setting(bad: BadValue) -> StartError {
     let hint = format!("allowed: {}", bad.allowed);
     match bad.source {
         Source::Flag(_) => StartError::usage(bad.to_string(), hint),
@@ -200,21 +179,21 @@ fn refused(bad: BadValue) -> StartError {
 
 /// Prints `usage` and returns the exit code if `argv` contains a help flag. This is for commands with so few flags that
 /// they need no generated list.
-fn help(argv: &[String], usage: &str, out: &mut dyn Write) -> Option<ExitCode> {
-    let asks = |arg: &String| ["-h", "-help", "--help"].contains(&&**arg);
-    argv.iter().any(asks).then(|| {
-        say(out, &format!("Usage: {usage}\n"));
+fn help_if_requested(argv: &[String], usage: &str, out: &mut dyn Write) -> Option<ExitCode> {
+    let is_help_flag = |arg: &String| ["-h", "-help", "--help"].contains(&&**arg);
+    argv.iter().any(is_help_flag).then(|| {
+        print_to(out, &format!("Usage: {usage}\n"));
         ExitCode::SUCCESS
     })
 }
 
 /// Writes the result of a command. A pipe that the reader has closed is not an error, but a full disk is.
-fn deliver(to: &mut dyn Write, text: &str) -> Result<(), StartError> {
-    deliver_bytes(to, text.as_bytes()).map(drop)
+fn write_output(to: &mut dyn Write, text: &str) -> Result<(), StartError> {
+    write_output_bytes(to, text.as_bytes()).map(drop)
 }
 
-/// Like [`deliver`], for arbitrary bytes. Returns false if the reader has closed the pipe.
-fn deliver_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartError> {
+/// Like [`write_output`], for arbitrary bytes. Returns false if the reader has closed the pipe.
+fn write_output_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartError> {
     match to.write_all(bytes).and_then(|()| to.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
@@ -226,7 +205,7 @@ fn deliver_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartError> {
 }
 
 /// Writes informational text to a terminal or pipe, and ignores write errors such as a closed pipe.
-fn say(to: &mut dyn Write, text: &str) {
+fn print_to(to: &mut dyn Write, text: &str) {
     if to
         .write_all(text.as_bytes())
         .and_then(|()| to.flush())

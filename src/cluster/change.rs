@@ -3,7 +3,7 @@
 //!
 //! The steps are:
 //! 1. Compute the new configuration.
-//! 2. Compute which member streams which slices ([`super::layout`]).
+//! 2. Compute which member streams which slices ([`crate::cluster::placement`]).
 //! 3. Check the nodes' reports: the nodes involved must be reachable, members must be complete, joining nodes must be
 //!    empty, and receivers must have enough disk space.
 
@@ -12,20 +12,24 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::REPLICAS_MAX;
-use super::epoch::{Epoch, List, Seat};
-use super::layout::Layout;
-use super::report::Report;
+use super::epoch::{Configuration, Epoch, MemberConfig};
+use super::epoch_rpc::Report;
+use super::placement::Placement;
 use super::ring::ring_name;
 use super::vote::votes_needed;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
-use crate::base::planted::{self, Bug};
 use crate::base::slices::{SLICES, Slice, Slices};
 use crate::base::units::show_bytes;
+
+#[doc(hidden)]
+pub use crate::cluster::released::in_change::*;
 
 /// An operator's request for a membership change: the body of `POST /cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Order {
+pub struct ChangeRequest {
     pub add: Vec<String>,
     pub remove: Vec<String>,
     /// Maps the name of each replaced member to the name of its replacement. The names are equal for a member with a
@@ -40,7 +44,7 @@ pub struct Order {
     pub force: bool,
 }
 
-/// A value in [`Order::set`].
+/// A value in [`ChangeRequest::set`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "a setting is a whole number or a text")]
 pub enum Setting {
@@ -48,23 +52,23 @@ pub enum Setting {
     Text(String),
 }
 
-/// The [`Silence::why`] of a node that has replied, but runs a release without epochs.
+/// The [`ReportFailure::why`] of a node that has replied, but runs a release without epochs.
 pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
 
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Silence {
+pub struct ReportFailure {
     pub why: String,
     /// True unless the node is known to run a release that supports epochs.
     pub may_be_old: bool,
 }
 
 /// The reports of all members and of the nodes that the request adds, by name.
-pub type Reports = BTreeMap<String, Result<Report, Silence>>;
+pub type Reports = BTreeMap<String, Result<Report, ReportFailure>>;
 
 /// The reason why a membership change was not made, or may not have been made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Declined {
+pub enum ChangeError {
     /// The request is invalid.
     Bad(String),
     /// The request cannot be carried out in the cluster's current state.
@@ -101,7 +105,7 @@ pub struct Transfer {
     pub bytes: u64,
 }
 
-impl Order {
+impl ChangeRequest {
     /// True if the request removes or replaces the named member.
     fn drops(&self, name: &String) -> bool {
         self.remove.contains(name) || self.replace.contains_key(name)
@@ -109,8 +113,8 @@ impl Order {
 
     /// Validates the request and converts all names to their canonical form. A member that replaces itself is added to
     /// `lost`.
-    pub fn spelt(mut self) -> Result<Order, Declined> {
-        let spelt = |name: &String| {
+    pub fn normalized(mut self) -> Result<ChangeRequest, ChangeError> {
+        let normalize = |name: &String| {
             let (host, port) = name.rsplit_once(':').unwrap_or_default();
             let is_plain = host
                 .bytes()
@@ -120,7 +124,7 @@ impl Order {
                 && port.parse::<u16>().is_ok_and(|port| port > 0)
             {
                 true => Ok(ring_name(name)),
-                false => Err(Declined::Bad(format!(
+                false => Err(ChangeError::Bad(format!(
                     "{name:.80?} is no member's name: write host:port"
                 ))),
             }
@@ -131,14 +135,14 @@ impl Order {
             .chain(&mut self.remove)
             .chain(&mut self.lost)
         {
-            *name = spelt(name)?;
+            *name = normalize(name)?;
         }
         let pairs = self
             .replace
             .iter()
-            .map(|(old, new)| Ok((spelt(old)?, spelt(new)?)));
+            .map(|(old, new)| Ok((normalize(old)?, normalize(new)?)));
         self.replace = pairs.collect::<Result<_, _>>()?;
-        let mut names: Vec<&String> = self.newcomers().chain(&self.remove).collect();
+        let mut names: Vec<&String> = self.joining_nodes().chain(&self.remove).collect();
         names.extend(
             self.replace
                 .iter()
@@ -147,33 +151,33 @@ impl Order {
         );
         names.sort_unstable();
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(Declined::Bad(format!("{} is named twice", pair[0])));
+            return Err(ChangeError::Bad(format!("{} is named twice", pair[0])));
         }
         if names.is_empty() && self.set.is_empty() {
-            return Err(Declined::Bad(
+            return Err(ChangeError::Bad(
                 "nothing to do: give add, remove, replace or set".to_owned(),
             ));
         }
         if let Some(name) = self.lost.iter().find(|name| !self.drops(name)) {
-            return Err(Declined::Bad(format!(
+            return Err(ChangeError::Bad(format!(
                 "{name} is marked as lost, but is neither removed nor replaced"
             )));
         }
-        let heirs = self.replace.iter().filter(|(old, new)| old == new);
-        self.lost.extend(heirs.map(|(old, _)| old.clone()));
+        let replacements = self.replace.iter().filter(|(old, new)| old == new);
+        self.lost.extend(replacements.map(|(old, _)| old.clone()));
         self.lost.sort_unstable();
         self.lost.dedup();
         Ok(self)
     }
 
     /// Returns the names of the joining nodes: those that are added, and the replacements.
-    pub fn newcomers(&self) -> impl Iterator<Item = &String> {
+    pub fn joining_nodes(&self) -> impl Iterator<Item = &String> {
         self.add.iter().chain(self.replace.values())
     }
 
     /// Describes the request in the syntax of the command line.
     #[must_use]
-    pub fn what(&self) -> String {
+    pub fn description(&self) -> String {
         let all = |verb: &str, names: &[String]| {
             (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")))
         };
@@ -205,42 +209,47 @@ impl Setting {
     }
 }
 
-/// Plans the change from the epoch `now`, or says why it cannot begin. `order` must have been normalized by
-/// [`Order::spelt`].
-pub fn plan(now: &Epoch, order: &Order, reports: &Reports) -> Result<Plan, Declined> {
-    if now.next.is_some() {
+/// Plans the change from the epoch `current`, or says why it cannot begin. `request` must have been normalized by
+/// [`ChangeRequest::normalized`].
+pub fn plan(
+    current: &Epoch,
+    request: &ChangeRequest,
+    reports: &Reports,
+) -> Result<Plan, ChangeError> {
+    if current.next.is_some() {
         return refused(format!(
             "epoch {} is moving: {}; wait for it or cancel it",
-            now.number, now.what
+            current.number, current.what
         ));
     }
-    let case = Case {
-        now,
-        order,
+    let planner = Planner {
+        current,
+        request,
         reports,
     };
-    let mut epoch = case.draft()?;
-    let (layout, names) = Layout::of(&epoch).map_err(Declined::Refused)?;
-    case.check_members(&epoch)?;
-    case.check_newcomers()?;
-    let transfers = case.transfers(&layout, &names)?;
-    case.check_receivers(&layout, &names, &transfers)?;
-    for seat in now
+    let mut epoch = planner.joint_epoch()?;
+    let (placement, names) = Placement::of(&epoch).map_err(ChangeError::Refused)?;
+    planner.check_members(&epoch)?;
+    planner.check_joining_nodes()?;
+    let transfers = planner.transfers(&placement, &names)?;
+    planner.check_receivers(&placement, &names, &transfers)?;
+    for config in current
         .voters()
-        .filter(|seat| case.member(&seat.name).is_some())
+        .filter(|config| planner.member(&config.name).is_some())
     {
-        epoch.note_present(&seat.name);
+        epoch.record_persisted_epoch(&config.name);
     }
     let regains = |it: &Transfer| {
-        case.member(&it.to)
+        planner
+            .member(&it.to)
             .is_some_and(|report| report.data_bytes > 0)
     };
-    let may_have_leftovers =
-        now.number == 0 && now.list.seats.len() > usize::from(now.list.copies());
+    let may_have_leftovers = current.number == 0
+        && current.list.seats.len() > usize::from(current.list.replication_factor());
     let prelude = (may_have_leftovers && transfers.iter().any(regains)).then(|| Epoch {
         number: 1,
         what: "clean up".to_owned(),
-        ..now.clone()
+        ..current.clone()
     });
     Ok(Plan {
         epoch,
@@ -249,18 +258,18 @@ pub fn plan(now: &Epoch, order: &Order, reports: &Reports) -> Result<Plan, Decli
     })
 }
 
-fn refused<T>(why: String) -> Result<T, Declined> {
-    Err(Declined::Refused(why))
+fn refused<T>(why: String) -> Result<T, ChangeError> {
+    Err(ChangeError::Refused(why))
 }
 
 /// The inputs for planning one change.
-struct Case<'a> {
-    now: &'a Epoch,
-    order: &'a Order,
+struct Planner<'a> {
+    current: &'a Epoch,
+    request: &'a ChangeRequest,
     reports: &'a Reports,
 }
 
-impl Case<'_> {
+impl Planner<'_> {
     fn report(&self, name: &str) -> Option<&Report> {
         self.reports.get(name)?.as_ref().ok()
     }
@@ -268,23 +277,23 @@ impl Case<'_> {
     /// Returns the report of a member, if it comes from that member's own data directory and from the current epoch.
     fn member(&self, name: &str) -> Option<&Report> {
         self.report(name)
-            .filter(|report| report.is_of(self.now, name))
+            .filter(|report| report.is_from_member(self.current, name))
     }
 
     /// Checks that the nodes that leave are members, and that the nodes that join are not.
-    fn check_names(&self) -> Result<(), Declined> {
-        let (now, order) = (self.now, self.order);
-        if let Some(name) = order
+    fn check_names(&self) -> Result<(), ChangeError> {
+        let (current, request) = (self.current, self.request);
+        if let Some(name) = request
             .remove
             .iter()
-            .chain(order.replace.keys())
-            .find(|name| now.seat(name).is_none())
+            .chain(request.replace.keys())
+            .find(|name| current.member(name).is_none())
         {
             return refused(format!("{name} is no member"));
         }
-        if let Some(name) = order
-            .newcomers()
-            .find(|name| now.seat(name).is_some() && !order.drops(name))
+        if let Some(name) = request
+            .joining_nodes()
+            .find(|name| current.member(name).is_some() && !request.drops(name))
         {
             return refused(format!(
                 "{name} is a member; if it has a new disk: kvstore cluster replace {name}"
@@ -294,16 +303,20 @@ impl Case<'_> {
     }
 
     /// Builds the joint epoch for the request.
-    fn draft(&self) -> Result<Epoch, Declined> {
+    fn joint_epoch(&self) -> Result<Epoch, ChangeError> {
         self.check_names()?;
-        let (now, order) = (self.now, self.order);
-        let (mut next, mut last_number) = (now.list.clone(), now.last_number);
-        next.seats.retain(|seat| !order.drops(&seat.name));
-        let heirs = order.replace.iter().map(|(old, new)| (new, now.seat(old)));
-        for (name, before) in heirs.chain(order.add.iter().map(|name| (name, None))) {
-            let taken = || now.list.seats.iter().chain(&next.seats);
-            let mut turn = (1..=u8::MAX).map(|step| last_number.wrapping_add(step));
-            let Some(number) = turn.find(|number| taken().all(|seat| seat.number != *number))
+        let (current, request) = (self.current, self.request);
+        let (mut next, mut last_number) = (current.list.clone(), current.last_number);
+        next.seats.retain(|config| !request.drops(&config.name));
+        let replacements = request
+            .replace
+            .iter()
+            .map(|(old, new)| (new, current.member(old)));
+        for (name, before) in replacements.chain(request.add.iter().map(|name| (name, None))) {
+            let taken = || current.list.seats.iter().chain(&next.seats);
+            let mut candidates = (1..=u8::MAX).map(|step| last_number.wrapping_add(step));
+            let Some(number) =
+                candidates.find(|number| taken().all(|config| config.number != *number))
             else {
                 return refused("there are 256 members already: remove some first".to_owned());
             };
@@ -312,23 +325,23 @@ impl Case<'_> {
                 .report(name)
                 .map(|it| (it.node.clone(), it.zone.clone()))
                 .unwrap_or_default();
-            let since = now.number + 1;
-            let (zone, place) = match before {
+            let since = current.number + 1;
+            let (zone, token_name) = match before {
                 Some(before) => (before.zone.clone(), before.place.clone()),
-                None if taken().any(|seat| seat.place == *name) => {
+                None if taken().any(|config| config.place == *name) => {
                     (zone, format!("{name}#{since}"))
                 }
                 None => (zone, name.clone()),
             };
-            let number = if planted::is(Bug::NumberReused) {
+            let number = if injected_bugs::is_active(Bug::NumberReused) {
                 0
             } else {
                 number
             };
-            next.seats.push(Seat {
+            next.seats.push(MemberConfig {
                 name: name.clone(),
                 zone,
-                place,
+                place: token_name,
                 number,
                 node,
                 since,
@@ -336,29 +349,29 @@ impl Case<'_> {
             });
         }
         next.seats.sort_by(|a, b| a.name.cmp(&b.name));
-        order
+        request
             .set
             .iter()
-            .try_for_each(|(name, value)| set(&mut next, name, &value.text()))?;
-        if next == now.list {
-            return refused(format!("{}: that is so already", order.what()));
+            .try_for_each(|(name, value)| apply_setting(&mut next, name, &value.text()))?;
+        if next == current.list {
+            return refused(format!("{}: that is so already", request.description()));
         }
         Ok(Epoch {
-            number: now.number + 1,
+            number: current.number + 1,
             next: Some(next),
-            lost: order.lost.clone(),
-            what: order.what(),
+            lost: request.lost.clone(),
+            what: request.description(),
             last_number,
-            ..now.clone()
+            ..current.clone()
         })
     }
 
     /// Checks the members' reports: no lost member answers, all voters support epochs, a quorum is reachable, no member
     /// is bootstrapping (unless the request names lost members), and a smaller N still satisfies the W and R of every
     /// member that stays.
-    fn check_members(&self, epoch: &Epoch) -> Result<(), Declined> {
+    fn check_members(&self, epoch: &Epoch) -> Result<(), ChangeError> {
         if let Some(name) = self
-            .order
+            .request
             .lost
             .iter()
             .find(|name| self.member(name).is_some())
@@ -367,17 +380,17 @@ impl Case<'_> {
                 "{name} answers with the data directory that it had, so it is not lost"
             ));
         }
-        let answers = epoch
+        let replies = epoch
             .voters()
-            .filter(|seat| self.member(&seat.name).is_some())
+            .filter(|config| self.member(&config.name).is_some())
             .count();
-        for seat in epoch.voters() {
-            if let Some(Err(Silence {
+        for config in epoch.voters() {
+            if let Some(Err(ReportFailure {
                 why,
                 may_be_old: true,
-            })) = self.reports.get(&seat.name)
+            })) = self.reports.get(&config.name)
             {
-                let name = &seat.name;
+                let name = &config.name;
                 return refused(match why == EARLIER_VERSION {
                     true => format!(
                         "{name} must run kvstore 0.7.0 or later before members can change: {why}"
@@ -389,17 +402,20 @@ impl Case<'_> {
             }
         }
         let all = epoch.list.seats.len();
-        let needed = votes_needed(all, epoch.has_heir());
-        if answers < needed {
-            return Err(no_majority(answers, all, needed));
+        let needed = votes_needed(all, epoch.has_in_place_replacement());
+        if replies < needed {
+            return Err(no_majority(replies, all, needed));
         }
-        let copies = epoch.next.as_ref().map_or(0, List::copies);
-        for seat in epoch.members() {
-            let (name, Some(report)) = (&seat.name, self.report(&seat.name)) else {
+        let replication_factor = epoch
+            .next
+            .as_ref()
+            .map_or(0, Configuration::replication_factor);
+        for config in epoch.members() {
+            let (name, Some(report)) = (&config.name, self.report(&config.name)) else {
                 continue;
             };
-            if report.is_partial && self.order.lost.is_empty() && seat.since < epoch.number {
-                return Err(Declined::NotYet(format!(
+            if report.is_partial && self.request.lost.is_empty() && config.since < epoch.number {
+                return Err(ChangeError::NotYet(format!(
                     "{name} is still sending or receiving missing rows; if it is waiting for a member that is gone, \
                      remove that member with -lost"
                 )));
@@ -407,14 +423,17 @@ impl Case<'_> {
             let stays = epoch
                 .next
                 .as_ref()
-                .is_some_and(|next| next.seat(name).is_some());
-            let (verb, most) = match report.quorums {
+                .is_some_and(|next| next.member(name).is_some());
+            let (verb, largest_quorum) = match report.quorums {
                 (w, r) if w >= r => ("writes with W", w),
                 (_, r) => ("reads with R", r),
             };
-            if stays && most > copies && copies < epoch.list.copies() {
+            if stays
+                && largest_quorum > replication_factor
+                && replication_factor < epoch.list.replication_factor()
+            {
                 return refused(format!(
-                    "{name} {verb}={most}, N={copies} could never satisfy it"
+                    "{name} {verb}={largest_quorum}, N={replication_factor} could never satisfy it"
                 ));
             }
         }
@@ -422,11 +441,11 @@ impl Case<'_> {
     }
 
     /// Checks that each joining node is reachable, belongs to no working cluster and has no data.
-    fn check_newcomers(&self) -> Result<(), Declined> {
-        for name in self.order.newcomers() {
+    fn check_joining_nodes(&self) -> Result<(), ChangeError> {
+        for name in self.request.joining_nodes() {
             let report = match self.reports.get(name) {
                 Some(Ok(report)) => report,
-                Some(Err(Silence { why, .. })) => {
+                Some(Err(ReportFailure { why, .. })) => {
                     return refused(format!("{name} cannot be taken in: {why}"));
                 }
                 None => return refused(format!("{name} was not asked")),
@@ -436,10 +455,14 @@ impl Case<'_> {
                     "{name} serves in another cluster: start it with -join and an empty -dir"
                 ));
             }
-            let is_forced =
-                self.order.force && self.now.seat(name).is_some() && report.era == self.now.era;
+            let is_forced = self.request.force
+                && self.current.member(name).is_some()
+                && report.era == self.current.era;
             if report.data_bytes > 0 && !is_forced
-                || self.now.members().any(|seat| seat.node == report.node)
+                || self
+                    .current
+                    .members()
+                    .any(|config| config.node == report.node)
             {
                 let bytes = show_bytes(report.data_bytes);
                 return refused(format!(
@@ -452,22 +475,26 @@ impl Case<'_> {
 
     /// Lists the transfers with their estimated sizes. Fails if a sender is down or, without `force`, if a slice has
     /// lost all its replicas.
-    fn transfers(&self, layout: &Layout, names: &[&str]) -> Result<Vec<Transfer>, Declined> {
+    fn transfers(
+        &self,
+        placement: &Placement,
+        names: &[&str],
+    ) -> Result<Vec<Transfer>, ChangeError> {
         let is_gone = |slice: &Slice| {
-            layout
+            placement
                 .ring
                 .replicas(*slice)
                 .iter()
-                .all(|node| layout.lost.contains(node))
+                .all(|node| placement.lost.contains(node))
         };
         let gone = Slice::all().filter(is_gone).count();
-        if gone > 0 && !self.order.force {
+        if gone > 0 && !self.request.force {
             return refused(format!(
                 "the keys of {gone} of {SLICES} slices have no other copy; use -force to accept their loss"
             ));
         }
-        let kept = layout.ring.load().slices;
-        let transfers = layout.moves().into_iter().map(|it| {
+        let slices_owned = placement.ring.load().slices;
+        let transfers = placement.transfers().into_iter().map(|it| {
             let (from, slices) = (names[it.from.index()], it.slices.len());
             let Some(report) = self.member(from) else {
                 return refused(format!(
@@ -475,7 +502,7 @@ impl Case<'_> {
                      remove or replace it with -lost"
                 ));
             };
-            let bytes = report.data_bytes / kept[it.from.index()].max(1) as u64 * slices as u64;
+            let bytes = report.data_bytes / slices_owned[it.from.index()].max(1) as u64 * slices as u64;
             let (from, to) = (from.to_owned(), names[it.to.index()].to_owned());
             Ok(Transfer { from, to, slices, bytes })
         });
@@ -486,41 +513,41 @@ impl Case<'_> {
     /// disk space.
     fn check_receivers(
         &self,
-        layout: &Layout,
+        placement: &Placement,
         names: &[&str],
         transfers: &[Transfer],
-    ) -> Result<(), Declined> {
+    ) -> Result<(), ChangeError> {
         for (node, name) in (0..).map(NodeId).zip(names) {
             let gained: Slices = Slice::all()
-                .filter(|slice| layout.lists_of(*slice, node) == [false, true])
+                .filter(|slice| placement.is_replica_in_each(*slice, node) == [false, true])
                 .collect();
-            let is_new = self.order.newcomers().any(|new| new == name);
+            let is_new = self.request.joining_nodes().any(|new| new == name);
             let report = if is_new {
                 self.report(name)
             } else {
                 self.member(name)
             };
-            let gets = transfers.iter().filter(|it| it.to == *name);
+            let incoming = transfers.iter().filter(|it| it.to == *name);
             let Some(report) = report else {
-                if gets.count() > 0 || !gained.is_empty() {
+                if incoming.count() > 0 || !gained.is_empty() {
                     return refused(format!("{name} is down and would get rows: start it"));
                 }
                 continue;
             };
-            if report.unclean.meets(&gained) && !is_new {
-                return Err(Declined::NotYet(format!(
+            if report.unclean.intersects(&gained) && !is_new {
+                return Err(ChangeError::NotYet(format!(
                     "{name} is still cleaning up rows that it would receive again"
                 )));
             }
             // A slice that several members send is stored only once, so the estimate is the average size of a slice
             // times the number of slices gained.
-            let (slices, bytes) = gets.fold((0, 0), |sum, it| {
+            let (slices, bytes) = incoming.fold((0, 0), |sum, it| {
                 (sum.0 + it.slices as u64, sum.1 + it.bytes)
             });
             let bytes = bytes / slices.max(1) * gained.len() as u64;
             if let Some(free) = report
                 .free_bytes
-                .filter(|free| *free < bytes && !self.order.force)
+                .filter(|free| *free < bytes && !self.request.force)
             {
                 let (free, bytes) = (show_bytes(free), show_bytes(bytes));
                 return refused(format!(
@@ -535,42 +562,44 @@ impl Case<'_> {
 impl Report {
     /// True if this report comes from the data directory of the named member, and that member is in `epoch`.
     #[must_use]
-    pub fn is_of(&self, epoch: &Epoch, name: &str) -> bool {
-        let is_seated = epoch.seat(name).is_some_and(|seat| seat.is_of(&self.node));
-        is_seated && self.is_member && (self.era, self.number) == (epoch.era, epoch.number)
+    pub fn is_from_member(&self, epoch: &Epoch, name: &str) -> bool {
+        let is_listed = epoch
+            .member(name)
+            .is_some_and(|config| config.matches_directory(&self.node));
+        is_listed && self.is_member && (self.era, self.number) == (epoch.era, epoch.number)
     }
 }
 
 /// Returns the error for a change that has reached too few members for a quorum.
 #[must_use]
-pub fn no_majority(answers: usize, all: usize, needed: usize) -> Declined {
-    let verb = if answers == 1 { "answers" } else { "answer" };
-    Declined::NotApplied(format!(
-        "nothing was changed: {answers} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
+pub fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
+    let verb = if replies == 1 { "answers" } else { "answer" };
+    ChangeError::NotApplied(format!(
+        "nothing was changed: {replies} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
          start those that are left with -reform"
     ))
 }
 
-/// Applies one entry of [`Order::set`] to a configuration.
-fn set(list: &mut List, name: &str, value: &str) -> Result<(), Declined> {
-    let number = |most: u32| {
+/// Applies one entry of [`ChangeRequest::set`] to a configuration.
+fn apply_setting(config: &mut Configuration, name: &str, value: &str) -> Result<(), ChangeError> {
+    let number = |max: u32| {
         let number = value
             .parse()
             .ok()
-            .filter(|number| (1..=most).contains(number));
-        number.ok_or_else(|| Declined::Bad(format!("{name} is a whole number from 1 to {most}")))
+            .filter(|number| (1..=max).contains(number));
+        number.ok_or_else(|| ChangeError::Bad(format!("{name} is a whole number from 1 to {max}")))
     };
     match (name, name.strip_prefix("zone:").map(ring_name)) {
-        ("n", _) => list.n = number(REPLICAS_MAX as u32)? as u16,
+        ("n", _) => config.n = number(REPLICAS_MAX as u32)? as u16,
         ("virtual_nodes" | "virtual-nodes", _) => {
-            list.virtual_nodes = number(super::ring::VIRTUAL_NODES_MAX)?
+            config.virtual_nodes = number(super::ring::VIRTUAL_NODES_MAX)?
         }
-        (_, Some(member)) => match list.seats.iter_mut().find(|seat| seat.name == member) {
-            Some(seat) => value.clone_into(&mut seat.zone),
+        (_, Some(member)) => match config.seats.iter_mut().find(|entry| entry.name == member) {
+            Some(entry) => value.clone_into(&mut entry.zone),
             None => return refused(format!("{member:.80?} is no member")),
         },
         _ => {
-            return Err(Declined::Bad(format!(
+            return Err(ChangeError::Bad(format!(
                 "{name:.80?} cannot be set; n, virtual-nodes and zone:HOST:PORT can"
             )));
         }

@@ -35,16 +35,16 @@ impl Digest {
 
 #[cfg(test)]
 mod tests {
-    use super::super::read::tests::{digest, held};
+    use super::super::read::tests::{digest, parse_row};
     use super::*;
 
     /// Nodes of different releases compare these checksums. The expected values were computed with zlib, not with this
     /// code.
     #[test]
     fn digests_are_fixed() {
-        let sums = ["-", "7!", "7:", "7:a"].map(|text| digest(held(text).as_ref()).sum);
+        let sums = ["-", "7!", "7:", "7:a"].map(|text| digest(parse_row(text).as_ref()).sum);
         assert_eq!(sums, [0, 0xd202_ef8d, 0xa505_df1b, 0x6277_7270]);
-        assert_eq!(digest(held("7:a").as_ref()).version.hlc, 7);
+        assert_eq!(digest(parse_row("7:a").as_ref()).version.hlc, 7);
         assert_eq!(digest(None), Digest::ABSENT);
     }
 }

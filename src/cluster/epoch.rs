@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Epoch 0 is the member list in the settings. Each later epoch is decided by the members of the previous one, with
-//! Paxos ([`super::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the first
+//! Paxos ([`crate::cluster::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the first
 //! configuration. Members compare it in the handshake.
 //!
 //! These types are serialized as JSON, both between members and in the file `EPOCH`.
@@ -18,9 +18,12 @@ use serde::{Deserialize, Serialize};
 
 use super::ring::{Member, Topology};
 
+#[doc(hidden)]
+pub use crate::cluster::released::in_epoch::*;
+
 /// One member of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct MemberConfig {
     pub name: String,
     pub zone: String,
     /// The name from which the member's tokens are computed: its own, or the one inherited from the member that it
@@ -40,9 +43,9 @@ pub struct Seat {
 
 /// A configuration: the members, the replication factor and the number of virtual nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct List {
+pub struct Configuration {
     /// The members, sorted by name.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<MemberConfig>,
     /// The configured replication factor. The effective one is lower while there are fewer than N members.
     pub n: u16,
     pub virtual_nodes: u32,
@@ -55,45 +58,45 @@ pub struct Epoch {
     pub era: u64,
     pub number: u64,
     /// The configuration. In a joint epoch, this is the old one.
-    pub list: List,
+    pub list: Configuration,
     /// The new configuration of a joint epoch.
-    pub next: Option<List>,
+    pub next: Option<Configuration>,
     /// The members of `list` whose disks are lost. They are sent no requests, but still count when the size of a
     /// majority is computed.
     pub lost: Vec<String>,
     /// A description of the change for operators, such as `add d:8081`.
     pub what: String,
-    /// The [`Seat::number`] that was allocated last.
+    /// The [`MemberConfig::number`] that was allocated last.
     pub last_number: u8,
 }
 
-/// Formats the identity of a data directory as it is stored in [`Seat::node`].
+/// Formats the identity of a data directory as it is stored in [`MemberConfig::node`].
 #[must_use]
-pub fn spelt(node: u128) -> String {
+pub fn format_node_id(node: u128) -> String {
     format!("{node:032x}")
 }
 
-impl Seat {
+impl MemberConfig {
     /// True if `node` is this member's data directory, or if the member's directory is not known.
     #[must_use]
-    pub fn is_of(&self, node: &str) -> bool {
+    pub fn matches_directory(&self, node: &str) -> bool {
         self.node.is_empty() || self.node == node
     }
 }
 
-impl List {
+impl Configuration {
     /// Returns the topology of this configuration, or an error if no ring can be built from it.
     pub fn topology(&self) -> Result<Topology, String> {
-        let member = |seat: &Seat| {
+        let member = |config: &MemberConfig| {
             (
                 Member {
-                    name: seat.name.clone(),
-                    zone: seat.zone.clone(),
+                    name: config.name.clone(),
+                    zone: config.zone.clone(),
                 },
-                seat.place.clone(),
+                config.place.clone(),
             )
         };
-        Topology::placed(
+        Topology::with_token_names(
             self.seats.iter().map(member).collect(),
             usize::from(self.n),
             self.virtual_nodes,
@@ -102,13 +105,13 @@ impl List {
 
     /// Returns the member with this name.
     #[must_use]
-    pub fn seat(&self, name: &str) -> Option<&Seat> {
-        self.seats.iter().find(|seat| seat.name == name)
+    pub fn member(&self, name: &str) -> Option<&MemberConfig> {
+        self.seats.iter().find(|config| config.name == name)
     }
 
     /// Returns the effective replication factor: N, or the number of members if that is smaller.
     #[must_use]
-    pub fn copies(&self) -> u16 {
+    pub fn replication_factor(&self) -> u16 {
         self.n.min(self.seats.len() as u16)
     }
 }
@@ -118,37 +121,37 @@ impl Epoch {
     /// directory, if this node has met the member.
     #[must_use]
     pub fn first(
-        era: u64,
+        cluster_id: u64,
         topology: &Topology,
         n: u16,
         node: impl Fn(&str) -> Option<u128>,
     ) -> Epoch {
-        let seats = topology
+        let configs = topology
             .members()
             .iter()
             .zip(0..=u8::MAX)
-            .map(|(member, number)| Seat {
+            .map(|(member, number)| MemberConfig {
                 name: member.name.clone(),
                 zone: member.zone.clone(),
                 place: member.name.clone(),
                 number,
-                node: node(&member.name).map(spelt).unwrap_or_default(),
+                node: node(&member.name).map(format_node_id).unwrap_or_default(),
                 since: 0,
                 had: 0,
             });
-        let seats: Vec<Seat> = seats.collect();
-        let copies = topology.copies() as u16;
-        let n = if topology.copies() < seats.len() {
-            copies
+        let configs: Vec<MemberConfig> = configs.collect();
+        let replication_factor = topology.replication_factor() as u16;
+        let n = if topology.replication_factor() < configs.len() {
+            replication_factor
         } else {
-            n.max(copies)
+            n.max(replication_factor)
         };
         Epoch {
-            era,
+            era: cluster_id,
             number: 0,
-            last_number: (seats.len() - 1) as u8,
-            list: List {
-                seats,
+            last_number: (configs.len() - 1) as u8,
+            list: Configuration {
+                seats: configs,
                 n,
                 virtual_nodes: topology.virtual_nodes(),
             },
@@ -159,43 +162,44 @@ impl Epoch {
     }
 
     /// Returns the acceptors that decide the next epoch: the members of `list` that are not lost.
-    pub fn voters(&self) -> impl Iterator<Item = &Seat> {
+    pub fn voters(&self) -> impl Iterator<Item = &MemberConfig> {
         self.list
             .seats
             .iter()
-            .filter(|seat| !self.lost.contains(&seat.name))
+            .filter(|config| !self.lost.contains(&config.name))
     }
 
     /// Returns the members that join in this joint epoch. A joining member may have the name of a lost one.
-    pub fn comers(&self) -> impl Iterator<Item = &Seat> {
+    pub fn joining_members(&self) -> impl Iterator<Item = &MemberConfig> {
         self.next
             .iter()
             .flat_map(|next| &next.seats)
-            .filter(|seat| seat.since == self.number)
+            .filter(|config| config.since == self.number)
     }
 
     /// Returns the voters and the joining members, each once. Lost members are not included.
-    pub fn members(&self) -> impl Iterator<Item = &Seat> {
-        self.voters().chain(self.comers())
+    pub fn members(&self) -> impl Iterator<Item = &MemberConfig> {
+        self.voters().chain(self.joining_members())
     }
 
     /// Returns the voter or joining member with this name.
     #[must_use]
-    pub fn seat(&self, name: &str) -> Option<&Seat> {
-        self.members().find(|seat| seat.name == name)
+    pub fn member(&self, name: &str) -> Option<&MemberConfig> {
+        self.members().find(|config| config.name == name)
     }
 
     /// True if a node with a new disk joins under the name of a lost member. The lost member's data directory is then
     /// certainly gone, and can never vote again.
     #[must_use]
-    pub fn has_heir(&self) -> bool {
-        self.comers().any(|seat| self.lost.contains(&seat.name))
+    pub fn has_in_place_replacement(&self) -> bool {
+        self.joining_members()
+            .any(|config| self.lost.contains(&config.name))
     }
 
     /// Returns the stable epoch that ends this joint epoch. It has the new configuration if streaming is complete
     /// (`is_done`), and the old one if the change is cancelled.
     #[must_use]
-    pub fn ended(&self, is_done: bool) -> Epoch {
+    pub fn next_stable(&self, is_done: bool) -> Epoch {
         let (list, what) = match self.next.as_ref().filter(|_| is_done) {
             Some(next) => (next.clone(), self.what.clone()),
             None => (self.list.clone(), format!("{CANCEL}{}", self.what)),
@@ -212,15 +216,15 @@ impl Epoch {
 
     /// Records that the named member has stored the previous epoch, so that a later rollback of its data directory can
     /// be detected.
-    pub fn note_present(&mut self, name: &str) {
+    pub fn record_persisted_epoch(&mut self, name: &str) {
         let lists = [Some(&mut self.list), self.next.as_mut()]
             .into_iter()
             .flatten();
-        for seat in lists
+        for config in lists
             .flat_map(|list| &mut list.seats)
-            .filter(|seat| seat.name == name)
+            .filter(|config| config.name == name)
         {
-            seat.had = self.number - 1;
+            config.had = self.number - 1;
         }
     }
 }

@@ -33,9 +33,13 @@
 
 use std::time::Duration;
 
-use crate::base::planted::{self, Bug};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
+
+#[doc(hidden)]
+pub use crate::cluster::released::in_hints::*;
 
 /// The size of the first batch or page after the target returns. It takes the target's disk a fraction of a
 /// millisecond, so that a cold node is not flooded.
@@ -80,29 +84,29 @@ pub struct Handoff {
     /// True if the current pass has skipped unreadable rows.
     incomplete: bool,
     /// The slices of the passes that skipped unreadable rows, and the time at which they are retried.
-    unread: Option<(Box<Slices>, Instant)>,
+    unreadable: Option<(Box<Slices>, Instant)>,
     /// The retry delay for the next pass that skips unreadable rows.
-    retry: Duration,
+    retry_delay: Duration,
     up: bool,
     /// The time since which the target has been Down.
-    gone_since: Option<Instant>,
-    flight: Option<Flight>,
+    down_since: Option<Instant>,
+    in_flight: Option<InFlight>,
     /// The size of the next batch or page, in bytes.
     window: u32,
     /// The backoff after the next failure.
-    pause: Duration,
-    paused_until: Instant,
+    backoff: Duration,
+    backoff_until: Instant,
     /// When hints were first and last added since the target became Up, as long as any of them is in the log.
-    fresh: Option<Fresh>,
+    recent_hints: Option<AddTimes>,
 }
 
 /// The request that is in flight to the target.
 #[derive(Debug)]
-enum Flight {
+enum InFlight {
     /// A batch of hints. The fields describe the hints added since it was started, which an `Empty` reply does not
     /// cover.
     Batch {
-        added: Option<Fresh>,
+        added: Option<AddTimes>,
         added_bytes: u64,
     },
     /// A page of rows of the current pass.
@@ -111,14 +115,14 @@ enum Flight {
 
 /// The times at which the first and the last of a series of hints were added.
 #[derive(Clone, Copy, Debug)]
-struct Fresh {
+struct AddTimes {
     first: Instant,
     last: Instant,
 }
 
 /// The decision on whether a hint is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum HintDecision {
     /// Append the hint to the log.
     Keep,
     /// Do not append the hint. Its slice has been marked as dirty instead, and the caller must persist the dirty flags.
@@ -177,15 +181,15 @@ impl Handoff {
             dirty: Slices::NONE,
             pass: None,
             incomplete: false,
-            unread: None,
-            retry: DAMAGE_RETRY_MIN,
+            unreadable: None,
+            retry_delay: DAMAGE_RETRY_MIN,
             up: false,
-            gone_since: None,
-            flight: None,
+            down_since: None,
+            in_flight: None,
             window: WINDOW_BYTES_START,
-            pause: PAUSE_MIN,
-            paused_until: Instant(0),
-            fresh: None,
+            backoff: PAUSE_MIN,
+            backoff_until: Instant(0),
+            recent_hints: None,
         }
     }
 
@@ -198,54 +202,62 @@ impl Handoff {
 
     /// Decides whether to store a hint that takes `bytes` in the log.
     ///
-    /// `held` says that this node replicates the slice too. If it does not, a pass would find nothing to send, so the
+    /// `is_local_replica` says that this node replicates the slice too. If it does not, a pass would find nothing to send, so the
     /// hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to learn when
     /// the hint will be replayed.
-    pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, held: bool) -> Verdict {
-        let gone = !self.up && now - *self.gone_since.get_or_insert(now) > OUTAGE_MAX;
-        if (gone && held) || self.pending.saturating_add(bytes) > self.bytes_max {
-            self.mark(slice);
-            return Verdict::Overflow;
+    pub fn offer(
+        &mut self,
+        now: Instant,
+        slice: Slice,
+        bytes: u64,
+        is_local_replica: bool,
+    ) -> HintDecision {
+        let is_long_outage = !self.up && now - *self.down_since.get_or_insert(now) > OUTAGE_MAX;
+        if (is_long_outage && is_local_replica)
+            || self.pending.saturating_add(bytes) > self.bytes_max
+        {
+            self.mark_dirty(slice);
+            return HintDecision::Overflow;
         }
         self.pending += bytes;
         self.drained = false;
         if self.up {
-            touch(&mut self.fresh, now);
+            record_add(&mut self.recent_hints, now);
         }
-        if let Some(Flight::Batch { added, added_bytes }) = &mut self.flight {
-            touch(added, now);
+        if let Some(InFlight::Batch { added, added_bytes }) = &mut self.in_flight {
+            record_add(added, now);
             *added_bytes += bytes;
         }
-        Verdict::Keep
+        HintDecision::Keep
     }
 
     /// Marks a slice as dirty, because the log lacks one of its hints: the hint did not fit, was torn, or could not be
     /// written.
-    pub fn mark(&mut self, slice: Slice) {
+    pub fn mark_dirty(&mut self, slice: Slice) {
         self.dirty.insert(slice);
         if let Some(pass) = &mut self.pass
-            && !planted::is(Bug::MarkOverlooked)
+            && !injected_bugs::is_active(Bug::MarkOverlooked)
         {
             // The pass may already have gone past the key of the missing hint.
             pass.remove(slice);
         }
-        if let Some((unread, _)) = &mut self.unread {
-            unread.remove(slice);
+        if let Some((unreadable, _)) = &mut self.unreadable {
+            unreadable.remove(slice);
         }
     }
 
     /// Clears the dirty flags of all slices except `shared`, the slices that this node and the target both still
     /// replicate.
-    pub fn confine(&mut self, shared: &Slices) {
+    pub fn retain_dirty(&mut self, shared: &Slices) {
         self.dirty.intersect(shared);
     }
 
     /// Records that the hint log is lost. If it held any hints, the target may lack rows in any of `slices`, so all of
     /// them become dirty.
-    pub fn lose_log(&mut self, slices: &Slices) {
+    pub fn on_log_lost(&mut self, slices: &Slices) {
         if !self.drained {
             self.pending = 0;
-            slices.iter().for_each(|slice| self.mark(slice));
+            slices.iter().for_each(|slice| self.mark_dirty(slice));
         }
     }
 
@@ -257,7 +269,7 @@ impl Handoff {
 
     /// Returns the dirty slices: those in which the target may lack rows that the hint log does not hold.
     #[must_use]
-    pub fn marked(&self) -> &Slices {
+    pub fn dirty_slices(&self) -> &Slices {
         &self.dirty
     }
 
@@ -269,27 +281,27 @@ impl Handoff {
 
     /// Handles an event, and returns what to do next. A reply is ignored if nothing is in flight.
     pub fn on(&mut self, now: Instant, event: Event) -> Step {
-        match (event, &self.flight) {
-            (Event::Up, _) if !self.up => self.returned(now),
+        match (event, &self.in_flight) {
+            (Event::Up, _) if !self.up => self.on_target_up(now),
             (Event::Down, _) => {
                 self.up = false;
-                self.gone_since.get_or_insert(now);
+                self.down_since.get_or_insert(now);
             }
-            (Event::Acked { bytes }, Some(Flight::Batch { .. })) => {
-                self.flight = None;
+            (Event::Acked { bytes }, Some(InFlight::Batch { .. })) => {
+                self.in_flight = None;
                 self.pending = self.pending.saturating_sub(bytes);
                 self.grow();
             }
-            (Event::Empty, Some(Flight::Batch { added, added_bytes })) => {
+            (Event::Empty, Some(InFlight::Batch { added, added_bytes })) => {
                 self.drained = added.is_none();
                 self.pending = *added_bytes;
                 // Hints that were added while the target was Down wait a second needlessly. That is not worth an extra
                 // flag.
-                self.fresh = *added;
-                self.flight = None;
+                self.recent_hints = *added;
+                self.in_flight = None;
             }
-            (Event::PageDone { empty, last }, Some(Flight::Page)) => {
-                self.flight = None;
+            (Event::PageDone { empty, last }, Some(InFlight::Page)) => {
+                self.in_flight = None;
                 if !empty {
                     self.grow();
                 }
@@ -297,18 +309,18 @@ impl Handoff {
                     self.end_pass(now);
                 }
             }
-            (Event::Unreadable { last }, Some(Flight::Page)) => {
-                self.flight = None;
+            (Event::Unreadable { last }, Some(InFlight::Page)) => {
+                self.in_flight = None;
                 self.incomplete = true;
                 if last {
                     self.end_pass(now);
                 }
             }
             (Event::Failed, Some(_)) => {
-                self.flight = None;
+                self.in_flight = None;
                 self.window = (self.window / 2).max(WINDOW_BYTES_MIN);
-                self.paused_until = now + self.pause;
-                self.pause = (2 * self.pause).min(PAUSE_MAX);
+                self.backoff_until = now + self.backoff;
+                self.backoff = (2 * self.backoff).min(PAUSE_MAX);
             }
             _ => {}
         }
@@ -318,26 +330,26 @@ impl Handoff {
     /// Increases the batch size and resets the backoff, because the target keeps up.
     fn grow(&mut self) {
         self.window = (self.window + self.window / 10).min(WINDOW_BYTES_MAX);
-        self.pause = PAUSE_MIN;
+        self.backoff = PAUSE_MIN;
     }
 
     /// Handles the target's return, and forgets the failures and the overload from before the outage.
-    fn returned(&mut self, now: Instant) {
+    fn on_target_up(&mut self, now: Instant) {
         self.up = true;
-        self.gone_since = None;
+        self.down_since = None;
         self.window = WINDOW_BYTES_START;
-        self.pause = PAUSE_MIN;
-        self.paused_until = now;
-        self.fresh = None;
+        self.backoff = PAUSE_MIN;
+        self.backoff_until = now;
+        self.recent_hints = None;
     }
 
     /// Begins a pass unless one is running. Returns false if all dirty slices are waiting for a retry.
     fn begin_pass(&mut self, now: Instant) -> bool {
         if self.pass.is_none() {
             let mut slices = Box::new(self.dirty.clone());
-            match &self.unread {
-                Some((unread, until)) if now < *until => slices.subtract(unread),
-                _ => self.unread = None,
+            match &self.unreadable {
+                Some((unreadable, until)) if now < *until => slices.subtract(unreadable),
+                _ => self.unreadable = None,
             }
             self.pass = (!slices.is_empty()).then_some(slices);
         }
@@ -349,13 +361,13 @@ impl Handoff {
             return;
         };
         if std::mem::take(&mut self.incomplete) {
-            if let Some((unread, _)) = &self.unread {
-                pass.union(unread);
+            if let Some((unreadable, _)) = &self.unreadable {
+                pass.union(unreadable);
             }
-            self.unread = Some((pass, now + self.retry));
-            self.retry = (self.retry * 2).min(DAMAGE_RETRY_MAX);
+            self.unreadable = Some((pass, now + self.retry_delay));
+            self.retry_delay = (self.retry_delay * 2).min(DAMAGE_RETRY_MAX);
         } else {
-            self.retry = DAMAGE_RETRY_MIN;
+            self.retry_delay = DAMAGE_RETRY_MIN;
             self.dirty.subtract(&pass);
         }
     }
@@ -364,45 +376,45 @@ impl Handoff {
     /// take hours.
     fn step(&mut self, now: Instant) -> Step {
         let nothing = self.drained && self.dirty.is_empty();
-        if !self.up || self.flight.is_some() || nothing {
+        if !self.up || self.in_flight.is_some() || nothing {
             return Step::Idle { until: None };
         }
-        let due = self.paused_until.max(self.quiet_from());
+        let due = self.backoff_until.max(self.quiet_from());
         if due > now {
             return Step::Idle { until: Some(due) };
         }
         let bytes_max = self.window;
         if self.drained {
             if !self.begin_pass(now) {
-                let until = self.unread.as_ref().map(|(_, until)| *until);
+                let until = self.unreadable.as_ref().map(|(_, until)| *until);
                 return Step::Idle { until };
             }
-            if planted::is(Bug::MarkClearedEarly)
+            if injected_bugs::is_active(Bug::MarkClearedEarly)
                 && let Some(pass) = &self.pass
             {
                 self.dirty.subtract(pass);
             }
-            self.flight = Some(Flight::Page);
+            self.in_flight = Some(InFlight::Page);
             Step::Page { bytes_max }
         } else {
             let (added, added_bytes) = (None, 0);
-            self.flight = Some(Flight::Batch { added, added_bytes });
+            self.in_flight = Some(InFlight::Batch { added, added_bytes });
             Step::Replay { bytes_max }
         }
     }
 
     /// Returns the time from which hints that were created during an overload may be replayed.
     fn quiet_from(&self) -> Instant {
-        self.fresh.map_or(Instant(0), |fresh| {
-            (fresh.last + QUIET).min(fresh.first + REPLAY_DELAY_MAX)
+        self.recent_hints.map_or(Instant(0), |recent_hints| {
+            (recent_hints.last + QUIET).min(recent_hints.first + REPLAY_DELAY_MAX)
         })
     }
 }
 
 /// Records that a hint was added at `now`.
-fn touch(fresh: &mut Option<Fresh>, now: Instant) {
-    fresh
-        .get_or_insert(Fresh {
+fn record_add(recent_hints: &mut Option<AddTimes>, now: Instant) {
+    recent_hints
+        .get_or_insert(AddTimes {
             first: now,
             last: now,
         })

@@ -31,6 +31,9 @@ use std::cmp::Ordering;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 
+#[doc(hidden)]
+pub use crate::cluster::released::in_merge::*;
+
 /// The result of one step of the merge.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Next<'a> {
@@ -45,7 +48,7 @@ pub enum Next<'a> {
 /// The error for an invalid page: it was not requested, is not in key order, does not follow the previous page, or has
 /// a resume key before its own last row. The caller must abandon the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disorder;
+pub struct InvalidPage;
 
 /// The merge of one scan, owned by the core that answers the scan.
 pub struct Merge {
@@ -56,7 +59,7 @@ pub struct Merge {
     /// The number of streams, rounded up to a power of two.
     width: usize,
     /// The streams that need a page, until the driver takes them.
-    wanted: Vec<usize>,
+    stream: Vec<usize>,
     /// The streams whose current page is used up. The page is dropped only at the next step, because the last emitted
     /// row may borrow from it.
     spent: Vec<usize>,
@@ -82,36 +85,36 @@ struct Stream {
 enum Phase {
     /// Rows are buffered, and no page is needed yet.
     #[default]
-    Fed,
+    Buffered,
     /// The stream needs a page, which the driver has not requested yet.
-    Wanted,
+    NeedsPage,
     /// A page has been requested.
-    Asked,
+    Requested,
     /// No page follows.
     Ended,
 }
 
 /// The position of a stream in the merge. The order of the variants and fields is the order of the merge.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'a> {
+enum Position<'a> {
     /// The stream has returned no page yet, so the merge waits for it.
-    Unheard,
+    NotStarted,
     /// The stream is at a key: it has a row for it, or has only examined it, which sorts after all rows of that key.
-    At(&'a [u8], What),
+    At(&'a [u8], KeyState),
     /// The stream has no more rows.
     Ended,
 }
 
 /// Whether a stream has a row at its position, or has only examined the key.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum KeyState {
     Row,
     Examined,
 }
 
 /// The location of a row that has been taken from its stream. It is valid until the next step.
 #[derive(Clone, Copy)]
-struct Taken {
+struct RowRef {
     stream: usize,
     /// The index of the row in the stream's current page.
     row: usize,
@@ -125,7 +128,7 @@ impl Merge {
             streams: Vec::new(),
             tree: Vec::new(),
             width: 0,
-            wanted: Vec::with_capacity(streams),
+            stream: Vec::with_capacity(streams),
             spent: Vec::new(),
             held_bytes: 0,
         };
@@ -142,7 +145,7 @@ impl Merge {
         };
         self.streams.extend((0..streams).map(|_| fresh()));
         for stream in first..self.streams.len() {
-            self.want(stream);
+            self.queue_page_request(stream);
         }
         self.width = self.streams.len().next_power_of_two();
         self.tree = vec![0; self.width];
@@ -152,8 +155,8 @@ impl Merge {
     }
 
     /// Ends a stream after the rows that it has already returned. A page that is still in flight must not be added.
-    pub fn give_up(&mut self, at: usize) {
-        self.wanted.retain(|wanted| *wanted != at);
+    pub fn abandon(&mut self, at: usize) {
+        self.stream.retain(|stream| *stream != at);
         self.streams[at].phase = Phase::Ended;
         self.replay(at);
     }
@@ -171,10 +174,10 @@ impl Merge {
     }
 
     /// Takes the next page request: the index of the stream, and the key after which the page starts.
-    pub fn wanted(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
-        let at = self.wanted.pop()?;
+    pub fn next_page_request(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
+        let at = self.stream.pop()?;
         let stream = &mut self.streams[at];
-        stream.phase = Phase::Asked;
+        stream.phase = Phase::Requested;
         Some((at, stream.upto.clone()))
     }
 
@@ -184,26 +187,26 @@ impl Merge {
         at: usize,
         rows: Rows,
         resume: Option<Box<[u8]>>,
-    ) -> Result<(), Disorder> {
-        self.turn_spent();
-        let stream = self.streams.get_mut(at).ok_or(Disorder)?;
-        if stream.phase != Phase::Asked || !stream.fits(&rows, resume.as_deref()) {
-            return Err(Disorder);
+    ) -> Result<(), InvalidPage> {
+        self.drop_spent_pages();
+        let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
+        if stream.phase != Phase::Requested || !stream.is_valid_page(&rows, resume.as_deref()) {
+            return Err(InvalidPage);
         }
-        let moves = stream.left() == 0;
+        let moves = stream.rows_left() == 0;
         self.held_bytes += rows.memory_bytes();
         stream.take_page(rows);
         match resume {
             Some(_) => {
                 stream.upto = resume;
-                stream.phase = Phase::Fed;
+                stream.phase = Phase::Buffered;
             }
             None => stream.phase = Phase::Ended,
         }
         if moves {
             self.replay(at);
         }
-        self.want(at);
+        self.queue_page_request(at);
         Ok(())
     }
 
@@ -214,14 +217,14 @@ impl Merge {
     )]
     pub fn next(&mut self) -> Next<'_> {
         loop {
-            self.turn_spent();
+            self.drop_spent_pages();
             let Some(first) = self.top() else {
                 return Next::Done;
             };
-            match self.streams[first].place() {
-                Place::At(_, What::Row) => {}
-                Place::At(_, What::Examined) | Place::Unheard => return Next::Blocked,
-                Place::Ended => return Next::Done,
+            match self.streams[first].position() {
+                Position::At(_, KeyState::Row) => {}
+                Position::At(_, KeyState::Examined) | Position::NotStarted => return Next::Blocked,
+                Position::Ended => return Next::Done,
             }
             let winner = self.take_key(first);
             if self.row(winner).entry.value().is_some() {
@@ -239,20 +242,20 @@ impl Merge {
     /// True if no stream has a row or a page left. If it is false, the remaining rows may still all be tombstones.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        self.streams.iter().all(|s| s.place() == Place::Ended)
+        self.streams.iter().all(|s| s.position() == Position::Ended)
     }
 
     /// Takes the rows of the smallest key from all streams, and returns the newest. `first` is the stream on top. All
     /// rows of the key are known at this point, because a stream without one is positioned after the key.
-    fn take_key(&mut self, first: usize) -> Taken {
+    fn take_key(&mut self, first: usize) -> RowRef {
         let mut winner = self.take_row(first);
         // The keys of a stream ascend, so the key is finished once `first` is on top again.
         while let Some(at) = self.top().filter(|at| *at != first)
             && let Some(row) = self.streams[at].front()
-            && let held = self.row(winner)
-            && row.key == held.key
+            && let best = self.row(winner)
+            && row.key == best.key
         {
-            let newer = row.entry.order(&held.entry) == Ordering::Greater;
+            let newer = row.entry.order(&best.entry) == Ordering::Greater;
             let row = self.take_row(at);
             if newer {
                 winner = row;
@@ -262,7 +265,7 @@ impl Merge {
     }
 
     #[inline]
-    fn take_row(&mut self, at: usize) -> Taken {
+    fn take_row(&mut self, at: usize) -> RowRef {
         let stream = &mut self.streams[at];
         let row = stream.at;
         stream.at += 1;
@@ -270,19 +273,19 @@ impl Merge {
             self.spent.push(at);
         }
         self.replay(at);
-        self.want(at);
-        Taken { stream: at, row }
+        self.queue_page_request(at);
+        RowRef { stream: at, row }
     }
 
     #[inline]
-    fn row(&self, taken: Taken) -> Row<'_> {
+    fn row(&self, taken: RowRef) -> Row<'_> {
         let row = self.streams[taken.stream].page.get(taken.row);
         row.expect("it was there, and its page stays until the next step")
     }
 
     /// Drops the pages that are used up.
     #[inline]
-    fn turn_spent(&mut self) {
+    fn drop_spent_pages(&mut self) {
         while let Some(at) = self.spent.pop() {
             let stream = &mut self.streams[at];
             self.held_bytes -= stream.page.memory_bytes();
@@ -293,11 +296,11 @@ impl Merge {
 
     /// Queues a page request if the stream has at most one row left.
     #[inline]
-    fn want(&mut self, at: usize) {
+    fn queue_page_request(&mut self, at: usize) {
         let stream = &mut self.streams[at];
-        if stream.left() <= 1 && stream.phase == Phase::Fed {
-            stream.phase = Phase::Wanted;
-            self.wanted.push(at);
+        if stream.rows_left() <= 1 && stream.phase == Phase::Buffered {
+            stream.phase = Phase::NeedsPage;
+            self.stream.push(at);
         }
     }
 
@@ -330,7 +333,7 @@ impl Merge {
     fn smaller(&self, node: usize) -> usize {
         let (left, right) = (self.winner(2 * node), self.winner(2 * node + 1));
         match (self.streams.get(left), self.streams.get(right)) {
-            (Some(mine), Some(theirs)) if theirs.place() < mine.place() => right,
+            (Some(mine), Some(theirs)) if theirs.position() < mine.position() => right,
             _ => left,
         }
     }
@@ -345,13 +348,13 @@ impl Stream {
 
     /// Returns the number of buffered rows that have not been taken.
     #[inline]
-    fn left(&self) -> usize {
+    fn rows_left(&self) -> usize {
         self.page.len() - self.at + self.following.len()
     }
 
     /// Stores a requested page. At most one row of the previous page is left at this point.
     fn take_page(&mut self, rows: Rows) {
-        if self.left() == 0 {
+        if self.rows_left() == 0 {
             (self.page, self.at) = (rows, 0);
         } else {
             assert!(self.following.is_empty(), "no page is asked for twice");
@@ -359,19 +362,19 @@ impl Stream {
         }
     }
 
-    fn place(&self) -> Place<'_> {
+    fn position(&self) -> Position<'_> {
         match (self.front(), &self.upto) {
-            (Some(row), _) => Place::At(row.key, What::Row),
-            (None, _) if self.phase == Phase::Ended => Place::Ended,
-            (None, Some(upto)) => Place::At(upto, What::Examined),
-            (None, None) => Place::Unheard,
+            (Some(row), _) => Position::At(row.key, KeyState::Row),
+            (None, _) if self.phase == Phase::Ended => Position::Ended,
+            (None, Some(upto)) => Position::At(upto, KeyState::Examined),
+            (None, None) => Position::NotStarted,
         }
     }
 
     /// True if the page is a valid continuation of this stream. The page comes from another node, so it must be
     /// checked: unordered rows would be emitted out of order, and a `resume` that does not advance would be requested
     /// forever.
-    fn fits(&self, rows: &Rows, resume: Option<&[u8]>) -> bool {
+    fn is_valid_page(&self, rows: &Rows, resume: Option<&[u8]>) -> bool {
         let mut last = self.upto.as_deref();
         for row in rows.iter() {
             if last.is_some_and(|last| row.key <= last) {

@@ -38,29 +38,33 @@
 //! This module does not use sockets, frames or clocks. Liveness ([`PeerState`]) never changes which nodes are replicas;
 //! it only decides which replicas are sent requests.
 
-pub mod catchup;
+pub mod anti_entropy;
+pub mod bootstrap;
+pub mod cas;
 pub mod change;
 pub mod clock;
-pub mod cover;
-pub mod decide;
 pub mod digest;
 pub mod epoch;
-pub mod health;
+pub mod epoch_rpc;
+pub mod failure_detector;
 pub mod hints;
-pub mod layout;
 pub mod merge;
-pub mod moves;
+pub mod placement;
 pub(crate) mod purge;
 pub mod quorum;
+pub mod quorum_tracker;
 pub mod read;
-pub mod repair;
-pub mod report;
+pub mod rebalance;
+mod released;
 pub mod ring;
-pub mod tally;
+pub mod scan_plan;
 pub mod vote;
 pub mod write;
 
 use crate::base::member::NodeId;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// The maximum number of replicas of one key. A larger `CLUSTER_REPLICATION_FACTOR` is rejected at startup, so that a
 /// request can store its replicas inline, without an allocation.
@@ -68,8 +72,8 @@ pub const REPLICAS_MAX: usize = 8;
 
 /// Returns the smallest number of replicas that is more than half of the given number.
 #[must_use]
-pub fn majority(copies: u16) -> u16 {
-    copies / 2 + 1
+pub fn majority(replica_count: u16) -> u16 {
+    replica_count / 2 + 1
 }
 
 /// The liveness of a member, according to this core's failure detector.
@@ -91,9 +95,6 @@ pub struct Target {
     pub node: NodeId,
     pub state: PeerState,
 }
-
-#[cfg(test)]
-mod read_tests;
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -128,7 +129,10 @@ pub(crate) mod tests {
     }
 
     /// Formats one line of a test transcript: an input event, and the actions that it caused.
-    pub(crate) fn line(cause: &str, actions: impl Iterator<Item = impl Display>) -> String {
+    pub(crate) fn transcript_line(
+        cause: &str,
+        actions: impl Iterator<Item = impl Display>,
+    ) -> String {
         let actions: Vec<String> = actions.map(|action| action.to_string()).collect();
         match actions.is_empty() {
             true => format!("{cause}: -\n"),

@@ -22,8 +22,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::PurgeBug;
 use crate::base::member::NodeId;
-use crate::base::planted::{self, PurgeBug};
 use crate::base::time::{Instant, millis};
 
 /// What a data directory knows about tombstones. It is stored in the file `PURGE`.
@@ -285,7 +286,7 @@ impl Tracker {
 
     /// Returns the purge limit: tombstones that are older may be purged.
     pub(crate) fn limit_ms(&self, stored: &Watermarks) -> u64 {
-        match planted::is_purge_bug(PurgeBug::ByAgeAlone) {
+        match injected_bugs::is_purge_bug(PurgeBug::ByAgeAlone) {
             true => u64::MAX,
             false => stored.purged_ms.min(self.watermarks.purgeable_ms),
         }

@@ -13,25 +13,29 @@
 //! A stable epoch is represented by two equal configurations, so the same code counts in both cases.
 
 use super::{REPLICAS_MAX, majority};
-use crate::base::planted::{self, Bug};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+
+#[doc(hidden)]
+pub use crate::cluster::released::in_quorum::*;
 
 /// A set of a request's replicas, as a bit mask. Bit i stands for the target at index i.
-pub type Places = u8;
+pub type ReplicaMask = u8;
 
-const _: () = assert!(REPLICAS_MAX <= Places::BITS as usize);
+const _: () = assert!(REPLICAS_MAX <= ReplicaMask::BITS as usize);
 
 /// The acknowledgements that a request requires: `count` out of `of` replicas. Recording N lets the requirement keep
 /// its meaning if the request meets a different replication factor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct RequiredAcks {
     pub count: u16,
     pub of: u16,
 }
 
-impl Need {
+impl RequiredAcks {
     #[must_use]
-    pub fn majority(of: u16) -> Need {
-        Need {
+    pub fn majority(of: u16) -> RequiredAcks {
+        RequiredAcks {
             count: majority(of),
             of,
         }
@@ -45,88 +49,107 @@ impl Need {
     /// Scales the requirement to another replication factor. A majority stays a majority, and half stays half. A
     /// requirement above a bare majority tolerates no more failed replicas than before.
     #[must_use]
-    pub fn among(self, copies: u16) -> u16 {
-        let Need { count, of } = self;
+    pub fn scaled(self, replication_factor: u16) -> u16 {
+        let RequiredAcks { count, of } = self;
         match count {
-            _ if copies == of => count,
-            _ if count == majority(of) && (count < of || of == 1) => majority(copies),
-            _ if self.is_majority() => majority(copies).max(copies.saturating_sub(of - count)),
-            2.. if 2 * count == of => copies.div_ceil(2),
-            _ => count.min(copies),
+            _ if replication_factor == of => count,
+            _ if count == majority(of) && (count < of || of == 1) => majority(replication_factor),
+            _ if self.is_majority() => {
+                majority(replication_factor).max(replication_factor.saturating_sub(of - count))
+            }
+            2.. if 2 * count == of => replication_factor.div_ceil(2),
+            _ => count.min(replication_factor),
         }
     }
 }
 
-/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor `set_for`.
+/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor `configured_for`.
 /// Their guarantees are preserved: a majority stays a majority, and if W + R > N held before, it still holds.
 #[must_use]
-pub fn quorums((write, read): (u16, u16), set_for: u16, copies: u16) -> (u16, u16) {
-    let kept = |count: u16| match 2 * count > set_for {
-        true => count.max(majority(copies)).min(copies),
-        false => count.min(copies),
+pub fn scale_quorums(
+    (write, read): (u16, u16),
+    configured_for: u16,
+    replication_factor: u16,
+) -> (u16, u16) {
+    let scale = |count: u16| match 2 * count > configured_for {
+        true => count
+            .max(majority(replication_factor))
+            .min(replication_factor),
+        false => count.min(replication_factor),
     };
-    let (w, r) = (kept(write), kept(read));
-    match (copies + 1).saturating_sub(w + r) {
-        short if write + read > set_for && w >= r => (w + short, r),
-        short if write + read > set_for => (w, r + short),
+    let (w, r) = (scale(write), scale(read));
+    match (replication_factor + 1).saturating_sub(w + r) {
+        short if write + read > configured_for && w >= r => (w + short, r),
+        short if write + read > configured_for => (w, r + short),
         _ => (w, r),
     }
 }
 
 /// The replicas of a slice in one configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct QuorumGroup {
     /// The targets that belong to this configuration.
-    pub places: Places,
+    pub places: ReplicaMask,
     /// The configuration's replication factor. It exceeds the number of bits in the mask if a replica is lost.
     pub copies: u16,
 }
 
-impl Counted {
+impl QuorumGroup {
     /// Returns the group that consists of the first `places` targets.
     #[must_use]
-    pub fn first(places: usize, copies: u16) -> Counted {
-        let places = ((1u16 << places) - 1) as Places;
-        Counted { places, copies }
+    pub fn first(len: usize, replication_factor: u16) -> QuorumGroup {
+        let mask = ((1u16 << len) - 1) as ReplicaMask;
+        QuorumGroup {
+            places: mask,
+            copies: replication_factor,
+        }
     }
 
     /// Returns how many of the given replicas belong to this group.
-    fn of(self, places: Places) -> u16 {
-        (self.places & places).count_ones() as u16
+    fn count(self, mask: ReplicaMask) -> u16 {
+        (self.places & mask).count_ones() as u16
     }
 }
 
 /// A quorum rule: the replicas of the old and of the new configuration, each with the number of them that is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Quorum([(Counted, u16); 2]);
+pub struct Quorum([(QuorumGroup, u16); 2]);
 
 impl Quorum {
     #[must_use]
-    pub fn new(lists: [Counted; 2], need: Need) -> Quorum {
-        if planted::is(Bug::UnionQuorum) && lists[0] != lists[1] {
-            let places = lists[0].places | lists[1].places;
-            return Quorum([(Counted { places, ..lists[0] }, need.count); 2]);
+    pub fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
+        if injected_bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
+            let mask = groups[0].places | groups[1].places;
+            return Quorum(
+                [(
+                    QuorumGroup {
+                        places: mask,
+                        ..groups[0]
+                    },
+                    required.count,
+                ); 2],
+            );
         }
-        Quorum(lists.map(|list| (list, need.among(list.copies))))
+        Quorum(groups.map(|group| (group, required.scaled(group.copies))))
     }
 
     /// Returns the quorum of a stable epoch, whose replicas are the first `places` targets.
     #[must_use]
-    pub fn calm(places: usize, need: Need) -> Quorum {
-        Quorum([(Counted::first(places, need.of), need.count); 2])
+    pub fn stable(len: usize, required: RequiredAcks) -> Quorum {
+        Quorum([(QuorumGroup::first(len, required.of), required.count); 2])
     }
 
     /// Returns a quorum over the same replicas, in which `needed` maps each configuration's replication factor to the
     /// number required.
     #[must_use]
     pub fn with(self, needed: impl Fn(u16) -> u16) -> Quorum {
-        Quorum(self.0.map(|(list, _)| (list, needed(list.copies))))
+        Quorum(self.0.map(|(group, _)| (group, needed(group.copies))))
     }
 
     /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
-    pub(super) fn unless(self, bug: Bug) -> Quorum {
-        if planted::is(bug) {
+    pub(super) fn unless_injected(self, bug: Bug) -> Quorum {
+        if injected_bugs::is_active(bug) {
             Quorum([self.0[0]; 2])
         } else {
             self
@@ -136,25 +159,27 @@ impl Quorum {
     /// True if the given replicas are enough in both configurations.
     #[must_use]
     #[inline]
-    pub fn is_met(self, by: Places) -> bool {
-        self.0.iter().all(|(list, needed)| list.of(by) >= *needed)
+    pub fn is_met(self, replied: ReplicaMask) -> bool {
+        self.0
+            .iter()
+            .all(|(group, needed)| group.count(replied) >= *needed)
     }
 
     /// Returns the other replicas that would bring the given set closer to a quorum.
     #[must_use]
-    pub fn helping(self, those: Places) -> Places {
+    pub fn useful_replicas(self, replied: ReplicaMask) -> ReplicaMask {
         let short = self
             .0
             .iter()
-            .filter(|(list, needed)| list.of(those) < *needed);
-        short.fold(0, |places, (list, _)| places | list.places) & !those
+            .filter(|(group, needed)| group.count(replied) < *needed);
+        short.fold(0, |mask, (group, _)| mask | group.places) & !replied
     }
 
     /// Returns how many of the given replicas count and how many are required, for the configuration with the larger
     /// shortfall.
     #[must_use]
-    pub fn worst(self, of: Places) -> (u16, u16) {
-        let [old, new] = self.0.map(|(list, needed)| (list.of(of), needed));
+    pub fn progress(self, replied: ReplicaMask) -> (u16, u16) {
+        let [old, new] = self.0.map(|(group, needed)| (group.count(replied), needed));
         if old.0 + new.1 <= new.0 + old.1 {
             old
         } else {
@@ -165,7 +190,9 @@ impl Quorum {
     /// True if the quorum is a majority in both configurations.
     #[must_use]
     pub fn is_majority(self) -> bool {
-        self.0.iter().all(|(list, needed)| 2 * needed > list.copies)
+        self.0
+            .iter()
+            .all(|(group, needed)| 2 * needed > group.copies)
     }
 
     /// True if one replica of each configuration is enough.
@@ -182,10 +209,10 @@ impl Quorum {
 }
 
 /// Returns the mask of the items for which the predicate holds.
-pub fn places<T>(all: impl IntoIterator<Item = T>, which: impl Fn(T) -> bool) -> Places {
+pub fn mask_of<T>(all: impl IntoIterator<Item = T>, predicate: impl Fn(T) -> bool) -> ReplicaMask {
     let all = all.into_iter().enumerate();
-    all.fold(0, |places, (at, one)| {
-        places | Places::from(which(one)) << at
+    all.fold(0, |mask, (at, one)| {
+        mask | ReplicaMask::from(predicate(one)) << at
     })
 }
 
@@ -194,42 +221,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_lists_must_have_enough() {
-        let list = |places| Counted { places, copies: 3 };
-        let quorum = Quorum::new([list(0b0111), list(0b1011)], Need::majority(3));
-        let enough: Vec<Places> = (0..16).filter(|by| quorum.is_met(*by)).collect();
+    fn joint_quorum_needs_both_configurations() {
+        let group = |mask| QuorumGroup {
+            places: mask,
+            copies: 3,
+        };
+        let quorum = Quorum::new([group(0b0111), group(0b1011)], RequiredAcks::majority(3));
+        let enough: Vec<ReplicaMask> = (0..16).filter(|replied| quorum.is_met(*replied)).collect();
         assert_eq!(enough, [0b0011, 0b0111, 0b1011, 0b1101, 0b1110, 0b1111]);
-        assert_eq!(quorum.helping(0b0101), 0b1010);
-        assert_eq!(quorum.worst(0b0101), (1, 2));
+        assert_eq!(quorum.useful_replicas(0b0101), 0b1010);
+        assert_eq!(quorum.progress(0b0101), (1, 2));
     }
 
     /// The quorums of a joint epoch and of the stable epochs before and after it intersect in each configuration.
     #[test]
-    fn reads_meet_writes_whatever_becomes_of_n() {
+    fn quorums_intersect_when_n_changes() {
         let all = || 1..=REPLICAS_MAX as u16;
-        for (set_for, w, r) in
+        for (configured_for, w, r) in
             all().flat_map(|n| (1..=n).flat_map(move |w| (1..=n).map(move |r| (n, w, r))))
         {
-            assert_eq!(quorums((w, r), set_for, set_for), (w, r));
+            assert_eq!(
+                scale_quorums((w, r), configured_for, configured_for),
+                (w, r)
+            );
             for (n, most) in
                 all().flat_map(|n| (n..=REPLICAS_MAX as u16).map(move |most| (n, most)))
             {
-                let (calm, moving) = (quorums((w, r), set_for, n), quorums((w, r), set_for, most));
-                let among = |count| Need { count, of: most }.among(n);
-                for (write, read) in [calm.0, among(moving.0)]
+                let (stable, joint) = (
+                    scale_quorums((w, r), configured_for, n),
+                    scale_quorums((w, r), configured_for, most),
+                );
+                let scaled = |count| RequiredAcks { count, of: most }.scaled(n);
+                for (write, read) in [stable.0, scaled(joint.0)]
                     .into_iter()
-                    .flat_map(|w| [(w, calm.1), (w, among(moving.1))])
+                    .flat_map(|w| [(w, stable.1), (w, scaled(joint.1))])
                 {
-                    let case =
-                        format!("W={w} R={r} of {set_for}, {n} beside {most}: {write} and {read}");
+                    let case = format!(
+                        "W={w} R={r} of {configured_for}, {n} beside {most}: {write} and {read}"
+                    );
                     assert!(write <= n && read <= n, "{case}");
-                    assert!(w + r <= set_for || write + read > n, "{case}");
-                    assert!(2 * w <= set_for || 2 * write > n, "{case}");
+                    assert!(w + r <= configured_for || write + read > n, "{case}");
+                    assert!(2 * w <= configured_for || 2 * write > n, "{case}");
                 }
             }
         }
-        assert_eq!(quorums((2, 2), 3, 5), (3, 3));
-        assert_eq!(quorums((3, 1), 3, 5), (5, 1));
-        assert_eq!(quorums((1, 1), 3, 5), (1, 1));
+        assert_eq!(scale_quorums((2, 2), 3, 5), (3, 3));
+        assert_eq!(scale_quorums((3, 1), 3, 5), (5, 1));
+        assert_eq!(scale_quorums((1, 1), 3, 5), (1, 1));
     }
 }

@@ -25,7 +25,7 @@
 //! - With R = 1, the read always waits for the local replica, which has the writes that were made through this node. If
 //!   there is no local replica, or it has failed, an absence on one replica is not the answer while another replica may
 //!   still return the row.
-//! - A bootstrapping replica ([`super::catchup`]) does not count towards R. A bootstrapping local replica is still
+//! - A bootstrapping replica ([`crate::cluster::bootstrap`]) does not count towards R. A bootstrapping local replica is still
 //!   asked, and asked first, because a recent write through this node may not be anywhere else. Its row is compared
 //!   with the others, but an absence there proves nothing. With R = 1 and no other replica to ask, its row is the
 //!   answer, but its absence is not.
@@ -35,16 +35,20 @@
 //! A replica that has not replied is repaired only as a substitute for one whose repair failed. A replica that cannot
 //! read the key is therefore sent nothing. Its unreadable row may be newer than all others, and writing an older row on
 //! top would turn an error into a stale answer. The repair would not help either: a row that is no newer than what the
-//! store has already seen does not end a lookup (`store::lookup`), so the next read would reach the corrupt block
+//! store has already seen does not end a lookup (`store::read`), so the next read would reach the corrupt block
 //! again, fail, and repeat the repair.
 
 pub use super::digest::Digest;
-use super::quorum::{Need, Places, Quorum, places};
+use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
 use super::{PeerState, REPLICAS_MAX, Target};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
-use crate::base::planted::{self, Bug};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
+
+#[doc(hidden)]
+pub use crate::cluster::released::in_read::*;
 
 /// The state of one read. Each request has one, owned by the core that coordinates it.
 #[derive(Debug)]
@@ -54,9 +58,9 @@ pub struct Read {
     /// The oldest version that the client accepts.
     after: Version,
     /// This node, if it is a replica of the key.
-    own: Option<NodeId>,
+    is_local_reply: Option<NodeId>,
     /// True if the local replica is bootstrapping. All other targets are complete or marked as down.
-    partial: bool,
+    local_is_bootstrapping: bool,
     /// The newest row that has been received in full.
     newest: Option<OwnedEntry>,
     /// The digest of `newest`.
@@ -71,37 +75,37 @@ pub struct Read {
 struct Replica {
     node: NodeId,
     state: PeerState,
-    reply: Reply,
+    reply: ReadState,
     /// The digest of the newest row that the replica is known to hold, from its reply or from a repair that it has
     /// acknowledged.
     holds: Option<Digest>,
-    repair: Repair,
+    repair: RepairState,
 }
 
 /// The progress of the read request to one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reply {
-    Unasked,
-    Asked(Form),
+enum ReadState {
+    NotRequested,
+    Requested(RequestKind),
     /// The replica has replied with a digest.
-    Told,
+    GotDigest,
     /// The replica has replied with a digest, and its row has been requested.
     Fetching,
     /// The replica has replied with its row.
-    Shown,
+    GotRow,
     Failed,
 }
 
 /// Whether a replica is asked for its row or only for a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum RequestKind {
     Full,
     Digest,
 }
 
 /// The progress of read repair at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Repair {
+enum RepairState {
     Idle,
     /// A row with this digest has been sent, and is not yet acknowledged.
     Sent(Digest),
@@ -156,7 +160,7 @@ pub enum Outcome {
 
 /// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan<'a> {
+pub struct ReadPlan<'a> {
     /// All replicas in order of preference. The local replica, if there is one, comes first.
     pub targets: &'a [Target],
     /// R, the number of replicas that must reply.
@@ -179,47 +183,47 @@ impl Read {
     ///
     /// # Panics
     /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
-    pub fn start(plan: &Plan<'_>, out: &mut Vec<Action>) -> Read {
+    pub fn start(plan: &ReadPlan<'_>, out: &mut Vec<Action>) -> Read {
         assert!(
             plan.targets.len() <= REPLICAS_MAX,
             "N is capped at start-up"
         );
         assert!(plan.needed >= 1, "R is at least 1");
-        let need = Need {
+        let required = RequiredAcks {
             count: plan.needed,
             of: plan.copies,
         };
-        Read::of(plan, Quorum::calm(plan.targets.len(), need), out)
+        Read::with_quorum(plan, Quorum::stable(plan.targets.len(), required), out)
     }
 
     /// Starts a read with an arbitrary quorum of the targets, instead of the plan's R and N.
-    pub fn of(plan: &Plan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
+    pub fn with_quorum(plan: &ReadPlan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
         let mut read = Read {
             replicas: [None; REPLICAS_MAX],
-            quorum: quorum.unless(Bug::OneListReads),
+            quorum: quorum.unless_injected(Bug::OneListReads),
             after: plan.after,
-            own: plan.own,
-            partial: plan.partial,
+            is_local_reply: plan.own,
+            local_is_bootstrapping: plan.partial,
             newest: None,
             digest: Digest::ABSENT,
             hedged: false,
             answered: false,
             finished: false,
         };
-        for (place, target) in read.replicas.iter_mut().zip(plan.targets) {
-            *place = Some(Replica {
+        for (slot, target) in read.replicas.iter_mut().zip(plan.targets) {
+            *slot = Some(Replica {
                 node: target.node,
                 state: target.state,
-                reply: Reply::Unasked,
+                reply: ReadState::NotRequested,
                 holds: None,
-                repair: Repair::Idle,
+                repair: RepairState::Idle,
             });
         }
         if plan.partial {
-            read.ask(Form::Full, out);
+            read.request(RequestKind::Full, out);
         }
         read.proceed(out);
-        while plan.check_all && !read.finished && read.ask(Form::Digest, out) {}
+        while plan.check_all && !read.finished && read.request(RequestKind::Digest, out) {}
         read
     }
 
@@ -236,15 +240,15 @@ impl Read {
             return;
         }
         match event {
-            Event::Full(node, entry) => self.shown(node, entry),
-            Event::Digest(node, digest) => self.told(node, digest),
-            Event::Failed(node) => self.failed(node),
-            Event::Repaired(node) => self.repaired(node, true),
-            Event::RepairFailed(node) => self.repaired(node, false),
+            Event::Full(node, entry) => self.on_row(node, entry),
+            Event::Digest(node, digest) => self.on_digest(node, digest),
+            Event::Failed(node) => self.on_failed(node),
+            Event::Repaired(node) => self.on_repair_reply(node, true),
+            Event::RepairFailed(node) => self.on_repair_reply(node, false),
             Event::Hedge => self.hedge(out),
             Event::Deadline => {
                 if !self.answered {
-                    out.push(Action::Answer(self.overdue()));
+                    out.push(Action::Answer(self.outcome_at_deadline()));
                 }
                 self.finished = true;
                 out.push(Action::Finished);
@@ -254,12 +258,12 @@ impl Read {
         self.proceed(out);
     }
 
-    fn shown(&mut self, node: NodeId, entry: Option<OwnedEntry>) {
+    fn on_row(&mut self, node: NodeId, entry: Option<OwnedEntry>) {
         let Some(replica) = self.find(node).filter(|replica| replica.is_reading()) else {
             return;
         };
         let digest = Digest::of(entry.as_ref().map(OwnedEntry::as_entry).as_ref());
-        replica.reply = Reply::Shown;
+        replica.reply = ReadState::GotRow;
         replica.holds = Some(digest);
         let greater = match (&entry, &self.newest) {
             (Some(entry), Some(newest)) => entry.as_entry().order(&newest.as_entry()).is_gt(),
@@ -271,38 +275,38 @@ impl Read {
         }
     }
 
-    fn told(&mut self, node: NodeId, digest: Digest) {
+    fn on_digest(&mut self, node: NodeId, digest: Digest) {
         if let Some(replica) = self.find(node)
-            && matches!(replica.reply, Reply::Asked(_))
+            && matches!(replica.reply, ReadState::Requested(_))
         {
-            replica.reply = Reply::Told;
+            replica.reply = ReadState::GotDigest;
             replica.holds = Some(digest);
         }
     }
 
-    fn failed(&mut self, node: NodeId) {
+    fn on_failed(&mut self, node: NodeId) {
         let Some(replica) = self.find(node).filter(|replica| replica.is_reading()) else {
             return;
         };
-        if replica.reply == Reply::Fetching {
+        if replica.reply == ReadState::Fetching {
             // The replica reported a version that it cannot return, so it no longer counts as holding that version.
             replica.holds = None;
         }
-        replica.reply = Reply::Failed;
+        replica.reply = ReadState::Failed;
     }
 
-    fn repaired(&mut self, node: NodeId, done: bool) {
+    fn on_repair_reply(&mut self, node: NodeId, done: bool) {
         let Some(replica) = self.find(node) else {
             return;
         };
-        let Repair::Sent(sent) = replica.repair else {
+        let RepairState::Sent(sent) = replica.repair else {
             return;
         };
         if !done {
-            replica.repair = Repair::Failed;
+            replica.repair = RepairState::Failed;
             return;
         }
-        replica.repair = Repair::Idle;
+        replica.repair = RepairState::Idle;
         if replica
             .holds
             .is_none_or(|holds| holds.version <= sent.version)
@@ -317,15 +321,25 @@ impl Read {
         }
         self.hedged = true;
         // The request for the row may be the slow one, so a row counts only once it has been received.
-        let missing = !self.any(|replica| replica.reply == Reply::Shown) || self.rival().is_some();
-        self.ask(if missing { Form::Full } else { Form::Digest }, out);
+        let missing = !self.any(|replica| replica.reply == ReadState::GotRow)
+            || self.version_to_fetch().is_some();
+        self.request(
+            if missing {
+                RequestKind::Full
+            } else {
+                RequestKind::Digest
+            },
+            out,
+        );
     }
 
     /// Returns the outcome at the deadline. If R = 1, one replica has reported an absence, and the read was only
     /// waiting in case a silent peer has the row, that absence is the answer.
-    fn overdue(&self) -> Outcome {
-        let (answered, needed) = self.quorum.worst(self.answers());
-        let absent = self.newest.is_none() && self.rival().is_none() && self.after == Version::ZERO;
+    fn outcome_at_deadline(&self) -> Outcome {
+        let (answered, needed) = self.quorum.progress(self.counted_replies());
+        let absent = self.newest.is_none()
+            && self.version_to_fetch().is_none()
+            && self.after == Version::ZERO;
         match self.quorum.is_one() && answered > 0 && absent {
             true => Outcome::Found,
             false => Outcome::TimedOut { answered, needed },
@@ -344,7 +358,7 @@ impl Read {
             if !self.fetch(out) {
                 self.repair_stale(out);
             }
-            if !self.any(Replica::is_open) {
+            if !self.any(Replica::is_in_flight) {
                 self.finished = true;
                 out.push(Action::Finished);
             }
@@ -354,7 +368,7 @@ impl Read {
     /// Returns the outcome as soon as it is certain. Until then, requests what is still missing.
     fn outcome(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let gathered = self.gather(out);
-        if self.any(|replica| self.is_partial(replica) && replica.is_reading()) {
+        if self.any(|replica| self.is_bootstrapping(replica) && replica.is_reading()) {
             return None;
         }
         if !gathered {
@@ -364,75 +378,83 @@ impl Read {
                 false => self.unavailable(),
             });
         }
-        if !self.quorum.is_met(self.answers()) || self.fetch(out) {
+        if !self.quorum.is_met(self.counted_replies()) || self.fetch(out) {
             return None;
         }
         if self.digest.version < self.after {
-            while self.ask(Form::Full, out) {}
+            while self.request(RequestKind::Full, out) {}
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
             // purged.
-            let all = self.quorum.with(|copies| copies);
-            let forgotten = self.digest.version == Version::ZERO && all.is_met(self.answers());
-            return match (self.any(Replica::is_reading), forgotten) {
+            let all = self.quorum.with(|n| n);
+            let is_purged =
+                self.digest.version == Version::ZERO && all.is_met(self.counted_replies());
+            return match (self.any(Replica::is_reading), is_purged) {
                 (true, _) => None,
                 (false, true) => Some(Outcome::Found),
                 (false, false) => Some(Outcome::Stale),
             };
         }
-        if self.quorum.is_one() && self.newest.is_none() && self.may_be_shown() {
+        if self.quorum.is_one() && self.newest.is_none() && self.may_still_get_row() {
             return None;
         }
-        if !self.quorum.is_majority() || self.forsakes() {
+        if !self.quorum.is_majority() || self.skips_tombstone_repair() {
             return Some(Outcome::Found);
         }
-        self.hold(out)
+        self.write_back(out)
     }
 
     /// True if a key that one peer lacks may still be returned by another. An absence on a complete local replica is
     /// final.
-    fn may_be_shown(&self) -> bool {
-        let own = |r: &Replica| self.own == Some(r.node) && r.has_answered();
-        (self.partial || !self.any(own)) && self.any(|r| r.reply == Reply::Asked(Form::Full))
+    fn may_still_get_row(&self) -> bool {
+        let is_local_reply = |r: &Replica| self.is_local_reply == Some(r.node) && r.has_replied();
+        (self.local_is_bootstrapping || !self.any(is_local_reply))
+            && self.any(|r| r.reply == ReadState::Requested(RequestKind::Full))
     }
 
     /// Sends requests until a quorum of replicas has replied or has been asked. Returns false if too few replicas are
     /// available.
     fn gather(&mut self, out: &mut Vec<Action>) -> bool {
-        let coming = |r: &Replica| {
-            !self.is_partial(r) && (r.has_answered() || matches!(r.reply, Reply::Asked(_)))
+        let is_expected = |r: &Replica| {
+            !self.is_bootstrapping(r)
+                && (r.has_replied() || matches!(r.reply, ReadState::Requested(_)))
         };
-        let mut expected = self.those(coming);
-        if !self.quorum.is_met(expected | self.those(Replica::is_fresh)) {
+        let mut expected = self.mask_where(is_expected);
+        if !self
+            .quorum
+            .is_met(expected | self.mask_where(Replica::can_be_requested))
+        {
             return false;
         }
-        while let helping @ 1.. = self.quorum.helping(expected) {
+        while let useful @ 1.. = self.quorum.useful_replicas(expected) {
             let full = |r: &Replica| {
-                let shows = matches!(
+                let has_row = matches!(
                     r.reply,
-                    Reply::Shown | Reply::Fetching | Reply::Asked(Form::Full)
+                    ReadState::GotRow
+                        | ReadState::Fetching
+                        | ReadState::Requested(RequestKind::Full)
                 );
-                shows && !self.is_partial(r)
+                has_row && !self.is_bootstrapping(r)
             };
-            let form = match self.any(full) {
-                true => Form::Digest,
-                false => Form::Full,
+            let kind = match self.any(full) {
+                true => RequestKind::Digest,
+                false => RequestKind::Full,
             };
-            expected |= self.ask_among(helping, form, out);
+            expected |= self.request_among(useful, kind, out);
         }
         true
     }
 
     /// Returns the version of a row that must be fetched before the newest row is known: the highest version in a
     /// digest that is newer than the row received, or that has the same version but a different checksum.
-    fn rival(&self) -> Option<Version> {
-        let rivals = self.replicas().filter_map(|replica| {
-            let unseen = matches!(replica.reply, Reply::Told | Reply::Fetching);
+    fn version_to_fetch(&self) -> Option<Version> {
+        let candidates = self.replicas().filter_map(|replica| {
+            let unseen = matches!(replica.reply, ReadState::GotDigest | ReadState::Fetching);
             let holds = replica.holds.filter(|_| unseen)?;
             let newer = holds.version > self.digest.version;
             let differs = holds.version == self.digest.version && holds.sum != self.digest.sum;
             (newer || differs).then_some(holds.version)
         });
-        rivals.max()
+        candidates.max()
     }
 
     /// Returns true if a digest shows a row that may be newer than the one received, and requests that row from a
@@ -441,21 +463,22 @@ impl Read {
     /// Only one row is requested at a time. While no row has arrived, the initial request counts as that one, because
     /// it will probably return the same row. A hedge allows one more request in either case.
     fn fetch(&mut self, out: &mut Vec<Action>) -> bool {
-        let Some(version) = self.rival() else {
+        let Some(version) = self.version_to_fetch() else {
             return false;
         };
-        let nothing_shown = !self.any(|r| r.reply == Reply::Shown);
-        let on_their_way = self.those(|r| {
-            r.reply == Reply::Fetching || (nothing_shown && r.reply == Reply::Asked(Form::Full))
+        let has_no_row = !self.any(|r| r.reply == ReadState::GotRow);
+        let in_flight = self.mask_where(|r| {
+            r.reply == ReadState::Fetching
+                || (has_no_row && r.reply == ReadState::Requested(RequestKind::Full))
         });
-        if on_their_way.count_ones() < 1 + u32::from(self.hedged) {
+        if in_flight.count_ones() < 1 + u32::from(self.hedged) {
             let digest = self.digest;
             let holder = self.replicas.iter_mut().flatten().find(|replica| {
-                let is_rival = |holds: Digest| holds.version == version && holds != digest;
-                replica.reply == Reply::Told && replica.holds.is_some_and(is_rival)
+                let is_candidate = |holds: Digest| holds.version == version && holds != digest;
+                replica.reply == ReadState::GotDigest && replica.holds.is_some_and(is_candidate)
             });
             if let Some(holder) = holder {
-                holder.reply = Reply::Fetching;
+                holder.reply = ReadState::Fetching;
                 out.push(Action::Full(holder.node));
             }
         }
@@ -463,28 +486,31 @@ impl Read {
     }
 
     /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
-    fn hold(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
+    fn write_back(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let half = self
             .quorum
-            .with(|copies| copies.div_ceil(2))
-            .unless(Bug::OneListHolds);
+            .with(|n| n.div_ceil(2))
+            .unless_injected(Bug::OneListHolds);
         let newest = Some(self.digest);
-        if half.is_met(self.those(|r| r.holds == newest)) {
+        if half.is_met(self.mask_where(|r| r.holds == newest)) {
             return Some(Outcome::Found);
         }
         self.repair_stale(out);
-        let likely = |r: &Replica| r.holds == newest || matches!(r.repair, Repair::Sent(_));
-        while !half.is_met(self.those(likely)) {
+        let likely = |r: &Replica| r.holds == newest || matches!(r.repair, RepairState::Sent(_));
+        while !half.is_met(self.mask_where(likely)) {
             // A replica that has not been asked substitutes for a failed repair, so that one faulty disk does not fail
             // the read.
-            if !self.repair(|r| r.is_fresh() && r.repair == Repair::Idle, out) {
+            if !self.repair(
+                |r| r.can_be_requested() && r.repair == RepairState::Idle,
+                out,
+            ) {
                 break;
             }
         }
         // A replica that cannot store the repair may hold the newest version anyway: a full disk can still be read.
         let possible = |r: &Replica| likely(r) || r.is_reading();
-        while !half.is_met(self.those(possible)) {
-            if !self.ask(Form::Digest, out) {
+        while !half.is_met(self.mask_where(possible)) {
+            if !self.request(RequestKind::Digest, out) {
                 return Some(self.unavailable());
             }
         }
@@ -496,21 +522,22 @@ impl Read {
     fn repair_stale(&mut self, out: &mut Vec<Action>) {
         let newest = Some(self.digest);
         let stale = |replica: &Replica| {
-            replica.has_answered() && replica.holds != newest && replica.repair == Repair::Idle
+            replica.has_replied() && replica.holds != newest && replica.repair == RepairState::Idle
         };
-        while self.newest.is_some() && !self.forsakes() && self.repair(stale, out) {}
+        while self.newest.is_some() && !self.skips_tombstone_repair() && self.repair(stale, out) {}
     }
 
     /// True if a tombstone is not to be repaired, which happens only if a test has injected that bug.
-    fn forsakes(&self) -> bool {
+    fn skips_tombstone_repair(&self) -> bool {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
-        planted::is(Bug::GraveUnrepaired) && newest.is_some_and(|entry| entry.value().is_none())
+        injected_bugs::is_active(Bug::GraveUnrepaired)
+            && newest.is_some_and(|entry| entry.value().is_none())
     }
 
     /// Sends a repair to the most preferred replica that matches the predicate. Returns false if there is none.
-    fn repair(&mut self, which: impl Fn(&Replica) -> bool, out: &mut Vec<Action>) -> bool {
-        let sent = Repair::Sent(self.digest);
-        let found = self.replicas.iter_mut().flatten().filter(|r| which(r));
+    fn repair(&mut self, predicate: impl Fn(&Replica) -> bool, out: &mut Vec<Action>) -> bool {
+        let sent = RepairState::Sent(self.digest);
+        let found = self.replicas.iter_mut().flatten().filter(|r| predicate(r));
         let Some(replica) = found.min_by_key(|replica| replica.state == PeerState::Suspect) else {
             return false;
         };
@@ -520,45 +547,53 @@ impl Read {
     }
 
     /// Sends a request to the most preferred replica that has not been asked. Returns false if there is none.
-    fn ask(&mut self, form: Form, out: &mut Vec<Action>) -> bool {
-        self.ask_among(Places::MAX, form, out) != 0
+    fn request(&mut self, kind: RequestKind, out: &mut Vec<Action>) -> bool {
+        self.request_among(ReplicaMask::MAX, kind, out) != 0
     }
 
     /// Sends a request to the most preferred replica in `among` that has not been asked. Returns the mask of that
     /// replica, or 0 if there is none.
-    fn ask_among(&mut self, among: Places, form: Form, out: &mut Vec<Action>) -> Places {
+    fn request_among(
+        &mut self,
+        among: ReplicaMask,
+        kind: RequestKind,
+        out: &mut Vec<Action>,
+    ) -> ReplicaMask {
         let all = self.replicas.iter_mut().flatten().enumerate();
-        let fresh = all.filter(|(at, r)| among >> at & 1 == 1 && r.is_fresh());
+        let candidates = all.filter(|(at, r)| among >> at & 1 == 1 && r.can_be_requested());
         // `min_by_key` returns the first of equal elements, which preserves the order of preference.
-        let Some((at, replica)) = fresh.min_by_key(|(_, r)| r.state == PeerState::Suspect) else {
+        let Some((at, replica)) = candidates.min_by_key(|(_, r)| r.state == PeerState::Suspect)
+        else {
             return 0;
         };
-        replica.reply = Reply::Asked(form);
-        out.push(match form {
-            Form::Full => Action::Full(replica.node),
-            Form::Digest => Action::Digest(replica.node),
+        replica.reply = ReadState::Requested(kind);
+        out.push(match kind {
+            RequestKind::Full => Action::Full(replica.node),
+            RequestKind::Digest => Action::Digest(replica.node),
         });
         1 << at
     }
 
     fn unavailable(&self) -> Outcome {
         let alive = |r: &Replica| {
-            !self.is_partial(r) && (r.has_answered() || r.is_reading() || r.is_fresh())
+            !self.is_bootstrapping(r) && (r.has_replied() || r.is_reading() || r.can_be_requested())
         };
-        let (alive, needed) = self.quorum.worst(self.those(alive));
+        let (alive, needed) = self.quorum.progress(self.mask_where(alive));
         Outcome::Unavailable { alive, needed }
     }
 
     /// Returns the replicas whose replies count towards R. With R = 1, none counts while the local replica is being
     /// read.
-    fn answers(&self) -> Places {
-        let early =
-            self.quorum.is_one() && self.any(|r| self.own == Some(r.node) && r.is_reading());
-        self.those(|replica| !early && replica.has_answered() && !self.is_partial(replica))
+    fn counted_replies(&self) -> ReplicaMask {
+        let early = self.quorum.is_one()
+            && self.any(|r| self.is_local_reply == Some(r.node) && r.is_reading());
+        self.mask_where(|replica| {
+            !early && replica.has_replied() && !self.is_bootstrapping(replica)
+        })
     }
 
-    fn is_partial(&self, replica: &Replica) -> bool {
-        self.partial && self.own == Some(replica.node)
+    fn is_bootstrapping(&self, replica: &Replica) -> bool {
+        self.local_is_bootstrapping && self.is_local_reply == Some(replica.node)
     }
 
     fn replicas(&self) -> impl Iterator<Item = &Replica> {
@@ -569,32 +604,35 @@ impl Read {
         self.replicas.iter_mut().flatten().find(|r| r.node == node)
     }
 
-    fn any(&self, which: impl Fn(&Replica) -> bool) -> bool {
-        self.replicas().any(which)
+    fn any(&self, predicate: impl Fn(&Replica) -> bool) -> bool {
+        self.replicas().any(predicate)
     }
 
-    fn those(&self, which: impl Fn(&Replica) -> bool) -> Places {
-        places(self.replicas(), which)
+    fn mask_where(&self, predicate: impl Fn(&Replica) -> bool) -> ReplicaMask {
+        mask_of(self.replicas(), predicate)
     }
 }
 
 impl Replica {
     /// True if the replica is not down and has not been asked yet.
-    fn is_fresh(&self) -> bool {
-        self.reply == Reply::Unasked && self.state != PeerState::Down
+    fn can_be_requested(&self) -> bool {
+        self.reply == ReadState::NotRequested && self.state != PeerState::Down
     }
 
     fn is_reading(&self) -> bool {
-        matches!(self.reply, Reply::Asked(_) | Reply::Fetching)
+        matches!(self.reply, ReadState::Requested(_) | ReadState::Fetching)
     }
 
-    fn has_answered(&self) -> bool {
-        matches!(self.reply, Reply::Told | Reply::Fetching | Reply::Shown)
+    fn has_replied(&self) -> bool {
+        matches!(
+            self.reply,
+            ReadState::GotDigest | ReadState::Fetching | ReadState::GotRow
+        )
     }
 
     /// True if a read request or a repair to this replica is in flight.
-    fn is_open(&self) -> bool {
-        self.is_reading() || matches!(self.repair, Repair::Sent(_))
+    fn is_in_flight(&self) -> bool {
+        self.is_reading() || matches!(self.repair, RepairState::Sent(_))
     }
 }
 

@@ -36,7 +36,7 @@ use crate::base::slices::{SLICES, Slice};
 pub const VIRTUAL_NODES_MAX: u32 = 1024;
 /// A prefix of the input of the topology digest, which identifies the placement algorithm. It must change whenever the
 /// algorithm does, or old and new releases would wrongly believe that they agree.
-const CANON: &str = "ring=1;slices=4096;hash=xxh3;";
+const DIGEST_PREFIX: &str = "ring=1;slices=4096;hash=xxh3;";
 
 const _: () = assert!(SLICES == 4096, "the digest prefix says so");
 // A `NodeId` has 16 bits.
@@ -58,8 +58,8 @@ pub struct Topology {
     /// The members, sorted by name and without duplicates. The index is the [`NodeId`].
     members: Vec<Member>,
     /// For each member, the name from which its tokens are computed: its own, unless it has replaced another member.
-    places: Vec<String>,
-    copies: usize,
+    token_names: Vec<String>,
+    replication_factor: usize,
     virtual_nodes: u32,
 }
 
@@ -68,31 +68,31 @@ impl Topology {
     /// the number of members, so that a single node serves with one replica.
     pub fn new(
         members: Vec<Member>,
-        copies: usize,
+        replication_factor: usize,
         virtual_nodes: u32,
     ) -> Result<Topology, String> {
-        let placed = members.into_iter().map(|member| {
-            let place = member.name.clone();
-            (member, place)
+        let named = members.into_iter().map(|member| {
+            let token_name = member.name.clone();
+            (member, token_name)
         });
-        Topology::placed(placed.collect(), copies, virtual_nodes)
+        Topology::with_token_names(named.collect(), replication_factor, virtual_nodes)
     }
 
     /// Like [`Topology::new`], but each member comes with the name from which its tokens are computed.
-    pub fn placed(
+    pub fn with_token_names(
         mut members: Vec<(Member, String)>,
-        copies: usize,
+        replication_factor: usize,
         virtual_nodes: u32,
     ) -> Result<Topology, String> {
         members.sort_by(|a, b| a.0.name.cmp(&b.0.name));
-        let (members, places): (Vec<Member>, Vec<String>) = members.into_iter().unzip();
+        let (members, token_names): (Vec<Member>, Vec<String>) = members.into_iter().unzip();
         if members.is_empty() || members.len() > MEMBERS_MAX {
             return Err(format!(
                 "a cluster has 1 to {MEMBERS_MAX} members, not {}",
                 members.len()
             ));
         }
-        if copies == 0 {
+        if replication_factor == 0 {
             return Err("a key needs at least 1 replica".to_string());
         }
         if virtual_nodes == 0 || virtual_nodes > VIRTUAL_NODES_MAX {
@@ -107,16 +107,16 @@ impl Topology {
                 return Err("a member has an empty name".to_string());
             }
         }
-        places
+        token_names
             .iter()
-            .try_for_each(|place| check_word("place", place))?;
+            .try_for_each(|token_name| check_word("place", token_name))?;
         if let Some(pair) = members.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(format!("member {} is listed twice", pair[0].name));
         }
         let topology = Topology {
-            copies: copies.min(members.len()),
+            replication_factor: replication_factor.min(members.len()),
             members,
-            places,
+            token_names,
             virtual_nodes,
         };
         let bytes = topology.fields().len();
@@ -145,8 +145,8 @@ impl Topology {
 
     /// Returns the number of replicas of each slice: N, but at most the number of members.
     #[must_use]
-    pub fn copies(&self) -> usize {
-        self.copies
+    pub fn replication_factor(&self) -> usize {
+        self.replication_factor
     }
 
     /// Returns the number of tokens of each member.
@@ -159,7 +159,7 @@ impl Topology {
     /// Peers compare their digests before they exchange any data.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        xxh3_64(format!("{CANON}{}", self.fields()).as_bytes())
+        xxh3_64(format!("{DIGEST_PREFIX}{}", self.fields()).as_bytes())
     }
 
     /// Parses the text that [`Topology::fields`] returns. Returns `None` for any other text.
@@ -168,8 +168,9 @@ impl Topology {
         let mut parts = fields.split(';');
         let mut part = |name: &str| parts.next()?.strip_prefix(name)?.strip_prefix('=');
         let (names, zones) = (part("members")?, part("zones")?);
-        let (copies, virtual_nodes) = (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
-        let places = part("places")
+        let (replication_factor, virtual_nodes) =
+            (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
+        let token_names = part("places")
             .unwrap_or(names)
             .split(',')
             .map(str::to_owned);
@@ -178,8 +179,12 @@ impl Topology {
             name: name.to_owned(),
             zone: zone.to_owned(),
         });
-        let topology =
-            Topology::placed(members.zip(places).collect(), copies, virtual_nodes).ok()?;
+        let topology = Topology::with_token_names(
+            members.zip(token_names).collect(),
+            replication_factor,
+            virtual_nodes,
+        )
+        .ok()?;
         (topology.fields() == fields).then_some(topology)
     }
 
@@ -189,15 +194,15 @@ impl Topology {
     pub fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
         let zones: Vec<&str> = self.members.iter().map(|m| m.zone.as_str()).collect();
-        let places = match self.places == names {
+        let token_names = match self.token_names == names {
             true => String::new(),
-            false => format!(";places={}", self.places.join(",")),
+            false => format!(";places={}", self.token_names.join(",")),
         };
         format!(
-            "members={};zones={};n={};vnodes={}{places}",
+            "members={};zones={};n={};vnodes={}{token_names}",
             names.join(","),
             zones.join(","),
-            self.copies,
+            self.replication_factor,
             self.virtual_nodes
         )
     }
@@ -242,7 +247,7 @@ fn node(index: usize) -> NodeId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     replicas: Vec<NodeId>,
-    copies: usize,
+    replication_factor: usize,
     members: usize,
 }
 
@@ -258,11 +263,11 @@ pub struct Load {
 impl Ring {
     #[must_use]
     pub fn new(topology: &Topology) -> Ring {
-        Ring::place(topology, tokens(topology))
+        Ring::from_tokens(topology, tokens(topology))
     }
 
     /// Builds the ring from the given tokens. Each slice takes at most members × tokens steps, and usually a few dozen.
-    fn place(topology: &Topology, mut tokens: Vec<(u64, NodeId)>) -> Ring {
+    fn from_tokens(topology: &Topology, mut tokens: Vec<(u64, NodeId)>) -> Ring {
         // Of equal tokens, the one of the member with the smaller name comes first.
         tokens.sort_unstable();
         let zones: BTreeSet<&str> = topology.members.iter().map(|m| m.zone.as_str()).collect();
@@ -271,13 +276,13 @@ impl Ring {
             .iter()
             .map(|member| zones.range(..member.zone.as_str()).count())
             .collect();
-        let mut walk = Walk {
+        let mut chooser = ReplicaChooser {
             zone_of,
             zones: zones.len(),
-            copies: topology.copies,
-            rest: Vec::new(),
+            replication_factor: topology.replication_factor,
+            fallback: Vec::new(),
         };
-        let mut replicas = Vec::with_capacity(SLICES * topology.copies);
+        let mut replicas = Vec::with_capacity(SLICES * topology.replication_factor);
         let (mut first, mut before) = (0, None);
         for slice in Slice::all() {
             while tokens
@@ -288,49 +293,49 @@ impl Ring {
             }
             // Slices between the same two tokens have the same replicas.
             if before.replace(first) == Some(first) {
-                for _ in 0..topology.copies {
-                    replicas.push(replicas[replicas.len() - topology.copies]);
+                for _ in 0..topology.replication_factor {
+                    replicas.push(replicas[replicas.len() - topology.replication_factor]);
                 }
                 continue;
             }
             let clockwise = tokens[first..].iter().chain(&tokens[..first]);
-            walk.choose(clockwise.map(|(_, node)| *node), &mut replicas);
+            chooser.choose(clockwise.map(|(_, node)| *node), &mut replicas);
         }
         assert_eq!(
             replicas.len(),
-            SLICES * topology.copies,
+            SLICES * topology.replication_factor,
             "every slice has all its replicas"
         );
         Ring {
             replicas,
-            copies: topology.copies,
+            replication_factor: topology.replication_factor,
             members: topology.members.len(),
         }
     }
 
-    /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below `ids`.
+    /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below `id_limit`.
     #[must_use]
-    pub fn renumbered(mut self, nodes: &[NodeId], ids: usize) -> Ring {
+    pub fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
         self.replicas
             .iter_mut()
             .for_each(|node| *node = nodes[node.index()]);
         Ring {
-            members: ids,
+            members: id_limit,
             ..self
         }
     }
 
     /// Returns the number of replicas of each slice.
     #[must_use]
-    pub fn copies(&self) -> u16 {
-        self.copies as u16
+    pub fn replication_factor(&self) -> u16 {
+        self.replication_factor as u16
     }
 
     /// Returns the replicas of a slice, which are distinct members. Their order only breaks ties.
     #[must_use]
     pub fn replicas(&self, slice: Slice) -> &[NodeId] {
-        let from = slice.index() * self.copies;
-        &self.replicas[from..from + self.copies]
+        let from = slice.index() * self.replication_factor;
+        &self.replicas[from..from + self.replication_factor]
     }
 
     #[must_use]
@@ -357,9 +362,9 @@ impl Ring {
 /// Returns the tokens of all members, unsorted.
 fn tokens(topology: &Topology) -> Vec<(u64, NodeId)> {
     let mut tokens = Vec::with_capacity(topology.members.len() * topology.virtual_nodes as usize);
-    for (index, place) in topology.places.iter().enumerate() {
+    for (index, token_name) in topology.token_names.iter().enumerate() {
         for i in 0..topology.virtual_nodes {
-            tokens.push((token(place, i), node(index)));
+            tokens.push((token(token_name, i), node(index)));
         }
     }
     tokens
@@ -376,36 +381,36 @@ fn token(name: &str, i: u32) -> u64 {
 }
 
 /// The state of the clockwise walk that chooses the replicas of a slice.
-struct Walk {
+struct ReplicaChooser {
     /// The zone of each member, numbered from 0.
     zone_of: Vec<usize>,
     zones: usize,
-    copies: usize,
+    replication_factor: usize,
     /// The members that the second pass would take, in ring order.
-    rest: Vec<NodeId>,
+    fallback: Vec<NodeId>,
 }
 
-impl Walk {
+impl ReplicaChooser {
     /// Runs both passes in one walk, and appends the chosen members to `replicas`. The walk ends once no further zone
-    /// can be added and `rest` fills the remaining positions.
+    /// can be added and `fallback` fills the remaining positions.
     fn choose(&mut self, clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
         let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];
-        self.rest.clear();
+        self.fallback.clear();
         for node in clockwise {
             let spread = &replicas[from..];
-            let is_full = spread.len() + self.rest.len() >= self.copies;
-            if spread.len() == self.copies.min(self.zones) && is_full {
+            let is_full = spread.len() + self.fallback.len() >= self.replication_factor;
+            if spread.len() == self.replication_factor.min(self.zones) && is_full {
                 break;
             }
             if !spread.iter().any(|other| zone(other) == zone(&node)) {
                 replicas.push(node);
-            } else if !(is_full || spread.contains(&node) || self.rest.contains(&node)) {
-                self.rest.push(node);
+            } else if !(is_full || spread.contains(&node) || self.fallback.contains(&node)) {
+                self.fallback.push(node);
             }
         }
-        replicas.extend_from_slice(&self.rest);
-        replicas.truncate(from + self.copies);
+        replicas.extend_from_slice(&self.fallback);
+        replicas.truncate(from + self.replication_factor);
     }
 }
 

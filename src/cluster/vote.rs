@@ -11,6 +11,9 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::cluster::released::in_vote::*;
+
 /// The number of one Paxos attempt, ordered by `round` and then by `chance`. No two attempts share a ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
@@ -41,7 +44,7 @@ impl<V> Default for Acceptor<V> {
 impl<V> Acceptor<V> {
     /// Handles a prepare request (`value` is `None`) or an accept request: promises the ballot and accepts the value,
     /// if any. Does nothing if a higher ballot has been promised.
-    pub fn hear(&mut self, ballot: Ballot, value: Option<V>) {
+    pub fn handle(&mut self, ballot: Ballot, value: Option<V>) {
         if ballot >= self.promised {
             self.promised = ballot;
             if let Some(value) = value {
@@ -53,16 +56,16 @@ impl<V> Acceptor<V> {
 
 /// Returns the quorum size for `voters` acceptors, which is normally a majority.
 ///
-/// `has_heir` says that one acceptor's data directory has been replaced and can never vote again. Half of all acceptors
+/// `has_in_place_replacement` says that one acceptor's data directory has been replaced and can never vote again. Half of all acceptors
 /// are then enough: they are a majority of the others, which intersects every earlier majority.
 #[must_use]
-pub fn votes_needed(voters: usize, has_heir: bool) -> usize {
-    (voters - usize::from(has_heir)) / 2 + 1
+pub fn votes_needed(voters: usize, has_in_place_replacement: bool) -> usize {
+    (voters - usize::from(has_in_place_replacement)) / 2 + 1
 }
 
 /// The combined replies to one Paxos phase.
 #[derive(Debug)]
-pub struct Poll<V> {
+pub struct PhaseResult<V> {
     ballot: Ballot,
     /// The number of acceptors that have promised this ballot and no higher one.
     pub ayes: usize,
@@ -73,10 +76,10 @@ pub struct Poll<V> {
     pub accepted: Option<(Ballot, V)>,
 }
 
-impl<V> Poll<V> {
+impl<V> PhaseResult<V> {
     #[must_use]
-    pub fn new(ballot: Ballot) -> Poll<V> {
-        Poll {
+    pub fn new(ballot: Ballot) -> PhaseResult<V> {
+        PhaseResult {
             ballot,
             ayes: 0,
             highest: ballot,
@@ -85,11 +88,11 @@ impl<V> Poll<V> {
     }
 
     /// Counts the reply of one acceptor. Must be called at most once for each acceptor.
-    pub fn add(&mut self, answer: Acceptor<V>) {
-        self.highest = self.highest.max(answer.promised);
-        if answer.promised == self.ballot {
+    pub fn add(&mut self, reply: Acceptor<V>) {
+        self.highest = self.highest.max(reply.promised);
+        if reply.promised == self.ballot {
             self.ayes += 1;
-            let both = self.accepted.take().into_iter().chain(answer.accepted);
+            let both = self.accepted.take().into_iter().chain(reply.accepted);
             self.accepted = both.max_by_key(|(ballot, _)| *ballot);
         }
     }
@@ -100,52 +103,52 @@ mod tests {
     use super::*;
 
     /// Runs three proposers, each with its own value, while messages are reordered and lost. Returns the chosen values.
-    fn decided(seed: u64, forgets: bool) -> Vec<u64> {
+    fn chosen_values(seed: u64, forgets: bool) -> Vec<u64> {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut voters = vec![Acceptor::default(); rng.usize(2..=5)];
         let all = voters.len();
         let mut gone = false;
         let begin = |round, chance| {
             (
-                Poll::new(Ballot { round, chance }),
+                PhaseResult::new(Ballot { round, chance }),
                 None,
                 (0..all).collect::<Vec<_>>(),
             )
         };
         let mut proposers: Vec<_> = (0..3).map(|chance| begin(1, chance)).collect();
-        let mut decided = Vec::new();
+        let mut chosen_values = Vec::new();
         for _ in 0..80 {
-            let (poll, value, unasked) = &mut proposers[rng.usize(..3)];
-            let Ballot { chance, .. } = poll.ballot;
+            let (phase, value, remaining) = &mut proposers[rng.usize(..3)];
+            let Ballot { chance, .. } = phase.ballot;
             gone |= rng.u8(..40) == 0;
             if forgets && rng.u8(..8) == 0 {
                 voters[rng.usize(..all)] = Acceptor::default();
             }
-            if unasked.is_empty() {
-                (*poll, *value, *unasked) = begin(poll.highest.round + 1, chance);
+            if remaining.is_empty() {
+                (*phase, *value, *remaining) = begin(phase.highest.round + 1, chance);
             }
-            let at = unasked.swap_remove(rng.usize(..unasked.len()));
+            let at = remaining.swap_remove(rng.usize(..remaining.len()));
             if rng.u8(..4) > 0 && !(gone && at == 0) {
-                voters[at].hear(poll.ballot, *value);
+                voters[at].handle(phase.ballot, *value);
                 // Proposer 0 may use the smaller quorum for a replaced acceptor 0, so it never counts that acceptor's
                 // reply.
                 if !(chance == 0 && at == 0) {
-                    poll.add(voters[at].clone());
+                    phase.add(voters[at].clone());
                 }
             }
-            if poll.ayes >= votes_needed(all, gone && chance == 0) {
-                decided.extend(*value);
-                *value = Some(poll.accepted.map_or(chance, |(_, value)| value));
-                (*poll, *unasked) = (Poll::new(poll.ballot), (0..all).collect());
+            if phase.ayes >= votes_needed(all, gone && chance == 0) {
+                chosen_values.extend(*value);
+                *value = Some(phase.accepted.map_or(chance, |(_, value)| value));
+                (*phase, *remaining) = (PhaseResult::new(phase.ballot), (0..all).collect());
             }
         }
-        decided.dedup();
-        decided
+        chosen_values.dedup();
+        chosen_values
     }
 
     #[test]
-    fn one_value_is_decided_unless_voters_forget() {
-        let counts = |forgets| (0..20_000).map(move |seed| decided(seed, forgets).len());
+    fn one_value_is_chosen_unless_acceptors_lose_state() {
+        let counts = |forgets| (0..20_000).map(move |seed| chosen_values(seed, forgets).len());
         assert_eq!(counts(false).max(), Some(1));
         assert!(counts(false).sum::<usize>() > 10_000);
         assert!(counts(true).any(|count| count > 1));

@@ -26,10 +26,11 @@
 
 use std::fmt;
 
-use super::quorum::{Need, Places, Quorum, places};
+use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
 use super::{PeerState, REPLICAS_MAX, Target, majority};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
-use crate::base::planted::{self, Bug};
 
 /// The state of one write, which covers one row or several rows with the same preference list. Each request has one,
 /// owned by the core that coordinates it.
@@ -38,7 +39,7 @@ pub struct Write {
     replicas: [Option<Replica>; REPLICAS_MAX],
     quorum: Quorum,
     /// This node, if it is a replica.
-    own: Option<NodeId>,
+    local: Option<NodeId>,
     answered: bool,
     finished: bool,
 }
@@ -46,13 +47,13 @@ pub struct Write {
 #[derive(Clone, Copy, Debug)]
 struct Replica {
     node: NodeId,
-    standing: Standing,
+    state: WriteState,
     hinted: bool,
 }
 
 /// What is known about the write at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum WriteState {
     /// The write was not sent, because the replica is down.
     Down,
     /// The write is in flight.
@@ -123,7 +124,7 @@ pub enum NotApplied {
 }
 
 impl Write {
-    /// Starts a write to `targets`, of which `needed` must acknowledge it. `own` is this node, if it is one of the
+    /// Starts a write to `targets`, of which `needed` must acknowledge it. `local` is this node, if it is one of the
     /// targets.
     ///
     /// # Panics
@@ -131,43 +132,43 @@ impl Write {
     pub fn start(
         targets: &[Target],
         needed: u16,
-        own: Option<NodeId>,
+        local: Option<NodeId>,
         out: &mut Vec<Action>,
     ) -> Write {
         assert!(targets.len() <= REPLICAS_MAX, "N is capped at start-up");
         assert!(needed >= 1, "W is at least 1");
-        let need = Need {
+        let required = RequiredAcks {
             count: needed,
             of: targets.len() as u16,
         };
-        Write::to(targets, Quorum::calm(targets.len(), need), own, out)
+        Write::with_quorum(targets, Quorum::stable(targets.len(), required), local, out)
     }
 
     /// Starts a write with an arbitrary quorum of the targets.
-    pub fn to(
+    pub fn with_quorum(
         targets: &[Target],
         quorum: Quorum,
-        own: Option<NodeId>,
+        local: Option<NodeId>,
         out: &mut Vec<Action>,
     ) -> Write {
         let mut write = Write {
             replicas: [None; REPLICAS_MAX],
-            quorum: quorum.unless(Bug::OneListWrites),
-            own,
+            quorum: quorum.unless_injected(Bug::OneListWrites),
+            local,
             answered: false,
             finished: false,
         };
-        for (place, target) in write.replicas.iter_mut().zip(targets) {
-            *place = Some(Replica {
+        for (slot, target) in write.replicas.iter_mut().zip(targets) {
+            *slot = Some(Replica {
                 node: target.node,
-                standing: match target.state {
-                    PeerState::Up | PeerState::Suspect => Standing::Sent,
-                    PeerState::Down => Standing::Down,
+                state: match target.state {
+                    PeerState::Up | PeerState::Suspect => WriteState::Sent,
+                    PeerState::Down => WriteState::Down,
                 },
                 hinted: false,
             });
         }
-        let (alive, needed) = write.quorum.worst(write.those(Standing::Sent));
+        let (alive, needed) = write.quorum.progress(write.mask_of_state(WriteState::Sent));
         if alive < needed {
             let why = NotApplied::Unavailable { alive, needed };
             write.answered = true;
@@ -176,7 +177,7 @@ impl Write {
             out.push(Action::Finished);
         } else {
             let sent = write.replicas.iter().flatten();
-            let sent = sent.filter(|replica| replica.standing == Standing::Sent);
+            let sent = sent.filter(|replica| replica.state == WriteState::Sent);
             out.extend(sent.map(|replica| Action::Send(replica.node)));
         }
         write
@@ -188,34 +189,36 @@ impl Write {
             return;
         }
         match event {
-            Event::Applied(node) => self.learn(node, Standing::Applied),
-            Event::Refused(node, why) => self.learn(node, Standing::Refused(why)),
-            Event::Lost(node) => self.learn(node, Standing::Lost),
+            Event::Applied(node) => self.record_reply(node, WriteState::Applied),
+            Event::Refused(node, why) => self.record_reply(node, WriteState::Refused(why)),
+            Event::Lost(node) => self.record_reply(node, WriteState::Lost),
             // Replicas that have not replied are now treated as if their link had broken.
             Event::Deadline => {
                 for replica in self.replicas.iter_mut().flatten() {
-                    if replica.standing == Standing::Sent {
-                        replica.standing = Standing::Lost;
+                    if replica.state == WriteState::Sent {
+                        replica.state = WriteState::Lost;
                     }
                 }
             }
         }
         self.answer(out);
         self.hint(out);
-        if self.those(Standing::Sent) == 0 {
+        if self.mask_of_state(WriteState::Sent) == 0 {
             self.finished = true;
             out.push(Action::Finished);
         }
     }
 
     /// Records a replica's reply. The first reply is final, except that an unknown outcome can still become "applied".
-    fn learn(&mut self, node: NodeId, heard: Standing) {
+    fn record_reply(&mut self, node: NodeId, reply: WriteState) {
         let mut replicas = self.replicas.iter_mut().flatten();
         let Some(replica) = replicas.find(|replica| replica.node == node) else {
             return;
         };
-        match (replica.standing, heard) {
-            (Standing::Sent, _) | (Standing::Lost, Standing::Applied) => replica.standing = heard,
+        match (replica.state, reply) {
+            (WriteState::Sent, _) | (WriteState::Lost, WriteState::Applied) => {
+                replica.state = reply
+            }
             _ => {}
         }
     }
@@ -232,50 +235,51 @@ impl Write {
 
     /// Returns the outcome as soon as it is certain.
     fn outcome(&self) -> Option<Outcome> {
-        let mut acks = self.those(Standing::Applied);
-        if planted::is(Bug::HintAcknowledges) {
-            acks |= self.those(Standing::Down) | self.those(Standing::Lost);
+        let mut acks = self.mask_of_state(WriteState::Applied);
+        if injected_bugs::is_active(Bug::HintAcknowledges) {
+            acks |= self.mask_of_state(WriteState::Down) | self.mask_of_state(WriteState::Lost);
         }
-        let open = self.those(Standing::Sent);
-        let (held, (acks, _)) = (acks, self.quorum.worst(acks));
-        if self.quorum.is_met(held) && !self.waits_for_own() {
+        let open = self.mask_of_state(WriteState::Sent);
+        let (acked, (acks, _)) = (acks, self.quorum.progress(acks));
+        if self.quorum.is_met(acked) && !self.waits_for_local() {
             return Some(Outcome::Stored { acks });
         }
-        if self.quorum.is_met(held | open) {
+        if self.quorum.is_met(acked | open) {
             return None;
         }
         // The write cannot reach its quorum. If no replica has applied it or may have, the outstanding replies decide
         // between `Unknown` and `NotApplied`.
-        if held | self.those(Standing::Lost) != 0 {
+        if acked | self.mask_of_state(WriteState::Lost) != 0 {
             return Some(Outcome::Unknown { acks });
         }
         if open != 0 {
             return None;
         }
         let mut replicas = self.replicas.iter().flatten();
-        let why = replicas.find_map(|replica| match replica.standing {
-            Standing::Refused(refusal) => Some(NotApplied::Refused(refusal)),
+        let why = replicas.find_map(|replica| match replica.state {
+            WriteState::Refused(refusal) => Some(NotApplied::Refused(refusal)),
             _ => None,
         })?;
         Some(Outcome::NotApplied { why })
     }
 
-    fn waits_for_own(&self) -> bool {
+    fn waits_for_local(&self) -> bool {
         let mut replicas = self.replicas.iter().flatten();
-        replicas.any(|replica| Some(replica.node) == self.own && replica.standing == Standing::Sent)
+        replicas
+            .any(|replica| Some(replica.node) == self.local && replica.state == WriteState::Sent)
     }
 
     /// Once some replica holds the write, emits a hint for every replica that has missed it or may have.
     fn hint(&mut self, out: &mut Vec<Action>) {
-        if self.those(Standing::Applied) == 0 {
+        if self.mask_of_state(WriteState::Applied) == 0 {
             return;
         }
         for replica in self.replicas.iter_mut().flatten() {
-            let owed = match replica.standing {
-                Standing::Down | Standing::Refused(_) | Standing::Lost => true,
-                Standing::Sent | Standing::Applied => false,
+            let needs_hint = match replica.state {
+                WriteState::Down | WriteState::Refused(_) | WriteState::Lost => true,
+                WriteState::Sent | WriteState::Applied => false,
             };
-            if owed && !replica.hinted {
+            if needs_hint && !replica.hinted {
                 replica.hinted = true;
                 out.push(Action::Hint(replica.node));
             }
@@ -285,14 +289,14 @@ impl Write {
     /// True if a majority has applied the write, not counting the given nodes.
     #[must_use]
     pub fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
-        let counts = |r: &Replica| r.standing == Standing::Applied && !nodes.contains(&r.node);
+        let counts = |r: &Replica| r.state == WriteState::Applied && !nodes.contains(&r.node);
         self.quorum
             .with(majority)
-            .is_met(places(self.replicas.iter().flatten(), counts))
+            .is_met(mask_of(self.replicas.iter().flatten(), counts))
     }
 
-    fn those(&self, standing: Standing) -> Places {
-        places(self.replicas.iter().flatten(), |r| r.standing == standing)
+    fn mask_of_state(&self, state: WriteState) -> ReplicaMask {
+        mask_of(self.replicas.iter().flatten(), |r| r.state == state)
     }
 }
 
@@ -334,7 +338,7 @@ impl fmt::Display for Refusal {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{field, line, node, targets};
+    use super::super::tests::{field, node, targets, transcript_line};
     use super::*;
     use crate::base::golden;
     use std::collections::{BTreeMap, BTreeSet};
@@ -344,13 +348,13 @@ mod tests {
     fn event(text: &str) -> Event {
         let words: Vec<&str> = text.split(' ').collect();
         match words[..] {
-            ["applied", who] => Event::Applied(node(who)),
-            ["refused", who, why] => {
+            ["applied", replica] => Event::Applied(node(replica)),
+            ["refused", replica, why] => {
                 let mut refusals = REFUSALS.into_iter();
                 let why = refusals.find(|refusal| refusal.to_string() == why);
-                Event::Refused(node(who), why.expect("busy, full or closed"))
+                Event::Refused(node(replica), why.expect("busy, full or closed"))
             }
-            ["lost", who] => Event::Lost(node(who)),
+            ["lost", replica] => Event::Lost(node(replica)),
             ["deadline"] => Event::Deadline,
             _ => panic!("no such event: {text}"),
         }
@@ -358,17 +362,17 @@ mod tests {
 
     #[test]
     fn golden() {
-        golden::check_stories("write", |lines| {
+        golden::check_cases("write", |lines| {
             let words: Vec<&str> = lines[0].split(' ').collect();
             let list = targets(field(&words, "targets").expect("targets="));
             let needed = field(&words, "w").expect("w=").parse().expect("a number");
-            let own = field(&words, "own").map(node);
+            let local = field(&words, "own").map(node);
             let mut out = Vec::new();
-            let mut write = Write::start(&list, needed, own, &mut out);
-            let mut answer = line("put", out.drain(..));
+            let mut write = Write::start(&list, needed, local, &mut out);
+            let mut answer = transcript_line("put", out.drain(..));
             for text in &lines[1..] {
                 write.on(event(text), &mut out);
-                answer += &line(text, out.drain(..));
+                answer += &transcript_line(text, out.drain(..));
             }
             answer
         });
@@ -376,46 +380,51 @@ mod tests {
 
     /// A reference model of the write, computed from the events independently of the state machine.
     #[derive(Default)]
-    struct Ledger {
+    struct Model {
         needed: usize,
-        own: Option<NodeId>,
+        local: Option<NodeId>,
         targets: BTreeSet<NodeId>,
         sent: BTreeSet<NodeId>,
         /// The reply of each replica that counts.
-        heard: BTreeMap<NodeId, Event>,
+        replies: BTreeMap<NodeId, Event>,
         deadline: bool,
         hinted: BTreeSet<NodeId>,
         answer: Option<Outcome>,
         finished: bool,
     }
 
-    impl Ledger {
-        fn hear(&mut self, event: Event) {
-            let who = match event {
+    impl Model {
+        fn record(&mut self, event: Event) {
+            let replica = match event {
                 Event::Deadline => {
                     self.deadline = true;
                     return;
                 }
-                Event::Applied(who) | Event::Refused(who, _) | Event::Lost(who) => who,
+                Event::Applied(replica) | Event::Refused(replica, _) | Event::Lost(replica) => {
+                    replica
+                }
             };
-            let stands = match self.heard.get(&who) {
+            let counts = match self.replies.get(&replica) {
                 None => true,
-                Some(Event::Lost(_)) => event == Event::Applied(who),
+                Some(Event::Lost(_)) => event == Event::Applied(replica),
                 Some(_) => false,
             };
-            if self.sent.contains(&who) && stands {
-                self.heard.insert(who, event);
+            if self.sent.contains(&replica) && counts {
+                self.replies.insert(replica, event);
             }
         }
 
         /// True if the write to the local replica is in flight.
-        fn own_is_open(&self) -> bool {
-            let open = |own| self.sent.contains(own) && !self.heard.contains_key(own);
-            !self.deadline && self.own.as_ref().is_some_and(open)
+        fn local_is_in_flight(&self) -> bool {
+            let open = |local| self.sent.contains(local) && !self.replies.contains_key(local);
+            !self.deadline && self.local.as_ref().is_some_and(open)
         }
 
-        fn count(&self, which: impl Fn(&Event) -> bool) -> usize {
-            self.heard.values().filter(|event| which(event)).count()
+        fn count(&self, predicate: impl Fn(&Event) -> bool) -> usize {
+            self.replies
+                .values()
+                .filter(|event| predicate(event))
+                .count()
         }
 
         fn applied(&self) -> usize {
@@ -429,29 +438,32 @@ mod tests {
         fn open(&self) -> usize {
             match self.deadline {
                 true => 0,
-                false => self.sent.len() - self.heard.len(),
+                false => self.sent.len() - self.replies.len(),
             }
         }
 
         /// Checks that the events so far allow this action.
-        fn judge(&mut self, action: Action) {
+        fn check_action(&mut self, action: Action) {
             assert!(!self.finished, "{action} after the end");
             match action {
-                Action::Send(who) => {
-                    assert!(self.answer.is_none() && self.targets.contains(&who));
-                    assert!(self.sent.insert(who), "{action} twice");
+                Action::Send(replica) => {
+                    assert!(self.answer.is_none() && self.targets.contains(&replica));
+                    assert!(self.sent.insert(replica), "{action} twice");
                 }
-                Action::Hint(who) => {
-                    assert!(self.targets.contains(&who) && self.hinted.insert(who));
+                Action::Hint(replica) => {
+                    assert!(self.targets.contains(&replica) && self.hinted.insert(replica));
                     assert!(self.applied() > 0, "{action}: nobody holds it");
-                    let word = self.heard.get(&who);
-                    assert!(!matches!(word, Some(Event::Applied(_))), "{action}: has it");
-                    let missed = word.is_some() || self.deadline || !self.sent.contains(&who);
+                    let reply = self.replies.get(&replica);
+                    assert!(
+                        !matches!(reply, Some(Event::Applied(_))),
+                        "{action}: has it"
+                    );
+                    let missed = reply.is_some() || self.deadline || !self.sent.contains(&replica);
                     assert!(missed, "{action}: it may still answer");
                 }
                 Action::Answer(outcome) => {
                     assert!(self.answer.replace(outcome).is_none(), "{action} again");
-                    self.judge_answer(outcome);
+                    self.check_answer(outcome);
                 }
                 Action::Finished => {
                     assert!(self.answer.is_some() && self.open() == 0);
@@ -460,18 +472,18 @@ mod tests {
             }
         }
 
-        fn judge_answer(&self, outcome: Outcome) {
+        fn check_answer(&self, outcome: Outcome) {
             match outcome {
                 Outcome::Stored { acks } => {
                     assert_eq!(usize::from(acks), self.applied());
-                    assert!(self.applied() >= self.needed && !self.own_is_open());
+                    assert!(self.applied() >= self.needed && !self.local_is_in_flight());
                 }
                 Outcome::NotApplied { why } => {
                     assert_eq!(self.refused(), self.sent.len(), "somebody may have it");
                     if let NotApplied::Refused(why) = why {
-                        let said =
+                        let has_reason =
                             |event: &Event| matches!(event, Event::Refused(_, w) if *w == why);
-                        assert!(self.count(said) > 0);
+                        assert!(self.count(has_reason) > 0);
                     }
                 }
                 Outcome::Unknown { acks } => {
@@ -486,28 +498,28 @@ mod tests {
         }
 
         /// Checks that every action that is due has been emitted.
-        fn settle(&self) {
+        fn check_nothing_is_due(&self) {
             let (applied, open) = (self.applied(), self.open());
             let sent = self.sent.len();
             assert!(sent == 0 || sent >= self.needed, "sent in vain");
             if self.answer.is_none() {
-                let stored = applied >= self.needed && !self.own_is_open();
+                let stored = applied >= self.needed && !self.local_is_in_flight();
                 assert!(!stored, "stored, but not answered");
                 assert!(
                     applied + open >= self.needed
-                        || (open > 0 && self.refused() == self.heard.len()),
+                        || (open > 0 && self.refused() == self.replies.len()),
                     "failed, but not answered"
                 );
             }
             assert_eq!(self.finished, open == 0);
-            for who in &self.targets {
-                let missed = match self.heard.get(who) {
-                    None => self.deadline || !self.sent.contains(who),
+            for replica in &self.targets {
+                let missed = match self.replies.get(replica) {
+                    None => self.deadline || !self.sent.contains(replica),
                     Some(event) => !matches!(event, Event::Applied(_)),
                 };
                 assert!(
-                    applied == 0 || !missed || self.hinted.contains(who),
-                    "{who} needs a hint"
+                    applied == 0 || !missed || self.hinted.contains(replica),
+                    "{replica} needs a hint"
                 );
             }
             let refused = matches!(self.answer, Some(Outcome::NotApplied { .. }));
@@ -517,11 +529,11 @@ mod tests {
 
     fn random_event(rng: &mut fastrand::Rng, replicas: u16) -> Event {
         // The highest id is that of a node that is not a replica.
-        let who = NodeId(rng.u16(0..=replicas));
+        let replica = NodeId(rng.u16(0..=replicas));
         match rng.u8(0..20) {
-            0..=9 => Event::Applied(who),
-            10..=13 => Event::Refused(who, REFUSALS[rng.usize(0..3)]),
-            14..=18 => Event::Lost(who),
+            0..=9 => Event::Applied(replica),
+            10..=13 => Event::Refused(replica, REFUSALS[rng.usize(0..3)]),
+            14..=18 => Event::Lost(replica),
             _ => Event::Deadline,
         }
     }
@@ -529,7 +541,7 @@ mod tests {
     /// Delivers random events, including duplicates, contradictions and events from other nodes. Every action must be
     /// allowed, and every action that is due must be emitted at once.
     #[test]
-    fn every_order_of_events_keeps_the_promises() {
+    fn invariants_hold_for_any_order_of_events() {
         for seed in 0..50_000 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let replicas = rng.u16(1..=REPLICAS_MAX as u16);
@@ -546,33 +558,33 @@ mod tests {
                 .collect();
             let needed = rng.u16(1..=replicas);
             // The highest id gives a coordinator that is not a replica.
-            let own = Some(NodeId(rng.u16(0..=replicas)));
-            let mut ledger = Ledger {
+            let local = Some(NodeId(rng.u16(0..=replicas)));
+            let mut model = Model {
                 needed: usize::from(needed),
-                own,
+                local,
                 targets: list.iter().map(|target| target.node).collect(),
-                ..Ledger::default()
+                ..Model::default()
             };
             let mut out = Vec::new();
-            let mut write = Write::start(&list, needed, own, &mut out);
-            let mut story = format!("seed {seed} w={needed} own={own:?} {list:?}\n");
+            let mut write = Write::start(&list, needed, local, &mut out);
+            let mut trace = format!("seed {seed} w={needed} own={local:?} {list:?}\n");
             loop {
-                story += &line("", out.iter());
-                let judged = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                    out.drain(..).for_each(|action| ledger.judge(action));
-                    ledger.settle();
+                trace += &transcript_line("", out.iter());
+                let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                    out.drain(..).for_each(|action| model.check_action(action));
+                    model.check_nothing_is_due();
                 }));
-                assert!(judged.is_ok(), "{story}");
-                if ledger.finished {
+                assert!(checked.is_ok(), "{trace}");
+                if model.finished {
                     break;
                 }
                 let event = random_event(&mut rng, replicas);
-                story += &format!("{event:?} ");
-                ledger.hear(event);
+                trace += &format!("{event:?} ");
+                model.record(event);
                 write.on(event, &mut out);
             }
             write.on(random_event(&mut rng, replicas), &mut out);
-            assert!(out.is_empty(), "an action after the end: {story}");
+            assert!(out.is_empty(), "an action after the end: {trace}");
         }
     }
 }

@@ -16,7 +16,7 @@ const SIZE_DIGITS_MAX: u8 = 16;
 
 /// The decoder's state: the part of a chunked body to which the next byte belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum ChunkState {
     Size,
     /// Blanks between the size and `;` (RFC 9112 7.1.1).
     Blank,
@@ -40,7 +40,7 @@ enum At {
 /// Decoder of one body.
 #[derive(Debug)]
 pub(crate) struct Chunked {
-    at: At,
+    state: ChunkState,
     digits: u8,
     overhead_bytes: u16,
     /// Bytes left of the chunk being read.
@@ -49,7 +49,7 @@ pub(crate) struct Chunked {
 
 /// What one call has consumed, and whether the body is complete.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct DecodeProgress {
     pub(crate) consumed: usize,
     pub(crate) done: bool,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Taken {
 impl Chunked {
     pub(crate) fn new() -> Chunked {
         Chunked {
-            at: At::Size,
+            state: ChunkState::Size,
             digits: 0,
             overhead_bytes: 0,
             left: 0,
@@ -70,10 +70,10 @@ impl Chunked {
         input: &[u8],
         body: &mut Vec<u8>,
         limit: usize,
-    ) -> Result<Taken, Reject> {
+    ) -> Result<DecodeProgress, Reject> {
         let mut consumed = 0;
         while let Some(&byte) = input.get(consumed) {
-            if self.at == At::Data {
+            if self.state == ChunkState::Data {
                 let rest = &input[consumed..];
                 let len = rest
                     .len()
@@ -82,33 +82,33 @@ impl Chunked {
                 consumed += len;
                 self.left -= len as u64;
                 if self.left == 0 {
-                    self.at = At::DataCr;
+                    self.state = ChunkState::DataCr;
                 }
                 continue;
             }
             consumed += 1;
-            let done = self.at == At::EndLf && byte == b'\n';
+            let done = self.state == ChunkState::EndLf && byte == b'\n';
             if done {
-                return Ok(Taken { consumed, done });
+                return Ok(DecodeProgress { consumed, done });
             }
-            self.at = self.step(byte, body.len(), limit)?;
+            self.state = self.step(byte, body.len(), limit)?;
         }
-        Ok(Taken {
+        Ok(DecodeProgress {
             consumed,
             done: false,
         })
     }
 
     /// Validates one byte outside chunk data, and returns the next state.
-    fn step(&mut self, byte: u8, body_bytes: usize, limit: usize) -> Result<At, Reject> {
+    fn step(&mut self, byte: u8, body_bytes: usize, limit: usize) -> Result<ChunkState, Reject> {
         const SIZE: Reject = Reject::bad("bad chunk size");
         const LINE: Reject = Reject::bad("bad line end in a chunked body");
-        match (self.at, byte) {
-            (At::Size | At::Blank, b' ' | b'\t') if self.digits > 0 => {
+        match (self.state, byte) {
+            (ChunkState::Size | ChunkState::Blank, b' ' | b'\t') if self.digits > 0 => {
                 self.count(Status::BadRequest)?;
-                Ok(At::Blank)
+                Ok(ChunkState::Blank)
             }
-            (At::Size, b'\r') | (At::Size | At::Blank, b';') => {
+            (ChunkState::Size, b'\r') | (ChunkState::Size | ChunkState::Blank, b';') => {
                 if self.digits == 0 || self.left > i64::MAX as u64 {
                     return Err(SIZE);
                 }
@@ -116,63 +116,70 @@ impl Chunked {
                     return Err(Reject::new(Status::ContentTooLarge, "body too large"));
                 }
                 Ok(if byte == b'\r' {
-                    At::SizeLf
+                    ChunkState::SizeLf
                 } else {
-                    At::Extension
+                    ChunkState::Extension
                 })
             }
-            (At::Size, byte) => {
+            (ChunkState::Size, byte) => {
                 let digit = char::from(byte).to_digit(16).ok_or(SIZE)?;
                 if self.digits == SIZE_DIGITS_MAX {
                     return Err(SIZE);
                 }
                 self.digits += 1;
                 self.left = self.left << 4 | u64::from(digit);
-                Ok(At::Size)
+                Ok(ChunkState::Size)
             }
-            (At::Blank, _) => Err(SIZE),
-            (At::SizeLf, b'\n') => {
+            (ChunkState::Blank, _) => Err(SIZE),
+            (ChunkState::SizeLf, b'\n') => {
                 self.digits = 0;
                 Ok(if self.left == 0 {
-                    At::TrailerStart
+                    ChunkState::TrailerStart
                 } else {
-                    At::Data
+                    ChunkState::Data
                 })
             }
-            (At::DataCr, b'\r') => Ok(At::DataLf),
-            (At::DataLf, b'\n') => Ok(At::Size),
-            (At::TrailerLf, b'\n') => Ok(At::TrailerStart),
-            (At::Extension | At::Quoted | At::Escaped, byte) => self.extension(byte),
-            (At::TrailerStart | At::TrailerName | At::TrailerValue, byte) => self.trailer(byte),
+            (ChunkState::DataCr, b'\r') => Ok(ChunkState::DataLf),
+            (ChunkState::DataLf, b'\n') => Ok(ChunkState::Size),
+            (ChunkState::TrailerLf, b'\n') => Ok(ChunkState::TrailerStart),
+            (ChunkState::Extension | ChunkState::Quoted | ChunkState::Escaped, byte) => {
+                self.extension(byte)
+            }
+            (
+                ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::TrailerValue,
+                byte,
+            ) => self.trailer(byte),
             _ => Err(LINE),
         }
     }
 
-    fn extension(&mut self, byte: u8) -> Result<At, Reject> {
+    fn extension(&mut self, byte: u8) -> Result<ChunkState, Reject> {
         const BAD: Reject = Reject::bad("bad chunk extension");
         self.count(Status::BadRequest)?;
-        match (self.at, byte) {
-            (At::Extension, b'\r') => Ok(At::SizeLf),
-            (At::Escaped, byte) if is_text(byte) => Ok(At::Quoted),
-            (At::Quoted, b'\\') => Ok(At::Escaped),
-            (At::Quoted, b'"') => Ok(At::Extension),
-            (At::Extension, b'"') => Ok(At::Quoted),
-            (at, byte) if is_text(byte) => Ok(at),
+        match (self.state, byte) {
+            (ChunkState::Extension, b'\r') => Ok(ChunkState::SizeLf),
+            (ChunkState::Escaped, byte) if is_text(byte) => Ok(ChunkState::Quoted),
+            (ChunkState::Quoted, b'\\') => Ok(ChunkState::Escaped),
+            (ChunkState::Quoted, b'"') => Ok(ChunkState::Extension),
+            (ChunkState::Extension, b'"') => Ok(ChunkState::Quoted),
+            (state, byte) if is_text(byte) => Ok(state),
             _ => Err(BAD),
         }
     }
 
-    fn trailer(&mut self, byte: u8) -> Result<At, Reject> {
+    fn trailer(&mut self, byte: u8) -> Result<ChunkState, Reject> {
         const BAD: Reject = Reject::bad("bad trailer field");
-        if (self.at, byte) == (At::TrailerStart, b'\r') {
-            return Ok(At::EndLf);
+        if (self.state, byte) == (ChunkState::TrailerStart, b'\r') {
+            return Ok(ChunkState::EndLf);
         }
         self.count(Status::FieldsTooLarge)?;
-        match (self.at, byte) {
-            (At::TrailerStart | At::TrailerName, byte) if is_token(byte) => Ok(At::TrailerName),
-            (At::TrailerName, b':') => Ok(At::TrailerValue),
-            (At::TrailerValue, b'\r') => Ok(At::TrailerLf),
-            (At::TrailerValue, byte) if is_text(byte) => Ok(At::TrailerValue),
+        match (self.state, byte) {
+            (ChunkState::TrailerStart | ChunkState::TrailerName, byte) if is_token(byte) => {
+                Ok(ChunkState::TrailerName)
+            }
+            (ChunkState::TrailerName, b':') => Ok(ChunkState::TrailerValue),
+            (ChunkState::TrailerValue, b'\r') => Ok(ChunkState::TrailerLf),
+            (ChunkState::TrailerValue, byte) if is_text(byte) => Ok(ChunkState::TrailerValue),
             _ => Err(BAD),
         }
     }
@@ -253,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn doubt_is_refused() {
+    fn malformed_chunks_are_rejected() {
         for bad in [
             "\r\n",
             "g\r\n",

@@ -9,6 +9,9 @@ use super::request::Method;
 use super::response::put_decimal;
 use crate::base::limits::HEAD_BYTES_MAX;
 
+#[doc(hidden)]
+pub use crate::http::released::in_client::*;
+
 /// Appends one request. `target` must be encoded already; `fields` are further header fields. A body is sent
 /// with its length; `None` sends no length, as curl does for a POST without data.
 pub fn request(
@@ -60,7 +63,7 @@ pub fn put_query_value(out: &mut String, text: &[u8]) {
 
 /// An incremental parser for the responses of one connection.
 #[derive(Debug)]
-pub struct Answers {
+pub struct ResponseParser {
     body_bytes_max: usize,
     /// How far an unfinished head has been searched.
     searched: usize,
@@ -69,7 +72,7 @@ pub struct Answers {
 
 /// The result of one parsing step. The first `consumed` bytes of the input must not be passed again.
 #[derive(Debug)]
-pub enum Got<'a> {
+pub enum ParsedResponse<'a> {
     NeedMore {
         consumed: usize,
     },
@@ -101,12 +104,12 @@ pub struct Answer<'a> {
 struct Pending {
     head: Vec<u8>,
     body: Vec<u8>,
-    rest: Rest,
+    rest: RemainingBody,
     done: bool,
 }
 
 #[derive(Debug)]
-enum Rest {
+enum RemainingBody {
     Length(usize),
     Chunked(Chunked),
     UntilClose,
@@ -134,8 +137,8 @@ impl<'a> Answer<'a> {
     fn parse(head: &'a [u8]) -> Result<Answer<'a>, &'static str> {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut parsed = httparse::Response::new(&mut headers);
-        let whole = parsed.parse(head).is_ok_and(|status| status.is_complete());
-        let (Some(status), Some(version), true) = (parsed.code, parsed.version, whole) else {
+        let is_complete = parsed.parse(head).is_ok_and(|status| status.is_complete());
+        let (Some(status), Some(version), true) = (parsed.code, parsed.version, is_complete) else {
             return Err("bad head of an answer");
         };
         let line_bytes = memchr::memchr(b'\n', head).map_or(head.len(), |at| at + 1);
@@ -159,33 +162,33 @@ impl<'a> Answer<'a> {
     }
 
     /// How the body ends, by RFC 9112 6.3 for answers; `to` is the method of the request.
-    fn rest(&self, to: Method, body_bytes_max: usize) -> Result<Rest, &'static str> {
+    fn rest(&self, to: Method, body_bytes_max: usize) -> Result<RemainingBody, &'static str> {
         if to == Method::Head || matches!(self.status, 100..200 | 204 | 304) {
-            return Ok(Rest::Length(0));
+            return Ok(RemainingBody::Length(0));
         }
         match (
             self.field("transfer-encoding"),
             self.field("content-length"),
         ) {
             (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
-                Ok(Rest::Chunked(Chunked::new()))
+                Ok(RemainingBody::Chunked(Chunked::new()))
             }
             (Some(_), _) => Err("bad Transfer-Encoding of an answer"),
-            (None, None) => Ok(Rest::UntilClose),
+            (None, None) => Ok(RemainingBody::UntilClose),
             (None, Some(length)) => std::str::from_utf8(length)
                 .ok()
                 .and_then(|length| length.parse::<usize>().ok())
                 .filter(|&length| length <= body_bytes_max)
-                .map(Rest::Length)
+                .map(RemainingBody::Length)
                 .ok_or("bad or too large Content-Length of an answer"),
         }
     }
 }
 
-impl Answers {
+impl ResponseParser {
     #[must_use]
-    pub fn new(body_bytes_max: usize) -> Answers {
-        Answers {
+    pub fn new(body_bytes_max: usize) -> ResponseParser {
+        ResponseParser {
             body_bytes_max,
             searched: 0,
             pending: None,
@@ -193,7 +196,7 @@ impl Answers {
     }
 
     /// Takes the next answer off `input`; `to` is the method of the oldest unanswered request.
-    pub fn next<'a>(&'a mut self, input: &'a [u8], to: Method) -> Got<'a> {
+    pub fn next<'a>(&'a mut self, input: &'a [u8], to: Method) -> ParsedResponse<'a> {
         if self.pending.as_ref().is_some_and(|pending| pending.done) {
             self.pending = None;
         }
@@ -206,37 +209,41 @@ impl Answers {
             if !input
                 .iter()
                 .zip(b"HTTP/")
-                .all(|(found, wanted)| found == wanted)
+                .all(|(found, expected)| found == expected)
             {
-                return Got::Bad {
+                return ParsedResponse::Bad {
                     text: "bad head of an answer",
                 };
             }
             if input.len() > HEAD_BYTES_MAX {
-                return Got::Bad {
+                return ParsedResponse::Bad {
                     text: "head of an answer too large",
                 };
             }
             self.searched = input.len();
-            return Got::NeedMore { consumed: 0 };
+            return ParsedResponse::NeedMore { consumed: 0 };
         };
         self.searched = 0;
         let (head, after) = input.split_at(from + found + 4);
-        let judged = Answer::parse(head)
+        let parsed = Answer::parse(head)
             .and_then(|answer| Ok((answer, answer.rest(to, self.body_bytes_max)?)));
-        match judged {
-            Err(text) => Got::Bad { text },
+        match parsed {
+            Err(text) => ParsedResponse::Bad { text },
             // After a 101 the connection speaks something else: no other answer follows.
-            Ok((answer, _)) if answer.status < 200 && answer.status != 101 => Got::Interim {
-                consumed: head.len(),
-            },
-            Ok((answer, Rest::Length(length))) if length <= after.len() => Got::Answer {
-                answer: Answer {
-                    body: &after[..length],
-                    ..answer
-                },
-                consumed: head.len() + length,
-            },
+            Ok((answer, _)) if answer.status < 200 && answer.status != 101 => {
+                ParsedResponse::Interim {
+                    consumed: head.len(),
+                }
+            }
+            Ok((answer, RemainingBody::Length(length))) if length <= after.len() => {
+                ParsedResponse::Answer {
+                    answer: Answer {
+                        body: &after[..length],
+                        ..answer
+                    },
+                    consumed: head.len() + length,
+                }
+            }
             Ok((_, rest)) => {
                 self.pending = Some(Pending {
                     head: head.to_vec(),
@@ -285,7 +292,7 @@ impl Answers {
         let pending = self
             .pending
             .as_mut()
-            .filter(|pending| matches!(pending.rest, Rest::UntilClose))?;
+            .filter(|pending| matches!(pending.rest, RemainingBody::UntilClose))?;
         pending.done = true;
         Answer::parse(&pending.head).ok().map(|answer| Answer {
             keep_alive: false,
@@ -294,27 +301,27 @@ impl Answers {
         })
     }
 
-    fn next_pending<'a>(&'a mut self, before: usize, input: &[u8]) -> Got<'a> {
+    fn next_pending<'a>(&'a mut self, before: usize, input: &[u8]) -> ParsedResponse<'a> {
         let body_bytes_max = self.body_bytes_max;
         let Some(pending) = &mut self.pending else {
-            return Got::NeedMore { consumed: before };
+            return ParsedResponse::NeedMore { consumed: before };
         };
         let consumed = match pending.feed(input, body_bytes_max) {
             Ok(used) => before + used,
-            Err(text) => return Got::Bad { text },
+            Err(text) => return ParsedResponse::Bad { text },
         };
         if !pending.done {
-            return Got::NeedMore { consumed };
+            return ParsedResponse::NeedMore { consumed };
         }
         match Answer::parse(&pending.head) {
-            Ok(answer) => Got::Answer {
+            Ok(answer) => ParsedResponse::Answer {
                 answer: Answer {
                     body: &pending.body,
                     ..answer
                 },
                 consumed,
             },
-            Err(text) => Got::Bad { text },
+            Err(text) => ParsedResponse::Bad { text },
         }
     }
 }
@@ -322,24 +329,24 @@ impl Answers {
 impl Pending {
     fn feed(&mut self, input: &[u8], body_bytes_max: usize) -> Result<usize, &'static str> {
         match &mut self.rest {
-            Rest::Length(left) => {
+            RemainingBody::Length(left) => {
                 let used = input.len().min(*left);
                 self.body.extend_from_slice(&input[..used]);
                 *left -= used;
                 self.done = *left == 0;
                 Ok(used)
             }
-            Rest::Chunked(decoder) => {
+            RemainingBody::Chunked(decoder) => {
                 let taken = decoder
                     .decode(input, &mut self.body, body_bytes_max)
                     .map_err(|reject| reject.text)?;
                 self.done = taken.done;
                 Ok(taken.consumed)
             }
-            Rest::UntilClose if self.body.len() + input.len() > body_bytes_max => {
+            RemainingBody::UntilClose if self.body.len() + input.len() > body_bytes_max => {
                 Err("body of an answer too large")
             }
-            Rest::UntilClose => {
+            RemainingBody::UntilClose => {
                 self.body.extend_from_slice(input);
                 Ok(input.len())
             }
@@ -353,7 +360,7 @@ mod tests {
     use crate::http::date::Date;
     use crate::http::parser::{Next, Parser};
     use crate::http::query;
-    use crate::http::response::{CONTINUE, Frame, Kind};
+    use crate::http::response::{CONTINUE, ContentType, Frame};
     use crate::http::status::Status;
 
     const KEEP: Frame = Frame {
@@ -365,7 +372,7 @@ mod tests {
 
     /// Returns all that the client reads from these bytes, cut into pieces of `step`; `|` marks the end of input.
     fn replay(bytes: &[u8], step: usize, to: &[Method]) -> String {
-        let mut answers = Answers::new(1000);
+        let mut answers = ResponseParser::new(1000);
         let mut to = to.iter();
         let mut expected = to.next();
         let (mut out, mut kept) = (String::new(), Vec::new());
@@ -374,20 +381,20 @@ mod tests {
             let mut at = 0;
             while let Some(&method) = expected {
                 match answers.next(&kept[at..], method) {
-                    Got::NeedMore { consumed } => {
+                    ParsedResponse::NeedMore { consumed } => {
                         at += consumed;
                         break;
                     }
-                    Got::Interim { consumed } => {
+                    ParsedResponse::Interim { consumed } => {
                         at += consumed;
                         out.push_str("interim ");
                     }
-                    Got::Answer { answer, consumed } => {
+                    ParsedResponse::Answer { answer, consumed } => {
                         at += consumed;
                         out.push_str(&shown(&answer));
                         expected = to.next();
                     }
-                    Got::Bad { text } => return format!("{out}{text}"),
+                    ParsedResponse::Bad { text } => return format!("{out}{text}"),
                 }
             }
             kept.drain(..at);
@@ -412,7 +419,7 @@ mod tests {
             &mut out,
             &date,
             Status::Ok,
-            Kind::Text,
+            ContentType::Text,
             &[("X-Kv-Next", b"a")],
             b"hello",
         );
@@ -420,9 +427,16 @@ mod tests {
             head_only: true,
             ..KEEP
         }
-        .answer(&mut out, &date, Status::Ok, Kind::Text, &[], b"gone");
-        KEEP.answer(&mut out, &date, Status::NoContent, Kind::Text, &[], b"");
-        let stream = KEEP.start(&mut out, &date, Status::Ok, Kind::Json, &[]);
+        .answer(&mut out, &date, Status::Ok, ContentType::Text, &[], b"gone");
+        KEEP.answer(
+            &mut out,
+            &date,
+            Status::NoContent,
+            ContentType::Text,
+            &[],
+            b"",
+        );
+        let stream = KEEP.start(&mut out, &date, Status::Ok, ContentType::Json, &[]);
         stream.piece(&mut out, b"{\"a\":");
         stream.piece(&mut out, b"1}");
         stream.end(&mut out);
@@ -430,7 +444,7 @@ mod tests {
             http10: true,
             ..KEEP
         }
-        .start(&mut out, &date, Status::Ok, Kind::Json, &[]);
+        .start(&mut out, &date, Status::Ok, ContentType::Json, &[]);
         stream.piece(&mut out, b"to the end");
         let to = [
             Method::Get,
@@ -446,8 +460,10 @@ mod tests {
                 "by {step}"
             );
         }
-        let mut answers = Answers::new(100);
-        let Got::Answer { answer, .. } = answers.next(&out[CONTINUE.len()..], Method::Get) else {
+        let mut answers = ResponseParser::new(100);
+        let ParsedResponse::Answer { answer, .. } =
+            answers.next(&out[CONTINUE.len()..], Method::Get)
+        else {
             panic!("whole")
         };
         assert_eq!(answer.field("x-kv-NEXT"), Some(&b"a"[..]));
@@ -455,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_bad() {
+    fn malformed_responses_are_rejected() {
         for (bytes, text) in [
             ("HTTP/1.1 2000 OK\r\n\r\n", "bad head of an answer"),
             ("ICY 200 OK\r\n\r\n", "bad head of an answer"),

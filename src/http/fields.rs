@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_block_of_fields_is_read() {
+    fn all_header_fields_are_read() {
         assert_eq!(
             pairs(b"A: 1\r\nB-c:  x y \r\n\r\n"),
             [("A", &b"1"[..]), ("B-c", b"x y")]

@@ -40,7 +40,7 @@ pub(crate) struct Head<'a> {
 
 /// A request line.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Line<'a> {
+pub(crate) struct RequestLine<'a> {
     method: Method,
     path: &'a [u8],
     query: Option<&'a [u8]>,
@@ -49,7 +49,7 @@ pub(crate) struct Line<'a> {
 }
 
 /// Parses and validates a request line, given without its CRLF.
-pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
+pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
     const SHAPE: Reject = Reject::bad("bad request line; expected: METHOD SP target SP HTTP/1.1");
     let (rest, version) = line.split_last_chunk::<8>().ok_or(SHAPE)?;
     let rest = rest.strip_suffix(b" ").ok_or(SHAPE)?;
@@ -87,7 +87,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
         Target::Asterisk if method != Method::Options => {
             Err(Reject::bad("the target * is for OPTIONS only"))
         }
-        Target::Asterisk => Ok(Line {
+        Target::Asterisk => Ok(RequestLine {
             method,
             path: b"*",
             query: None,
@@ -98,7 +98,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
             path,
             query,
             authority,
-        } => Ok(Line {
+        } => Ok(RequestLine {
             method,
             path,
             query,
@@ -109,7 +109,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<Line<'_>, Reject> {
 }
 
 /// Chooses the error for a request line of more than [`LINE_BYTES_MAX`] bytes from its first bytes.
-pub(crate) fn judge_overlong(start: &[u8]) -> Reject {
+pub(crate) fn reject_overlong(start: &[u8]) -> Reject {
     let method = start.split(|&byte| byte == b' ').next().unwrap_or_default();
     if method.is_empty() || !method.iter().copied().all(is_token) {
         return Reject::bad("bad request line");
@@ -171,7 +171,7 @@ fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
         Some(at) => (&target[..at], Some(&target[at + 1..])),
         None => (target, None),
     };
-    if percent && !percents_are_whole(path) {
+    if percent && !has_valid_percent_encoding(path) {
         return Err(Reject::bad("bad percent-encoding in the path"));
     }
     match path.first() {
@@ -204,14 +204,17 @@ fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
     }
 }
 
-fn percents_are_whole(path: &[u8]) -> bool {
+fn has_valid_percent_encoding(path: &[u8]) -> bool {
     path.split(|&byte| byte == b'%')
         .skip(1)
         .all(|rest| matches!(rest, [a, b, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit()))
 }
 
 /// Parses and validates the header fields. `fields` begins after the request line and ends with the blank line.
-pub(crate) fn parse_fields<'a>(line: Line<'a>, fields: &'a [u8]) -> Result<Head<'a>, Reject> {
+pub(crate) fn parse_fields<'a>(
+    line: RequestLine<'a>,
+    fields: &'a [u8],
+) -> Result<Head<'a>, Reject> {
     // Real requests have a handful: clearing room for a hundred would cost more than parsing them.
     let mut few = [httparse::EMPTY_HEADER; 16];
     let mut many;
@@ -224,7 +227,7 @@ pub(crate) fn parse_fields<'a>(line: Line<'a>, fields: &'a [u8]) -> Result<Head<
     };
     match parsed {
         Ok(httparse::Status::Complete((len, headers))) if len == fields.len() => {
-            let mut seen = Fields::default();
+            let mut seen = KnownHeaders::default();
             for header in headers {
                 seen.take(header.name.as_bytes(), header.value)?;
             }
@@ -243,7 +246,7 @@ pub(crate) fn parse_fields<'a>(line: Line<'a>, fields: &'a [u8]) -> Result<Head<
 
 /// The fields we act on, while they are collected.
 #[derive(Default)]
-struct Fields<'a> {
+struct KnownHeaders<'a> {
     host: Option<&'a [u8]>,
     content_length: Option<&'a [u8]>,
     transfer_encoding: Option<&'a [u8]>,
@@ -263,7 +266,7 @@ struct Fields<'a> {
     expects_other: bool,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> KnownHeaders<'a> {
     fn take(&mut self, name: &[u8], value: &'a [u8]) -> Result<(), Reject> {
         // The length leaves a few candidates at most, so a field we do not know is cheap.
         let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
@@ -325,7 +328,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn finish(self, line: Line<'a>) -> Result<Head<'a>, Reject> {
+    fn finish(self, line: RequestLine<'a>) -> Result<Head<'a>, Reject> {
         match self.host {
             None if !line.http10 => return Err(Reject::bad("missing Host")),
             // An empty Host is for targets without an authority (RFC 9112 3.2).
@@ -379,7 +382,7 @@ impl<'a> Fields<'a> {
             (Some(_), Some(_)) => Err(Reject::bad("both Content-Length and Transfer-Encoding")),
             (Some(_), None) if http10 => Err(Reject::bad("Transfer-Encoding in HTTP/1.0")),
             (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => Ok(Framing::Chunked),
-            (Some(coding), None) => Err(judge_coding(coding)),
+            (Some(coding), None) => Err(reject_coding(coding)),
         }
     }
 }
@@ -399,7 +402,7 @@ fn parse_length(value: &[u8]) -> Result<u64, Reject> {
 
 /// Refuses any coding but a lone `chunked`. If `chunked` is not the last one, or comes twice, the length cannot be
 /// known: 400.
-fn judge_coding(value: &[u8]) -> Reject {
+fn reject_coding(value: &[u8]) -> Reject {
     let mut codings = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
     codings.next_back();
     if value.is_empty() || codings.any(|coding| coding.eq_ignore_ascii_case(b"chunked")) {

@@ -16,16 +16,19 @@
 
 use super::chunked::Chunked;
 use super::head::{
-    Framing, Head, LINE_BYTES_MAX, Line, is_token, judge_overlong, parse_fields, parse_line,
+    Framing, Head, LINE_BYTES_MAX, RequestLine, is_token, parse_fields, parse_line, reject_overlong,
 };
 use super::request::Request;
 use super::status::{Reject, Status};
 use crate::base::limits::HEAD_BYTES_MAX;
 
+#[doc(hidden)]
+pub use crate::http::released::in_parser::*;
+
 /// A callback that returns the maximum body length for a request head, or `None` if the head alone is reason to refuse
 /// the request. It is called at most once per request, before any body byte is consumed, so the request has no body
 /// yet.
-pub type JudgeHead<'f> = &'f dyn Fn(&Request<'_>) -> Option<usize>;
+pub type BodyLimitFn<'f> = &'f dyn Fn(&Request<'_>) -> Option<usize>;
 
 /// The body of a refused request is read and discarded up to this length, so that the connection can be reused.
 pub const UNWANTED_BODY_BYTES_MAX: usize = 64 << 10;
@@ -84,7 +87,7 @@ struct Pending {
     head: Vec<u8>,
     body: Vec<u8>,
     limit: usize,
-    rest: Rest,
+    rest: RemainingBody,
     done: bool,
     /// The head was refused: its reason is the answer, whatever the body is.
     unwanted: bool,
@@ -96,21 +99,21 @@ struct Pending {
 
 /// What is still to come of a body.
 #[derive(Debug)]
-enum Rest {
+enum RemainingBody {
     Length(usize),
     Chunked(Chunked),
 }
 
 /// A complete request head in the input.
-struct Found<'a> {
-    line: Line<'a>,
+struct CompleteHead<'a> {
+    line: RequestLine<'a>,
     line_bytes: usize,
     head_bytes: usize,
 }
 
 impl Parser {
     /// Creates a parser. A body of up to `short_body_bytes` that arrives together with its head is accepted without
-    /// calling the [`JudgeHead`] callback, which must allow at least that length for any head.
+    /// calling the [`BodyLimitFn`] callback, which must allow at least that length for any head.
     #[must_use]
     pub fn new(short_body_bytes: u32) -> Parser {
         Parser {
@@ -121,7 +124,7 @@ impl Parser {
 
     /// Takes the next request off `input`: the bytes not consumed so far, with new ones behind them. Call it until it
     /// returns `NeedMore` or `Reject`; a request's slices live until the next call.
-    pub fn next<'a>(&'a mut self, input: &'a [u8], judge: JudgeHead<'_>) -> Next<'a> {
+    pub fn next<'a>(&'a mut self, input: &'a [u8], body_limit: BodyLimitFn<'_>) -> Next<'a> {
         if let Some(reject) = self.rejected {
             return Next::Reject { reject };
         }
@@ -154,25 +157,25 @@ impl Parser {
         (self.searched, self.line_start, self.blank_taken) = (0, 0, false);
         let (head_bytes, after) = input.split_at(found.head_bytes);
         match parse_fields(found.line, &head_bytes[found.line_bytes..]) {
-            Ok(head) => self.go_on(head, blank_bytes, head_bytes, after, judge),
+            Ok(head) => self.after_head(head, blank_bytes, head_bytes, after, body_limit),
             Err(reject) => self.reject(reject),
         }
     }
 
     /// Continues after a valid head: reads the body, requests it with 100 Continue, or returns the request without it.
-    fn go_on<'a>(
+    fn after_head<'a>(
         &'a mut self,
         mut head: Head<'a>,
         blank_bytes: usize,
         head_bytes: &'a [u8],
         after: &'a [u8],
-        judge: JudgeHead<'_>,
+        body_limit: BodyLimitFn<'_>,
     ) -> Next<'a> {
         self.closed = !head.request.keep_alive;
         let short = after.len().min(self.short_body_bytes as usize) as u64;
         let limit = match head.framing {
             Framing::Length(length) if length <= short => Some(length as usize),
-            _ => judge(&head.request),
+            _ => body_limit(&head.request),
         };
         let consumed = blank_bytes + head_bytes.len();
         let hold = head.expects_continue && after.is_empty();
@@ -233,8 +236,8 @@ impl Parser {
     pub fn arriving_bytes(&self) -> usize {
         match &self.pending {
             Some(pending) if !pending.done => match pending.rest {
-                Rest::Length(left) => pending.body.len() + left,
-                Rest::Chunked(_) => pending.body.len(),
+                RemainingBody::Length(left) => pending.body.len() + left,
+                RemainingBody::Chunked(_) => pending.body.len(),
             },
             _ => 0,
         }
@@ -262,16 +265,16 @@ impl Parser {
         match input {
             [b'\r', b'\n', rest @ ..] if !self.blank_taken => {
                 self.blank_taken = true;
-                judge_first(rest)?;
+                check_first_byte(rest)?;
                 Ok(Some(2))
             }
             [b'\r'] if !self.blank_taken => Ok(None),
-            input => judge_first(input).map(|()| Some(0)),
+            input => check_first_byte(input).map(|()| Some(0)),
         }
     }
 
     /// Searches for the end of the head, and validates each line ending on the way.
-    fn search<'a>(&mut self, input: &'a [u8]) -> Result<Option<Found<'a>>, Reject> {
+    fn search<'a>(&mut self, input: &'a [u8]) -> Result<Option<CompleteHead<'a>>, Reject> {
         let mut line = None;
         while let Some(found) =
             memchr::memchr(b'\n', input.get(self.searched..).unwrap_or_default())
@@ -279,12 +282,12 @@ impl Parser {
             let line_feed = self.searched + found;
             let end = line_feed + 1;
             if self.line_start == 0 && end > LINE_BYTES_MAX {
-                return Err(judge_overlong(&input[..LINE_BYTES_MAX]));
+                return Err(reject_overlong(&input[..LINE_BYTES_MAX]));
             }
             if end > HEAD_BYTES_MAX {
                 break;
             }
-            judge_blank(&input[self.line_start..end], self.line_start)?;
+            check_blank_line(&input[self.line_start..end], self.line_start)?;
             let Some(text) = input[self.line_start..line_feed].strip_suffix(b"\r") else {
                 return Err(Reject::bad("a line must end with CRLF"));
             };
@@ -295,7 +298,7 @@ impl Parser {
                     Some(line) => line,
                     None => reparse_line(input)?,
                 };
-                return Ok(Some(Found {
+                return Ok(Some(CompleteHead {
                     line,
                     line_bytes,
                     head_bytes: end,
@@ -305,7 +308,7 @@ impl Parser {
             self.searched = end;
         }
         if self.line_start == 0 && input.len() >= LINE_BYTES_MAX {
-            return Err(judge_overlong(&input[..LINE_BYTES_MAX]));
+            return Err(reject_overlong(&input[..LINE_BYTES_MAX]));
         }
         if input.len() >= HEAD_BYTES_MAX {
             return Err(Reject::new(
@@ -313,7 +316,7 @@ impl Parser {
                 "request head too large",
             ));
         }
-        judge_blank(&input[self.line_start..], self.line_start)?;
+        check_blank_line(&input[self.line_start..], self.line_start)?;
         self.searched = input.len();
         Ok(None)
     }
@@ -359,8 +362,8 @@ impl Pending {
             json: head.request.accept.json,
             rest: match head.framing {
                 // Checked against the limit, a usize.
-                Framing::Length(length) => Rest::Length(length as usize),
-                Framing::Chunked => Rest::Chunked(Chunked::new()),
+                Framing::Length(length) => RemainingBody::Length(length as usize),
+                Framing::Chunked => RemainingBody::Chunked(Chunked::new()),
             },
             done: false,
         })
@@ -369,16 +372,16 @@ impl Pending {
     /// Takes what belongs to the body; returns how much that was.
     fn feed(&mut self, input: &[u8]) -> Result<usize, Reject> {
         match &mut self.rest {
-            Rest::Length(left) => {
+            RemainingBody::Length(left) => {
                 let used = input.len().min(*left);
-                let whole = self.body.len() + *left;
-                grow(&mut self.body, used, whole);
+                let total_len = self.body.len() + *left;
+                grow(&mut self.body, used, total_len);
                 self.body.extend_from_slice(&input[..used]);
                 *left -= used;
                 self.done = *left == 0;
                 Ok(used)
             }
-            Rest::Chunked(decoder) => {
+            RemainingBody::Chunked(decoder) => {
                 let taken = match decoder.decode(input, &mut self.body, self.limit) {
                     Err(reject) if self.unwanted && reject.status == Status::ContentTooLarge => {
                         self.body = Vec::new();
@@ -408,16 +411,16 @@ impl Pending {
 
 /// Grows the buffer by doubling, as `Vec` does, but not beyond the full body length. Growth follows the bytes received,
 /// never the claimed length.
-fn grow(body: &mut Vec<u8>, more: usize, whole: usize) {
+fn grow(body: &mut Vec<u8>, more: usize, total_len: usize) {
     let needed = body.len() + more;
     if needed > body.capacity() {
-        let capacity = needed.max(body.capacity() * 2).min(whole);
+        let capacity = needed.max(body.capacity() * 2).min(total_len);
         body.reserve_exact(capacity - body.len());
     }
 }
 
 /// Parses the request line again, which an earlier call has validated.
-fn reparse_line(head: &[u8]) -> Result<(Line<'_>, usize), Reject> {
+fn reparse_line(head: &[u8]) -> Result<(RequestLine<'_>, usize), Reject> {
     let end = memchr::memchr(b'\n', head).unwrap_or_default();
     let text = head[..end].strip_suffix(b"\r").unwrap_or_default();
     Ok((parse_line(text)?, end + 1))
@@ -425,7 +428,7 @@ fn reparse_line(head: &[u8]) -> Result<(Line<'_>, usize), Reject> {
 
 /// Rejects a field line that starts with a CR without LF. This happens at once, because a client that takes the CR for
 /// the end of its head would otherwise wait until the head timeout.
-fn judge_blank(line: &[u8], line_start: usize) -> Result<(), Reject> {
+fn check_blank_line(line: &[u8], line_start: usize) -> Result<(), Reject> {
     match line {
         [b'\r', next, ..] if line_start > 0 && *next != b'\n' => {
             Err(Reject::bad("bad header field"))
@@ -436,7 +439,7 @@ fn judge_blank(line: &[u8], line_start: usize) -> Result<(), Reject> {
 
 /// A request begins with a token: what does not (TLS, blank lines, binary) is refused at its first byte
 /// instead of at the head deadline.
-fn judge_first(input: &[u8]) -> Result<(), Reject> {
+fn check_first_byte(input: &[u8]) -> Result<(), Reject> {
     match input.first() {
         Some(&byte) if !is_token(byte) => Err(Reject::bad("this is not an HTTP request")),
         _ => Ok(()),
@@ -452,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_request_is_borrowed_and_idle_is_small() {
+    fn complete_request_is_borrowed_and_idle_parser_is_small() {
         let mut parser = Parser::default();
         let input = b"GET /get?key=a HTTP/1.1\r\nHost: h\r\n\r\nGET";
         let Next::Request { request, consumed } = parser.next(input, &limit) else {
@@ -500,9 +503,9 @@ mod tests {
             matches!(parser.next(rest, &limit), Next::NeedMore { consumed } if consumed == rest.len()),
             "what follows is dropped unread"
         );
-        let whole = [&head[..], b"hello"].concat();
+        let total_len = [&head[..], b"hello"].concat();
         let mut parser = Parser::default();
-        let next = parser.next(&whole, &|_| None);
+        let next = parser.next(&total_len, &|_| None);
         let Next::Request { request, .. } = next else {
             panic!("{next:?}")
         };
@@ -536,10 +539,10 @@ mod tests {
     }
 
     #[test]
-    fn a_short_body_that_is_here_is_not_judged() {
+    fn short_complete_body_skips_the_limit_callback() {
         let input = b"POST /put HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nhi";
         let judged = std::cell::Cell::new(0);
-        let judge = |_: &Request<'_>| {
+        let body_limit = |_: &Request<'_>| {
             judged.set(judged.get() + 1);
             Some(100)
         };
@@ -549,7 +552,7 @@ mod tests {
             (2, &input[..input.len() - 1], 1),
         ] {
             judged.set(0);
-            Parser::new(short).next(input, &judge);
+            Parser::new(short).next(input, &body_limit);
             assert_eq!(judged.get(), times, "{short} {}", input.len());
         }
     }

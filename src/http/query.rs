@@ -62,7 +62,7 @@ pub fn take_many<'a, const N: usize>(
     names: &[&'static str; N],
 ) -> Result<(Many<'a>, Values<'a, N>), BadQuery<'a>> {
     let (many, others): (Vec<_>, Vec<_>) =
-        pairs(query).partition(|(name, _)| place_of(name, names) == Some(0));
+        pairs(query).partition(|(name, _)| index_of(name, names) == Some(0));
     let many: Result<_, _> = many.into_iter().map(|(_, value)| decode(value)).collect();
     Ok((many?, take_of(others.into_iter(), names)?))
 }
@@ -74,9 +74,9 @@ fn take_of<'a, const N: usize>(
 ) -> Result<Values<'a, N>, BadQuery<'a>> {
     let mut values = [const { None }; N];
     for (name, value) in pairs {
-        let place = place_of(name, names).ok_or(BadQuery::Unknown(name))?;
-        if values[place].replace(decode(value)?).is_some() {
-            return Err(BadQuery::Repeated(names[place]));
+        let index = index_of(name, names).ok_or(BadQuery::Unknown(name))?;
+        if values[index].replace(decode(value)?).is_some() {
+            return Err(BadQuery::Repeated(names[index]));
         }
     }
     Ok(values)
@@ -85,7 +85,7 @@ fn take_of<'a, const N: usize>(
 /// The value of the first parameter called `name`; empty when it has no `=`.
 pub fn get<'a>(query: Option<&'a [u8]>, name: &str) -> Result<Option<Cow<'a, [u8]>>, BadPercent> {
     pairs(query)
-        .find(|(found, _)| place_of(found, &[name]).is_some())
+        .find(|(found, _)| index_of(found, &[name]).is_some())
         .map(|(_, value)| decode(value))
         .transpose()
 }
@@ -100,7 +100,7 @@ fn pairs(query: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 /// Returns the index of `found` in `names`. A name may be percent-encoded; one that does not decode matches nothing.
-fn place_of(found: &[u8], names: &[&str]) -> Option<usize> {
+fn index_of(found: &[u8], names: &[&str]) -> Option<usize> {
     let found = decode(found).ok()?;
     names.iter().position(|name| *found == *name.as_bytes())
 }

@@ -112,7 +112,7 @@ pub struct Accept {
 impl Accept {
     /// Adds one `Accept` field. Parts that make no sense are ignored.
     pub(crate) fn add(&mut self, value: &[u8]) {
-        for name in wanted_types(value) {
+        for name in accepted_types(value) {
             let bit = match name {
                 name if name.eq_ignore_ascii_case(b"application/json") => &mut self.json,
                 name if name.eq_ignore_ascii_case(b"text/plain") => &mut self.text_plain,
@@ -132,12 +132,12 @@ impl Accept {
             .into_iter()
             .filter(|(name, _)| name.eq_ignore_ascii_case("Accept"));
         accepts
-            .flat_map(|(_, value)| wanted_types(value))
+            .flat_map(|(_, value)| accepted_types(value))
             .any(|name| name.eq_ignore_ascii_case(media_type.as_bytes()))
     }
 }
 
-fn wanted_types(accept: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn accepted_types(accept: &[u8]) -> impl Iterator<Item = &[u8]> {
     accept.split(|&byte| byte == b',').filter_map(|range| {
         let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
         parts.next().filter(|_| !parts.any(is_zero_quality))
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn another_site_is_told_by_origin_or_fetch_site() {
+    fn cross_site_is_detected_by_origin_or_fetch_site() {
         let foreign = |host, origin, site| request(host, origin, site).is_cross_site();
         assert!(!foreign(Some("h:1"), None, FetchSite::Absent));
         assert!(!foreign(Some("h:1"), Some("http://H:1"), FetchSite::Own));

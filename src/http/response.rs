@@ -19,6 +19,9 @@ use super::date::Date;
 use super::request::{Method, Request};
 use super::status::Status;
 
+#[doc(hidden)]
+pub use crate::http::released::in_response::*;
+
 /// The interim answer that lets a client send the body it holds back.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -59,7 +62,7 @@ impl Frame {
         out: &mut Vec<u8>,
         date: &Date,
         status: Status,
-        kind: Kind,
+        kind: ContentType,
         extra: &[(&str, &[u8])],
         body: &[u8],
     ) {
@@ -89,7 +92,7 @@ impl Frame {
         let mut body = Vec::with_capacity(text.len() + 1);
         body.extend_from_slice(text.as_bytes());
         body.push(b'\n');
-        self.answer(out, date, status, Kind::Text, extra, &body);
+        self.answer(out, date, status, ContentType::Text, extra, &body);
     }
 
     /// Starts an answer of unknown length. For HTTP/1.0 it ends with the connection, so once this has been called look
@@ -100,7 +103,7 @@ impl Frame {
         out: &mut Vec<u8>,
         date: &Date,
         status: Status,
-        kind: Kind,
+        kind: ContentType,
         extra: &[(&str, &[u8])],
     ) -> Stream {
         let chunked = !self.http10;
@@ -121,7 +124,7 @@ impl Frame {
         out: &mut Vec<u8>,
         date: &Date,
         status: Status,
-        kind: Kind,
+        kind: ContentType,
         extra: &[(&str, &[u8])],
     ) {
         out.extend_from_slice(status.line().as_bytes());
@@ -187,7 +190,7 @@ impl Stream {
 
 /// Media type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ContentType {
     Text,
     Bytes,
     Json,
@@ -205,19 +208,19 @@ pub enum Kind {
     Svg,
 }
 
-impl Kind {
+impl ContentType {
     fn line(self) -> &'static [u8] {
         match self {
-            Kind::Text => b"Content-Type: text/plain; charset=utf-8\r\n",
-            Kind::Bytes => b"Content-Type: application/octet-stream\r\n",
-            Kind::Json => b"Content-Type: application/json\r\n",
-            Kind::JsonLines => b"Content-Type: application/x-ndjson\r\n",
-            Kind::Events => b"Content-Type: text/event-stream\r\n",
-            Kind::Html => b"Content-Type: text/html; charset=utf-8\r\n",
-            Kind::Script => b"Content-Type: text/javascript; charset=utf-8\r\n",
-            Kind::Style => b"Content-Type: text/css; charset=utf-8\r\n",
-            Kind::Svg => b"Content-Type: image/svg+xml\r\n",
-            Kind::Metrics => b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n",
+            ContentType::Text => b"Content-Type: text/plain; charset=utf-8\r\n",
+            ContentType::Bytes => b"Content-Type: application/octet-stream\r\n",
+            ContentType::Json => b"Content-Type: application/json\r\n",
+            ContentType::JsonLines => b"Content-Type: application/x-ndjson\r\n",
+            ContentType::Events => b"Content-Type: text/event-stream\r\n",
+            ContentType::Html => b"Content-Type: text/html; charset=utf-8\r\n",
+            ContentType::Script => b"Content-Type: text/javascript; charset=utf-8\r\n",
+            ContentType::Style => b"Content-Type: text/css; charset=utf-8\r\n",
+            ContentType::Svg => b"Content-Type: image/svg+xml\r\n",
+            ContentType::Metrics => b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n",
         }
     }
 }
@@ -239,8 +242,8 @@ pub(crate) fn put_decimal(out: &mut Vec<u8>, mut value: u64) {
 
 fn put_hex(out: &mut Vec<u8>, value: u64) {
     let digits = (64 - (value | 1).leading_zeros()).div_ceil(4);
-    for place in (0..digits).rev() {
-        out.push(b"0123456789abcdef"[(value >> (4 * place) & 15) as usize]);
+    for digit_index in (0..digits).rev() {
+        out.push(b"0123456789abcdef"[(value >> (4 * digit_index) & 15) as usize]);
     }
 }
 
@@ -265,9 +268,9 @@ mod tests {
     }
 
     #[test]
-    fn whole_answers() {
+    fn complete_responses() {
         let ok = |frame: Frame| {
-            text(|out, date| frame.answer(out, date, Status::Ok, Kind::Text, &[], b"hi"))
+            text(|out, date| frame.answer(out, date, Status::Ok, ContentType::Text, &[], b"hi"))
         };
         let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n<common>\r\n";
         assert_eq!(ok(KEEP), format!("{head}Content-Length: 2\r\n\r\nhi"));
@@ -294,7 +297,7 @@ mod tests {
                 out,
                 date,
                 Status::NoContent,
-                Kind::Text,
+                ContentType::Text,
                 &[("Allow", b"GET")],
                 b"",
             )
@@ -318,7 +321,7 @@ mod tests {
                 out,
                 date,
                 Status::Ok,
-                Kind::Json,
+                ContentType::Json,
                 &[("X-Kv-Next", b"a\r\nSet-Cookie: b\xff")],
                 b"",
             )
@@ -333,7 +336,7 @@ mod tests {
     fn streams() {
         let stream = |frame: Frame| {
             text(|out, date| {
-                let stream = frame.start(out, date, Status::Ok, Kind::Json, &[]);
+                let stream = frame.start(out, date, Status::Ok, ContentType::Json, &[]);
                 stream.piece(out, b"");
                 stream.piece(out, &[b'x'; 26]);
                 stream.end(out);

@@ -5,32 +5,35 @@ use std::io;
 use std::time::Duration;
 
 use super::plan::Plan;
-use super::tally::{Failure, Tally};
-use super::worker::{Todo, Worker};
+use super::stats::{Failure, RequestStats};
+use super::worker::{SocketAction, Worker};
 use crate::base::time::Instant;
 use crate::remote;
-use crate::rt::plain::net::{self, Ready, Sockets};
-use crate::rt::plain::{Clock, threads};
 use crate::rt::stop::Stop;
+use crate::rt::threaded::net::{Ready, Sockets};
+use crate::rt::threaded::{Clock, net, threads};
+
+#[doc(hidden)]
+pub use crate::load::released::in_drive::*;
 
 /// The most bytes one read takes.
 const READ_BYTES: usize = 256 << 10;
 
 /// A message from a worker thread to the main thread.
 #[derive(Debug)]
-pub enum Told {
+pub enum ThreadReport {
     /// The thread's statistics for a second that has ended.
     Second {
         thread: usize,
         second: u32,
-        tally: Tally,
+        tally: RequestStats,
     },
     /// The thread has finished. `last` is when its last request ended, and `unsent` counts requests that were due but
     /// never sent.
     Done {
         thread: usize,
         second: u32,
-        tally: Tally,
+        tally: RequestStats,
         last: Instant,
         unsent: u64,
     },
@@ -38,17 +41,23 @@ pub enum Told {
     Failed(io::Error),
 }
 
-/// Runs the plan from `start` on, and passes the threads' reports to `hear`. Returns when all requests have ended, or
+/// Runs the plan from `start` on, and passes the threads' reports to `on_report`. Returns when all requests have ended, or
 /// soon after `stop` is raised.
-pub fn run(plan: &Plan, clock: Clock, start: Instant, stop: &Stop, hear: impl FnMut(Told)) {
-    let work = |thread: usize, tell: &dyn Fn(Told)| {
+pub fn run(
+    plan: &Plan,
+    clock: Clock,
+    start: Instant,
+    stop: &Stop,
+    on_report: impl FnMut(ThreadReport),
+) {
+    let work = |thread: usize, report: &dyn Fn(ThreadReport)| {
         let driver = Driver::new(plan, thread, clock, start);
-        if let Err(error) = driver.and_then(|driver| driver.run(stop, tell)) {
-            tell(Told::Failed(error));
+        if let Err(error) = driver.and_then(|driver| driver.run(stop, report)) {
+            report(ThreadReport::Failed(error));
             stop.raise();
         }
     };
-    threads::run(plan.threads, work, hear);
+    threads::run(plan.threads, work, on_report);
 }
 
 struct Driver<'a> {
@@ -59,7 +68,7 @@ struct Driver<'a> {
     sockets: Sockets,
     buffer: Vec<u8>,
     /// When the thread's processor time was last read, and how much it had used by then.
-    looked: (Instant, Duration),
+    last_cpu_sample: (Instant, Duration),
     /// The time spent only on busy polling since the last CPU time sample.
     idle: Duration,
 }
@@ -73,12 +82,12 @@ impl<'a> Driver<'a> {
             worker: Worker::new(plan, thread, start),
             sockets: Sockets::new()?,
             buffer: vec![0; READ_BYTES],
-            looked: (clock.now(), threads::processor_time()),
+            last_cpu_sample: (clock.now(), threads::processor_time()),
             idle: Duration::ZERO,
         })
     }
 
-    fn run(mut self, stop: &Stop, tell: &dyn Fn(Told)) -> io::Result<()> {
+    fn run(mut self, stop: &Stop, report: &dyn Fn(ThreadReport)) -> io::Result<()> {
         let thread = self.thread;
         let mut ready = Vec::new();
         let mut now = self.clock.now();
@@ -87,10 +96,10 @@ impl<'a> Driver<'a> {
                 self.worker.stop(now);
             }
             self.worker.tick(now);
-            self.act()?;
-            self.look(now);
+            self.perform_actions()?;
+            self.sample_cpu_time(now);
             for (second, tally) in self.worker.complete() {
-                tell(Told::Second {
+                report(ThreadReport::Second {
                     thread,
                     second,
                     tally,
@@ -110,11 +119,11 @@ impl<'a> Driver<'a> {
                     // One clock reading per readable event: it times both the answer and the request that is sent next.
                     now = self.clock.now();
                 }
-                self.act()?;
+                self.perform_actions()?;
             }
         }
         let (second, tally, last, unsent) = self.worker.finish(now);
-        tell(Told::Done {
+        report(ThreadReport::Done {
             thread,
             second,
             tally,
@@ -145,15 +154,15 @@ impl<'a> Driver<'a> {
                 return Ok(now);
             }
             // Otherwise a server on the same CPU would make no progress.
-            threads::give_way();
+            threads::yield_cpu();
         }
     }
 
     /// Performs the worker's queued socket actions, including those that a write adds.
-    fn act(&mut self) -> io::Result<()> {
+    fn perform_actions(&mut self) -> io::Result<()> {
         while let Some(todo) = self.worker.todo.pop_front() {
             match todo {
-                Todo::Open(at, target) => {
+                SocketAction::Open(at, target) => {
                     let target = &self.plan.targets[target];
                     match remote::open(&mut self.sockets, at, &target.host, target.address) {
                         Ok(()) => {}
@@ -168,8 +177,8 @@ impl<'a> Driver<'a> {
                         }
                     }
                 }
-                Todo::Close(at) => self.sockets.close(at),
-                Todo::Write(at) => self.write(at),
+                SocketAction::Close(at) => self.sockets.close(at),
+                SocketAction::Write(at) => self.write(at),
             }
         }
         Ok(())
@@ -219,15 +228,15 @@ impl<'a> Driver<'a> {
     }
 
     /// Reports the thread's processor time to the worker, every 100 ms or so.
-    fn look(&mut self, now: Instant) {
-        const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-        let (then, before) = self.looked;
-        if now - then >= LOOK_INTERVAL {
+    fn sample_cpu_time(&mut self, now: Instant) {
+        const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+        let (then, before) = self.last_cpu_sample;
+        if now - then >= SAMPLE_INTERVAL {
             let used = threads::processor_time();
             let idle = std::mem::take(&mut self.idle);
             let busy = used.saturating_sub(before).saturating_sub(idle);
             self.worker.busy(busy, now - then);
-            self.looked = (now, used);
+            self.last_cpu_sample = (now, used);
         }
     }
 }

@@ -146,9 +146,9 @@ impl Keys {
         self.next = key % self.count;
     }
 
-    /// Draws the next key number. The `latest` distribution skips the last `unsure` keys that this thread has added,
+    /// Draws the next key number. The `latest` distribution skips the last `in_flight` keys that this thread has added,
     /// because their writes may still be in flight.
-    pub fn draw(&mut self, rng: &mut fastrand::Rng, unsure: u64) -> u64 {
+    pub fn draw(&mut self, rng: &mut fastrand::Rng, in_flight: u64) -> u64 {
         match self.distribution {
             Distribution::Uniform => rng.u64(..self.count),
             Distribution::Sequential => {
@@ -167,8 +167,8 @@ impl Keys {
             Distribution::Zipfian(_) => scattered(self.rank(rng), self.count),
             Distribution::ScrambledZipfian => hashed(self.rank(rng)) % self.count,
             Distribution::Latest => {
-                let known = self.count + self.added.saturating_sub(unsure);
-                self.named(known - 1 - self.rank(rng).min(known - 1))
+                let known = self.count + self.added.saturating_sub(in_flight);
+                self.key_at(known - 1 - self.rank(rng).min(known - 1))
             }
         }
     }
@@ -181,20 +181,20 @@ impl Keys {
     /// Adds a key that no other thread adds.
     pub fn add(&mut self) -> u64 {
         self.added += 1;
-        self.named(self.count + self.added - 1)
+        self.key_at(self.count + self.added - 1)
     }
 
     /// Returns the exclusive upper bound of the key numbers that existed before the run or that this thread has added.
     #[must_use]
     pub fn end(&self) -> u64 {
-        self.named(self.count + self.added - 1) + 1
+        self.key_at(self.count + self.added - 1) + 1
     }
 
     /// Returns the key number at an index of this thread's sequence: the preexisting keys, then those that it has
     /// added.
-    fn named(&self, place: u64) -> u64 {
-        match place.checked_sub(self.count) {
-            None => place,
+    fn key_at(&self, index: u64) -> u64 {
+        match index.checked_sub(self.count) {
+            None => index,
             Some(own) => self.count + own * self.threads + self.thread,
         }
     }
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_are_no_trouble() {
+    fn small_key_counts_work() {
         for count in 1..5 {
             for distribution in [
                 "uniform",
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_keys_are_popular_and_those_in_flight_left_alone() {
+    fn latest_prefers_new_keys_and_skips_those_in_flight() {
         let mut keys = Keys::new(Distribution::Latest, 100).for_thread(1, 4, 0);
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(keys.end(), 100);
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_spelt_and_read_back() {
+    fn key_format_round_trips() {
         let spelt = |format: &str, number| {
             let mut out = Vec::new();
             let format: KeyFormat = format.parse().unwrap();

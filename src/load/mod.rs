@@ -9,26 +9,24 @@
 //! ```
 //!
 //! Decisions are pure and take time as an argument; only `drive` uses sockets. Latency is measured from the time a
-//! request was due, not only from when it could be sent (see [`tally`]).
+//! request was due, not only from when it could be sent (see [`stats`]).
 
 pub mod drive;
+pub mod generator;
 pub mod keys;
 pub mod outcome;
 pub mod pace;
 pub mod phases;
 pub mod plan;
+mod released;
 pub mod report;
+mod schedule;
 mod seconds;
 pub mod session;
-pub mod source;
-mod supply;
-pub mod tally;
+pub mod stats;
 pub mod template;
 pub mod values;
 pub mod worker;
 
-// Re-exports that keep the released import paths working.
-pub use crate::judge::live as clients;
-pub use crate::judge::live as verify;
-pub use crate::judge::{answer, history};
-pub use crate::remote::once;
+#[doc(hidden)]
+pub use self::released::*;

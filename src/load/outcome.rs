@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::tally::Tally;
+use super::stats::RequestStats;
 
 /// The parameters of a run. They are also part of the JSON report, as are [`Machine`] and [`Second`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub struct Outcome {
     pub machine: Machine,
     /// From the start of the measurement to the last answer, but at least as long as it was meant to last.
     pub elapsed: Duration,
-    pub total: Tally,
+    pub total: RequestStats,
     pub seconds: Vec<Second>,
     /// The run was ended early, by a signal.
     pub interrupted: bool,
@@ -81,7 +81,7 @@ pub struct Outcome {
 impl Second {
     /// Latencies are response times if there are any, otherwise service times.
     #[must_use]
-    pub fn of(second: u32, tally: &Tally) -> Second {
+    pub fn of(second: u32, tally: &RequestStats) -> Second {
         let latencies = tally.response().unwrap_or_else(|| tally.service());
         Second {
             second,

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_taken_in_time_is_due_all_the_same() {
+    fn overdue_requests_remain_due() {
         let mut pace = Pace::new(Instant(1_000), 3.0);
         assert_eq!(pace.take(Instant(999)), None);
         assert_eq!(pace.take(Instant(1_000)), Some(Instant(1_000)));

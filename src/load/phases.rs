@@ -9,6 +9,9 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
+#[doc(hidden)]
+pub use crate::load::released::in_phases::*;
+
 /// A part of a request's time. The order is that of the reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -26,7 +29,7 @@ impl Phase {
 
 /// The times at which the phases of one request ended. A phase without a timestamp counts as zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marks {
+pub struct PhaseTimes {
     /// The request was given to an open connection.
     pub begun: Option<Instant>,
     pub written: Option<Instant>,
@@ -34,7 +37,7 @@ pub struct Marks {
     pub heard: Option<Instant>,
 }
 
-impl Marks {
+impl PhaseTimes {
     fn took(self, sent: Instant, ended: Instant) -> [Duration; Phase::ALL.len()] {
         let begun = self.begun.unwrap_or(sent);
         let written = self.written.unwrap_or(begun);
@@ -68,7 +71,7 @@ pub struct Phases {
 
 impl Phases {
     /// Counts a request that was sent and answered at these times.
-    pub fn add(&mut self, sent: Instant, marks: Marks, ended: Instant) {
+    pub fn add(&mut self, sent: Instant, marks: PhaseTimes, ended: Instant) {
         let took = marks.took(sent, ended);
         self.merge(&Phases {
             requests: 1,
@@ -108,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_phases_of_a_request_are_its_whole_time() {
-        let marks = Marks {
+    fn phases_add_up_to_the_request_latency() {
+        let marks = PhaseTimes {
             begun: Some(Instant(300)),
             written: Some(Instant(310)),
             heard: Some(Instant(900)),
@@ -118,7 +121,7 @@ mod tests {
         assert_eq!(phases.span(Phase::Wait), None);
         phases.add(Instant(100), marks, Instant(1_000));
         // On a connection that was open, and written at once.
-        phases.add(Instant(0), Marks::default(), Instant(50));
+        phases.add(Instant(0), PhaseTimes::default(), Instant(50));
         let mut all = Phases::default();
         all.merge(&phases);
         all.merge(&Phases::default());

@@ -4,10 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::keys::{KeyFormat, Keys};
-use super::tally::Op;
+use super::stats::Op;
 use super::template::Template;
 use super::values::Values;
 use crate::remote::Server;
+
+#[doc(hidden)]
+pub use crate::load::released::in_plan::*;
 
 /// One run of the load generator.
 #[derive(Clone, Debug)]
@@ -72,15 +75,18 @@ pub enum Work {
         fields: Template,
         body: Option<Template>,
         /// For `{{key}}`.
-        space: Space,
+        space: KeySpace,
     },
     /// A mix of kvstore API operations, each with its weight.
-    Mix { acts: Vec<(Act, u32)>, space: Space },
+    Mix {
+        acts: Vec<(WorkloadOp, u32)>,
+        space: KeySpace,
+    },
 }
 
 /// One operation of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum WorkloadOp {
     Get,
     Put,
     /// A put of a key that was not there.
@@ -94,7 +100,7 @@ pub enum Act {
 
 /// The key space and the values of a workload.
 #[derive(Clone, Debug)]
-pub struct Space {
+pub struct KeySpace {
     pub keys: Keys,
     pub format: KeyFormat,
     pub values: Values,
@@ -112,19 +118,19 @@ impl Work {
             Work::Spelt { .. } => Op::Request,
             Work::Mix { acts, .. } => {
                 let most = acts.iter().max_by_key(|(_, weight)| *weight);
-                match most.map_or(Act::Get, |(act, _)| *act) {
-                    Act::Get | Act::ReadModifyWrite => Op::Get,
-                    Act::Put | Act::Insert => Op::Put,
-                    Act::Delete => Op::Delete,
-                    Act::Scan => Op::Scan,
-                    Act::Batch => Op::Batch,
+                match most.map_or(WorkloadOp::Get, |(act, _)| *act) {
+                    WorkloadOp::Get | WorkloadOp::ReadModifyWrite => Op::Get,
+                    WorkloadOp::Put | WorkloadOp::Insert => Op::Put,
+                    WorkloadOp::Delete => Op::Delete,
+                    WorkloadOp::Scan => Op::Scan,
+                    WorkloadOp::Batch => Op::Batch,
                 }
             }
         }
     }
 
     #[must_use]
-    pub fn space(&self) -> &Space {
+    pub fn space(&self) -> &KeySpace {
         match self {
             Work::Spelt { space, .. } | Work::Mix { space, .. } => space,
         }
@@ -134,19 +140,19 @@ impl Work {
 /// The acts of a workload by its name, with their weights; `None`: no such workload. `reads` is the percentage of gets
 /// in `mixed`. The six of YCSB are those of its core workloads (Cooper et al., SoCC 2010).
 #[must_use]
-pub fn acts(workload: &str, reads: u32) -> Option<Vec<(Act, u32)>> {
+pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
     Some(match workload {
-        "get" | "ycsb-c" => vec![(Act::Get, 100)],
-        "put" => vec![(Act::Put, 100)],
-        "delete" => vec![(Act::Delete, 100)],
-        "scan" => vec![(Act::Scan, 100)],
-        "batch" => vec![(Act::Batch, 100)],
-        "mixed" => vec![(Act::Get, reads), (Act::Put, 100 - reads)],
-        "ycsb-a" => vec![(Act::Get, 50), (Act::Put, 50)],
-        "ycsb-b" => vec![(Act::Get, 95), (Act::Put, 5)],
-        "ycsb-d" => vec![(Act::Get, 95), (Act::Insert, 5)],
-        "ycsb-e" => vec![(Act::Scan, 95), (Act::Insert, 5)],
-        "ycsb-f" => vec![(Act::Get, 50), (Act::ReadModifyWrite, 50)],
+        "get" | "ycsb-c" => vec![(WorkloadOp::Get, 100)],
+        "put" => vec![(WorkloadOp::Put, 100)],
+        "delete" => vec![(WorkloadOp::Delete, 100)],
+        "scan" => vec![(WorkloadOp::Scan, 100)],
+        "batch" => vec![(WorkloadOp::Batch, 100)],
+        "mixed" => vec![(WorkloadOp::Get, reads), (WorkloadOp::Put, 100 - reads)],
+        "ycsb-a" => vec![(WorkloadOp::Get, 50), (WorkloadOp::Put, 50)],
+        "ycsb-b" => vec![(WorkloadOp::Get, 95), (WorkloadOp::Put, 5)],
+        "ycsb-d" => vec![(WorkloadOp::Get, 95), (WorkloadOp::Insert, 5)],
+        "ycsb-e" => vec![(WorkloadOp::Scan, 95), (WorkloadOp::Insert, 5)],
+        "ycsb-f" => vec![(WorkloadOp::Get, 50), (WorkloadOp::ReadModifyWrite, 50)],
         _ => return None,
     })
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::session::Waiting;
-use super::source::Source;
-use super::tally::{Failure, Tally, Times};
+use super::generator::RequestGenerator;
+use super::session::PendingRequest;
+use super::stats::{Failure, RequestStats, Times};
 use crate::base::time::Instant;
 use crate::http::client::Answer;
 
@@ -12,23 +12,23 @@ use crate::http::client::Answer;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The statistics of the current second, and those of completed seconds that have not been reported yet.
-pub(super) struct Seconds {
+pub(super) struct IntervalStats {
     from: Instant,
     pub(super) current: u32,
     /// True once the measurement has begun. The statistics of the warm-up are discarded.
     begun: bool,
-    pub(super) tally: Tally,
-    pub(super) complete: Vec<(u32, Tally)>,
+    pub(super) tally: RequestStats,
+    pub(super) complete: Vec<(u32, RequestStats)>,
     pub(super) last_ended: Instant,
 }
 
-impl Seconds {
-    pub(super) fn new(from: Instant) -> Seconds {
-        Seconds {
+impl IntervalStats {
+    pub(super) fn new(from: Instant) -> IntervalStats {
+        IntervalStats {
             from,
             current: 0,
             begun: false,
-            tally: Tally::default(),
+            tally: RequestStats::default(),
             complete: Vec::new(),
             last_ended: from,
         }
@@ -38,7 +38,7 @@ impl Seconds {
     pub(super) fn advance(&mut self, now: Instant) {
         if !self.begun && now >= self.from {
             self.begun = true;
-            self.tally = Tally::default();
+            self.tally = RequestStats::default();
         }
         let at = now.since(self.from).as_secs() / INTERVAL.as_secs();
         while u64::from(self.current) < at {
@@ -50,8 +50,8 @@ impl Seconds {
 
     pub(super) fn answered(
         &mut self,
-        source: &Source<'_>,
-        waiting: Waiting,
+        source: &RequestGenerator<'_>,
+        waiting: PendingRequest,
         answer: &Answer<'_>,
         now: Instant,
     ) {
@@ -64,10 +64,10 @@ impl Seconds {
             ended: now,
             held_up: waiting.held_up,
         };
-        let ending = source.judge(waiting.asked, answer);
+        let ending = source.validate(waiting.asked, answer);
         self.tally.answered(waiting.asked.op, times, ending);
         if let Some(Failure::Status(status)) = ending.failure {
-            self.tally.hear(status, answer.body);
+            self.tally.record_error_body(status, answer.body);
         }
         self.tally.phases.add(waiting.sent, waiting.marks, now);
         self.tally.body_bytes += answer.body.len() as u64;

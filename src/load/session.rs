@@ -2,13 +2,16 @@
 
 use std::collections::VecDeque;
 
-use super::phases::Marks;
-use super::source::Asked;
-use super::tally::Failure;
+use super::generator::RequestInfo;
+use super::phases::PhaseTimes;
+use super::stats::Failure;
 use crate::base::time::Instant;
-use crate::http::client::{Answer, Answers, Got};
+use crate::http::client::{Answer, ParsedResponse, ResponseParser};
 use crate::http::request::Method;
-use crate::remote::ANSWER_BYTES_MAX;
+use crate::remote::RESPONSE_BYTES_MAX;
+
+#[doc(hidden)]
+pub use crate::load::released::in_session::*;
 
 /// One connection.
 pub struct Session {
@@ -23,16 +26,16 @@ pub struct Session {
     pub used: bool,
     /// True if the connection is in the worker's queue of connections that can take another request.
     pub listed: bool,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingRequest>,
     /// The output buffer. Sent bytes are kept until the next request is queued, because they may have to be resent.
     out: Vec<u8>,
     sent: usize,
     /// Where in `out` the newest request begins.
     newest: usize,
-    heard: Heard,
+    receive_state: ReceiveState,
     /// The beginning of an answer that has not arrived completely.
-    rest: Vec<u8>,
-    answers: Answers,
+    partial_response: Vec<u8>,
+    answers: ResponseParser,
     /// `HEAD` has answers without bodies.
     method: Method,
 }
@@ -48,7 +51,7 @@ pub enum State {
 
 /// What has been received on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum ReceiveState {
     Nothing,
     /// Only complete responses.
     Answers,
@@ -58,8 +61,8 @@ enum Heard {
 
 /// A request that awaits its response.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting {
-    pub asked: Asked,
+pub struct PendingRequest {
+    pub asked: RequestInfo,
     /// When the request was scheduled to be sent; `None` in a closed loop.
     pub intended: Option<Instant>,
     /// The start of the service time. In a closed loop, this is when connecting began if the request had to wait for
@@ -68,7 +71,7 @@ pub struct Waiting {
     /// True if the load generator itself caused any delay. See [`Times`](super::tally::Times).
     pub held_up: bool,
     pub measured: bool,
-    pub marks: Marks,
+    pub marks: PhaseTimes,
 }
 
 impl Session {
@@ -85,14 +88,14 @@ impl Session {
             out: Vec::new(),
             sent: 0,
             newest: 0,
-            heard: Heard::Nothing,
-            rest: Vec::new(),
-            answers: Answers::new(ANSWER_BYTES_MAX),
+            receive_state: ReceiveState::Nothing,
+            partial_response: Vec::new(),
+            answers: ResponseParser::new(RESPONSE_BYTES_MAX),
             method,
         }
     }
 
-    /// The buffer to write a request to; call [`Session::asked`] afterwards.
+    /// The buffer to write a request to; call [`Session::push_pending`] afterwards.
     pub fn request(&mut self) -> (&mut Vec<u8>, &mut Option<u64>) {
         if self.sent == self.out.len() {
             self.out.clear();
@@ -102,7 +105,7 @@ impl Session {
         (&mut self.out, &mut self.follow)
     }
 
-    pub fn asked(&mut self, waiting: Waiting) {
+    pub fn push_pending(&mut self, waiting: PendingRequest) {
         self.used = true;
         self.waiting.push_back(waiting);
     }
@@ -115,7 +118,7 @@ impl Session {
 
     /// The request that has waited longest.
     #[must_use]
-    pub fn oldest(&self) -> Option<Waiting> {
+    pub fn oldest(&self) -> Option<PendingRequest> {
         self.waiting.front().copied()
     }
 
@@ -145,7 +148,7 @@ impl Session {
     }
 
     /// Records the arrival of the first response byte for the oldest request, unless it is already recorded.
-    pub fn hear(&mut self, now: Instant) {
+    pub fn record_first_byte(&mut self, now: Instant) {
         if let Some(waiting) = self.waiting.front_mut() {
             waiting.marks.heard.get_or_insert(now);
         }
@@ -155,15 +158,15 @@ impl Session {
     pub fn received(
         &mut self,
         bytes: &[u8],
-        mut take: impl FnMut(Waiting, &Answer<'_>),
+        mut take: impl FnMut(PendingRequest, &Answer<'_>),
     ) -> Result<(), Failure> {
         // A read almost always holds whole answers, which are parsed in place.
         let joined;
-        let input = if self.rest.is_empty() {
+        let input = if self.partial_response.is_empty() {
             bytes
         } else {
-            self.rest.extend_from_slice(bytes);
-            joined = std::mem::take(&mut self.rest);
+            self.partial_response.extend_from_slice(bytes);
+            joined = std::mem::take(&mut self.partial_response);
             &joined
         };
         let mut at = 0;
@@ -172,30 +175,30 @@ impl Session {
                 return Err(Failure::Malformed);
             };
             match self.answers.next(&input[at..], self.method) {
-                Got::NeedMore { consumed } => {
+                ParsedResponse::NeedMore { consumed } => {
                     at += consumed;
-                    self.heard = Heard::Part;
+                    self.receive_state = ReceiveState::Part;
                     break;
                 }
-                Got::Interim { consumed } => {
+                ParsedResponse::Interim { consumed } => {
                     at += consumed;
-                    self.heard = Heard::Part;
+                    self.receive_state = ReceiveState::Part;
                 }
-                Got::Answer { answer, consumed } => {
+                ParsedResponse::Answer { answer, consumed } => {
                     at += consumed;
-                    self.heard = Heard::Answers;
+                    self.receive_state = ReceiveState::Answers;
                     take(*waiting, &answer);
                     self.waiting.pop_front();
                 }
-                Got::Bad { .. } => return Err(Failure::Malformed),
+                ParsedResponse::Bad { .. } => return Err(Failure::Malformed),
             }
         }
-        self.rest.extend_from_slice(&input[at..]);
+        self.partial_response.extend_from_slice(&input[at..]);
         Ok(())
     }
 
     /// The server has closed: an answer without a length ends now.
-    pub fn ended(&mut self, take: impl FnOnce(Waiting, &Answer<'_>)) {
+    pub fn ended(&mut self, take: impl FnOnce(PendingRequest, &Answer<'_>)) {
         if let (Some(waiting), Some(answer)) = (self.waiting.front(), self.answers.closed()) {
             take(*waiting, &answer);
             self.waiting.pop_front();
@@ -209,12 +212,12 @@ impl Session {
     /// next connection and returns true. With several pending requests none is kept, because it is unknown which of
     /// them the server has seen.
     pub fn keep_request(&mut self, not_before: Instant) -> bool {
-        if self.heard != Heard::Answers || self.waiting.len() != 1 {
+        if self.receive_state != ReceiveState::Answers || self.waiting.len() != 1 {
             return false;
         }
         let mut out = std::mem::take(&mut self.out);
         out.drain(..self.newest);
-        self.waiting[0].marks = Marks::default();
+        self.waiting[0].marks = PhaseTimes::default();
         *self = Session {
             state: State::Closed(not_before),
             follow: self.follow,
@@ -228,7 +231,7 @@ impl Session {
     }
 
     /// Resets the state after the connection was lost, and returns the requests that will get no response.
-    pub fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = Waiting> + use<> {
+    pub fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = PendingRequest> + use<> {
         let lost = std::mem::take(&mut self.waiting);
         let method = self.method;
         *self = Session {

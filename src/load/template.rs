@@ -12,6 +12,9 @@ use std::fmt::Write;
 
 use super::keys::KeyFormat;
 
+#[doc(hidden)]
+pub use crate::load::released::in_template::*;
+
 /// A parsed text with its placeholders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template {
@@ -28,7 +31,7 @@ enum Part {
 }
 
 /// The values for the placeholders of one request.
-pub struct Filling<'a> {
+pub struct PlaceholderValues<'a> {
     pub number: u64,
     pub key: u64,
     pub keys: &'a KeyFormat,
@@ -62,11 +65,11 @@ impl Template {
             let at = searched + found;
             let inside = &rest[at + 2..];
             let end = memchr::memmem::find(inside, b"}}");
-            let place = end.and_then(|end| {
+            let placeholder = end.and_then(|end| {
                 let text = std::str::from_utf8(&inside[..end]).ok()?;
                 Some((Part::parse(text).ok()?, &inside[end + 2..]))
             });
-            match place {
+            match placeholder {
                 Some((part, after)) => {
                     put_text(&mut parts, &rest[..at]);
                     parts.push(part);
@@ -106,9 +109,9 @@ impl Template {
 
     /// True if the template has a placeholder.
     #[must_use]
-    pub fn has_places(&self) -> bool {
-        let is_place = |part: &Part| !matches!(part, Part::Text(_));
-        self.parts.iter().any(is_place)
+    pub fn has_placeholders(&self) -> bool {
+        let is_placeholder = |part: &Part| !matches!(part, Part::Text(_));
+        self.parts.iter().any(is_placeholder)
     }
 
     #[must_use]
@@ -116,7 +119,7 @@ impl Template {
         self.parts.contains(&Part::Key)
     }
 
-    pub fn put(&self, out: &mut Vec<u8>, filling: &mut Filling<'_>) {
+    pub fn put(&self, out: &mut Vec<u8>, filling: &mut PlaceholderValues<'_>) {
         for part in &self.parts {
             match part {
                 Part::Text(text) => out.extend_from_slice(text),
@@ -185,7 +188,7 @@ mod tests {
         let mut out = Vec::new();
         Template::parse(text).unwrap().put(
             &mut out,
-            &mut Filling {
+            &mut PlaceholderValues {
                 number,
                 key: 5,
                 keys: &"k{seq:3}".parse().unwrap(),
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_filled() {
+    fn placeholders_are_filled() {
         let body = r#"{"key":"bench:{{.RequestNumber}}","value":"data"}"#;
         assert_eq!(filled(body, 17), r#"{"key":"bench:17","value":"data"}"#);
         assert_eq!(filled("{{ seq }}-{{key}}{", 3), "3-k005{");
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_place() {
+    fn errors_report_their_offset() {
         for (text, at) in [
             ("ab{{seq", 2),
             ("{{sequ}}", 0),

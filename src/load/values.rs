@@ -90,7 +90,7 @@ impl Sizes {
 /// Two hexadecimal numbers of 16 digits, each followed by a dash.
 const HEAD_BYTES: usize = 34;
 /// The number of offsets in the text at which a filler may begin.
-const PLACES: usize = 4096;
+const FILLER_OFFSETS: usize = 4096;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
 
 /// Generates values that can later be recognised as its own.
@@ -106,7 +106,7 @@ impl Values {
         // The same in every run, whatever its seed, so that one run can check what another has written. With longer
         // values the text is longer, but begins alike.
         let mut rng = fastrand::Rng::with_seed(0x6b76);
-        let bytes = PLACES + sizes.longest();
+        let bytes = FILLER_OFFSETS + sizes.longest();
         let text = (0..bytes).map(|_| ALPHABET[rng.usize(..64)]).collect();
         Values { sizes, text }
     }
@@ -124,17 +124,17 @@ impl Values {
             out.push(b'-');
             put_hex(out, write);
             out.push(b'-');
-            out.extend_from_slice(&self.text[place(key, write)..][..filler]);
+            out.extend_from_slice(&self.text[filler_offset(key, write)..][..filler]);
         } else {
-            out.extend_from_slice(&self.text[place(key, 0)..][..bytes]);
+            out.extend_from_slice(&self.text[filler_offset(key, 0)..][..bytes]);
         }
     }
 
     /// Whether this may be a value of the key. A value too short to hold the two numbers is the same for all writes.
     #[must_use]
     pub fn is_of(&self, value: &[u8], key: u64) -> bool {
-        let (filler, place) = match value.split_at_checked(HEAD_BYTES) {
-            None => (value, place(key, 0)),
+        let (filler, offset) = match value.split_at_checked(HEAD_BYTES) {
+            None => (value, filler_offset(key, 0)),
             Some((head, filler)) => {
                 let number = |digits: &[u8]| {
                     let digits = std::str::from_utf8(digits).ok()?;
@@ -146,19 +146,19 @@ impl Values {
                 if number(&head[..16]) != Some(key) || head[16] != b'-' || head[33] != b'-' {
                     return false;
                 }
-                (filler, place(key, write))
+                (filler, filler_offset(key, write))
             }
         };
         // A value longer than ours was written by a run with other sizes; it is checked as far as the text goes.
-        let text = &self.text[place..];
+        let text = &self.text[offset..];
         let known = filler.len().min(text.len());
         filler[..known] == text[..known]
     }
 }
 
-fn place(key: u64, write: u64) -> usize {
+fn filler_offset(key: u64, write: u64) -> usize {
     let mixed = (key ^ write.rotate_left(32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    (mixed >> 52) as usize % PLACES
+    (mixed >> 52) as usize % FILLER_OFFSETS
 }
 
 fn put_hex(out: &mut Vec<u8>, number: u64) {
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_known_again_and_others_are_not() {
+    fn only_generated_values_are_recognised() {
         let mut rng = fastrand::Rng::with_seed(1);
         for bytes in [0, 1, 33, 34, 35, 100, 5000] {
             let values = Values::new(Sizes::Fixed(bytes));

@@ -8,21 +8,24 @@
 //!   plan          pace
 //! ```
 //!
-//! Time is an argument. The driver ([`super::drive`]) owns the sockets, calls [`Worker::tick`] now and then, reports
+//! Time is an argument. The driver ([`crate::load::drive`]) owns the sockets, calls [`Worker::tick`] now and then, reports
 //! what happens to the connections, and does what these calls leave in `todo`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::phases::Marks;
+use super::generator::{RequestGenerator, Thread};
+use super::phases::PhaseTimes;
 use super::plan::{Plan, Work, share};
-use super::seconds::Seconds;
-use super::session::{Session, State, Waiting};
-use super::source::{Source, Thread};
-use super::supply::{Due, Supply};
-use super::tally::{Failure, Op, Tally};
+use super::schedule::{Due, Schedule};
+use super::seconds::IntervalStats;
+use super::session::{PendingRequest, Session, State};
+use super::stats::{Failure, Op, RequestStats};
 use crate::base::time::Instant;
 use crate::http::request::Method;
+
+#[doc(hidden)]
+pub use crate::load::released::in_worker::*;
 
 /// A connection that could not be opened is tried again after this; each try costs one request of the run.
 const REOPEN_PAUSE: Duration = Duration::from_millis(10);
@@ -31,7 +34,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A socket operation that the worker asks the driver to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Todo {
+pub enum SocketAction {
     /// Connect the connection with the first index to the target with the second.
     Open(usize, usize),
     Close(usize),
@@ -42,16 +45,16 @@ pub enum Todo {
 /// One thread's part of a run.
 pub struct Worker<'a> {
     plan: &'a Plan,
-    source: Source<'a>,
-    supply: Supply,
+    generator: RequestGenerator<'a>,
+    schedule: Schedule,
     sessions: Vec<Session>,
     /// The open connections that can take another request. Only used at a fixed rate.
-    room: VecDeque<usize>,
+    available: VecDeque<usize>,
     main_op: Op,
-    seconds: Seconds,
-    swept: Instant,
+    seconds: IntervalStats,
+    last_sweep: Instant,
     /// The pending socket actions, in order, so that a connection is closed before it is reopened.
-    pub todo: VecDeque<Todo>,
+    pub todo: VecDeque<SocketAction>,
 }
 
 impl<'a> Worker<'a> {
@@ -80,18 +83,18 @@ impl<'a> Worker<'a> {
         };
         let target = |at: u64| ((before + at) % plan.targets.len() as u64) as usize;
         let left = requests.map(|(mine, _)| mine);
-        let supply = Supply::new(plan, thread, start, left);
+        let schedule = Schedule::new(plan, thread, start, left);
         Worker {
             plan,
-            source: Source::new(plan, thread),
+            generator: RequestGenerator::new(plan, thread),
             sessions: (0..connections)
                 .map(|at| Session::new(target(at), method))
                 .collect(),
-            room: VecDeque::new(),
+            available: VecDeque::new(),
             main_op: plan.work.main_op(),
-            seconds: Seconds::new(supply.measure_from),
-            supply,
-            swept: Instant(0),
+            seconds: IntervalStats::new(schedule.measure_from),
+            schedule,
+            last_sweep: Instant(0),
             todo: VecDeque::new(),
         }
     }
@@ -99,24 +102,24 @@ impl<'a> Worker<'a> {
     /// Does what is due, and leaves in `todo` what the driver must do now.
     pub fn tick(&mut self, now: Instant) {
         self.seconds.advance(now);
-        if now.since(self.swept) >= SWEEP_INTERVAL || self.swept == Instant(0) {
-            self.swept = now;
+        if now.since(self.last_sweep) >= SWEEP_INTERVAL || self.last_sweep == Instant(0) {
+            self.last_sweep = now;
             for at in 0..self.sessions.len() {
                 self.sweep(at, now);
             }
         }
-        if self.supply.begins(now) {
+        if self.schedule.begins(now) {
             for at in 0..self.sessions.len() {
                 self.fill(at, now, now);
             }
         }
-        self.supply.look(now, !self.room.is_empty());
-        self.release(now);
+        self.schedule.update_lag(now, !self.available.is_empty());
+        self.dispatch_due(now);
     }
 
     /// Records that the driver woke up this much too late.
     pub fn woken(&mut self, late: Duration) {
-        self.supply.held_up(late);
+        self.schedule.add_client_lag(late);
     }
 
     /// Enforces the timeouts of one connection, and reopens it when its pause is over.
@@ -125,11 +128,11 @@ impl<'a> Worker<'a> {
         let late = |since: Instant| now.since(since) >= self.plan.timeout;
         match session.state {
             State::Closed(not_before)
-                if not_before <= now && (self.supply.may_send(now) || session.depth() > 0) =>
+                if not_before <= now && (self.schedule.may_send(now) || session.depth() > 0) =>
             {
                 self.sessions[at].state = State::Opening(now);
                 self.todo
-                    .push_back(Todo::Open(at, self.sessions[at].target));
+                    .push_back(SocketAction::Open(at, self.sessions[at].target));
             }
             State::Opening(since) if late(since) => self.broken(at, now, Failure::Connect),
             State::Open if session.oldest().is_some_and(|oldest| late(oldest.sent)) => {
@@ -142,35 +145,35 @@ impl<'a> Worker<'a> {
     /// When the driver must call [`Worker::tick`] again at the latest.
     #[must_use]
     pub fn due(&self, now: Instant) -> Instant {
-        let sweep = self.swept + SWEEP_INTERVAL;
-        let next = self.supply.due(now, !self.room.is_empty());
+        let sweep = self.last_sweep + SWEEP_INTERVAL;
+        let next = self.schedule.due(now, !self.available.is_empty());
         next.map_or(sweep, |next| sweep.min(next))
     }
 
     /// Whether everything is sent and answered, or the run was asked to stop and has waited long enough.
     #[must_use]
     pub fn is_done(&self, now: Instant) -> bool {
-        self.supply.is_given_up(now)
-            || !self.supply.may_send(now)
+        self.schedule.is_stop_timed_out(now)
+            || !self.schedule.may_send(now)
                 && self.sessions.iter().all(|session| session.depth() == 0)
     }
 
     /// From now on nothing is sent.
     pub fn stop(&mut self, now: Instant) {
-        self.supply.stop(now);
+        self.schedule.stop(now);
     }
 
     /// A connection is established.
     pub fn opened(&mut self, at: usize, now: Instant) {
         // A request has been waiting for it since then, or since the start of the run.
         let since = match self.sessions[at].state {
-            State::Opening(since) => since.max(self.supply.start),
+            State::Opening(since) => since.max(self.schedule.start),
             State::Closed(_) | State::Open => now,
         };
         self.sessions[at].state = State::Open;
         if self.sessions[at].depth() > 0 {
             self.sessions[at].begin(now);
-            self.todo.push_back(Todo::Write(at));
+            self.todo.push_back(SocketAction::Write(at));
         }
         self.fill(at, now, since);
     }
@@ -191,14 +194,14 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, source) = (&mut self.seconds, &self.source);
+        let (seconds, generator) = (&mut self.seconds, &self.generator);
         let mut keep_alive = self.plan.keep_alive && !self.sessions[at].closing;
         seconds.advance(now);
         seconds.tally.bytes_in += bytes.len() as u64;
-        self.sessions[at].hear(now);
+        self.sessions[at].record_first_byte(now);
         let taken = self.sessions[at].received(bytes, |waiting, answer| {
             keep_alive &= answer.keep_alive;
-            seconds.answered(source, waiting, answer, now);
+            seconds.answered(generator, waiting, answer, now);
         });
         if let Err(failure) = taken {
             self.broken(at, now, failure);
@@ -216,8 +219,9 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, source) = (&mut self.seconds, &self.source);
-        self.sessions[at].ended(|waiting, answer| seconds.answered(source, waiting, answer, now));
+        let (seconds, generator) = (&mut self.seconds, &self.generator);
+        self.sessions[at]
+            .ended(|waiting, answer| seconds.answered(generator, waiting, answer, now));
         if self.sessions[at].depth() > 0 {
             self.broken(at, now, Failure::Closed);
         } else {
@@ -228,12 +232,12 @@ impl<'a> Worker<'a> {
     /// A connection failed, and with it all requests in flight on it.
     pub fn broken(&mut self, at: usize, now: Instant, failure: Failure) {
         let opening = self.is_opening(at);
-        let is_old_news = opening && failure == Failure::Closed;
-        if self.is_closed(at) || is_old_news {
+        let is_stale_event = opening && failure == Failure::Closed;
+        if self.is_closed(at) || is_stale_event {
             return;
         }
         self.seconds.advance(now);
-        if failure == Failure::Closed && self.repeat(at, now) {
+        if failure == Failure::Closed && self.retry(at, now) {
             return;
         }
         let pause = if opening {
@@ -260,16 +264,16 @@ impl<'a> Worker<'a> {
     /// ones were waited for says nothing about the server's rate.
     fn lost(&mut self, now: Instant, op: Op, failure: Failure) {
         self.seconds.tally.lost(op, failure);
-        if self.supply.until.is_none_or(|until| now <= until) {
+        if self.schedule.until.is_none_or(|until| now <= until) {
             self.seconds.last_ended = now;
         }
     }
 
     /// Retries the request in flight on a new connection, if it is idempotent. Returns true if it does.
-    fn repeat(&mut self, at: usize, now: Instant) -> bool {
+    fn retry(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
-        let may = |waiting: Waiting| self.source.may_repeat(waiting.asked);
-        let repeats = !self.supply.is_stopped()
+        let may = |waiting: PendingRequest| self.generator.may_repeat(waiting.asked);
+        let repeats = !self.schedule.is_stopped()
             && session.oldest().is_some_and(may)
             && session.keep_request(now);
         if repeats {
@@ -298,7 +302,7 @@ impl<'a> Worker<'a> {
 
     /// Closes the connection, and opens it again at once or in a later sweep.
     fn reopen(&mut self, at: usize, now: Instant) {
-        self.todo.push_back(Todo::Close(at));
+        self.todo.push_back(SocketAction::Close(at));
         if self.sessions[at].state == State::Closed(now) {
             self.sweep(at, now);
         }
@@ -325,56 +329,56 @@ impl<'a> Worker<'a> {
 
     /// Takes one request from those that may be sent now, if any.
     fn take_one(&mut self, now: Instant) -> Option<Due> {
-        let due = self.supply.take(now)?;
+        let due = self.schedule.take(now)?;
         if due.is_first {
-            self.source.restart();
+            self.generator.restart();
         }
         Some(due)
     }
 
     /// Queues as many requests on one connection as may be sent. In a closed loop their latency counts from `since`.
     fn fill(&mut self, at: usize, now: Instant, since: Instant) {
-        if self.supply.is_paced() {
-            self.supply.look(now, !self.room.is_empty());
-            if !self.sessions[at].listed && self.has_room(at) {
+        if self.schedule.is_paced() {
+            self.schedule.update_lag(now, !self.available.is_empty());
+            if !self.sessions[at].listed && self.has_capacity(at) {
                 self.sessions[at].listed = true;
-                self.room.push_back(at);
+                self.available.push_back(at);
             }
-            return self.release(now);
+            return self.dispatch_due(now);
         }
         let before = self.sessions[at].depth();
-        while self.has_room(at)
+        while self.has_capacity(at)
             && let Some(due) = self.take_one(now)
         {
             self.send(at, since, now, due);
         }
         if self.sessions[at].depth() > before {
-            self.todo.push_back(Todo::Write(at));
+            self.todo.push_back(SocketAction::Write(at));
         }
     }
 
     /// At a fixed rate, assigns the requests that are due to connections that can take them.
-    fn release(&mut self, now: Instant) {
-        if !self.supply.is_paced() {
+    fn dispatch_due(&mut self, now: Instant) {
+        if !self.schedule.is_paced() {
             return;
         }
-        while let Some(&at) = self.room.front() {
-            if self.has_room(at) {
+        while let Some(&at) = self.available.front() {
+            if self.has_capacity(at) {
                 let Some(due) = self.take_one(now) else {
                     return;
                 };
                 self.send(at, now, now, due);
-                self.todo.push_back(Todo::Write(at));
+                self.todo.push_back(SocketAction::Write(at));
             }
-            self.room.pop_front();
-            self.sessions[at].listed = self.has_room(at);
+            self.available.pop_front();
+            self.sessions[at].listed = self.has_capacity(at);
             if self.sessions[at].listed {
-                self.room.push_back(at);
+                self.available.push_back(at);
             }
         }
     }
 
-    fn has_room(&self, at: usize) -> bool {
+    fn has_capacity(&self, at: usize) -> bool {
         let session = &self.sessions[at];
         // A connection that is closed after its answer takes one request.
         let most = if self.plan.keep_alive {
@@ -388,26 +392,26 @@ impl<'a> Worker<'a> {
     /// Queues a request. Its latency is measured from `sent`, which is earlier than `now` if the connection had to be
     /// opened.
     fn send(&mut self, at: usize, sent: Instant, now: Instant, due: Due) {
-        let held_up = self.supply.is_held_up(&due, sent);
+        let held_up = self.schedule.is_delayed_by_client(&due, sent);
         let session = &mut self.sessions[at];
         let target = session.target;
         let (out, follow) = session.request();
-        let asked = self.source.next(target, follow, out);
-        session.asked(Waiting {
+        let asked = self.generator.next(target, follow, out);
+        session.push_pending(PendingRequest {
             asked,
             intended: due.intended,
             sent,
             held_up,
             measured: due.measured,
-            marks: Marks {
+            marks: PhaseTimes {
                 begun: Some(now),
-                ..Marks::default()
+                ..PhaseTimes::default()
             },
         });
     }
 
     /// The intervals that are over since the last call, oldest first.
-    pub fn complete(&mut self) -> impl Iterator<Item = (u32, Tally)> + '_ {
+    pub fn complete(&mut self) -> impl Iterator<Item = (u32, RequestStats)> + '_ {
         self.seconds.complete.drain(..)
     }
 
@@ -420,10 +424,10 @@ impl<'a> Worker<'a> {
     /// Finishes the thread's work. Returns the current second and its statistics, when the last request ended, and the
     /// number of requests that were due but never sent.
     #[must_use]
-    pub fn finish(self, now: Instant) -> (u32, Tally, Instant, u64) {
-        let unsent = self.supply.unsent(now);
+    pub fn finish(self, now: Instant) -> (u32, RequestStats, Instant, u64) {
+        let unsent = self.schedule.unsent(now);
         let mut seconds = self.seconds;
-        seconds.tally.keys_end = self.source.keys_end();
+        seconds.tally.keys_end = self.generator.keys_end();
         (seconds.current, seconds.tally, seconds.last_ended, unsent)
     }
 }

@@ -4,16 +4,18 @@
 //! `tests/tidy` checks the code against this table, as it does for the one in `src/lib.rs`.
 //!
 //! ```text
-//! | room    | may name                   | pure | what it is
-//! | leaves  |                            |      | words that all rooms share, and what the cores tell each other
-//! | shards  | leaves                     |      | this node's own data, on whichever core it lies
-//! | peer    | leaves                     |      | the other members: links, identities, what each lacks
-//! | healing | leaves shards peer         |      | brings replicas what they lack
-//! | changing | leaves shards peer healing |     | members come and go: epochs, votes, hand-over
-//! | replica | leaves shards peer         |      | the door for other members: answers them
-//! | router  | leaves shards peer healing changing | | the requests of clients, over shards and replicas
-//! | client  | leaves peer router         |      | the door for clients: HTTP
-//! | core    | leaves shards peer healing changing replica router client | | start, the loop of one core, stop
+//! | module      | may name                                   | pure | what it is
+//! | shared      |                                            |      | types that all modules use; messages between cores
+//! | shards      | shared                                     |      | the node's own data, on whichever core owns it
+//! | peer        | shared                                     |      | links to other members, their identities and clocks
+//! | repair      | shared shards peer                         |      | hinted handoff, anti-entropy, repair of corruption
+//! | reconfig    | shared shards peer repair                  |      | membership changes: epochs, votes and streaming
+//! | replica     | shared shards peer                         |      | serves the requests of other members
+//! | admin       | shared shards peer repair reconfig         |      | backups, and the status of the node and the cluster
+//! | watch       | shared shards peer                         |      | watches of keys and prefixes
+//! | coordinator | shared shards peer repair reconfig admin watch |  | runs client requests over shards and replicas
+//! | api         | shared peer admin watch coordinator        |      | the HTTP API
+//! | event_loop  | shared shards peer repair reconfig replica admin watch coordinator api | | startup, the loop of one core, shutdown
 //! ```
 //!
 //! Every core has its own sockets, HTTP server, coordinator and shards. Cores communicate only by messages, through the
@@ -58,54 +60,40 @@
 //! TLS is handled below this module, in `rt::Net`. The replication logic is in `crate::cluster`, and is described in
 //! docs/internals/replication.md.
 
-pub(crate) mod backups;
-mod changing;
-pub mod client;
-mod core;
-mod core_credentials;
-mod core_members;
-mod core_stop;
-mod counters;
-pub mod healing;
-mod journal;
-mod mailbox;
-mod memory;
-mod mesh;
-mod outgoing;
+mod admin;
+pub mod api;
+mod coordinator;
+mod event_loop;
 pub mod peer;
-mod purge_status;
+mod reconfig;
+mod released;
+pub mod repair;
 mod replica;
-mod router;
 mod shards;
-mod sight;
-pub(crate) mod stage;
-mod start;
-mod tar;
-
-#[cfg(test)]
-mod cluster_tests;
-#[cfg(test)]
-mod serialized_tests;
+pub(crate) mod shared;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use self::client::admission::Admission;
-use self::core::Core;
-use self::journal::Logger;
-use self::mesh::{Kind, Msg, tell_others};
-use self::peer::ceiling;
+use self::api::auth::access_policy::AccessPolicy;
+use self::coordinator::{ClusterState, Coordinator};
+use self::event_loop::EventLoop;
+use self::event_loop::start::{
+    broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores,
+};
+use self::peer::clock::clock_bound;
 use self::peer::config::ClusterConfig;
-use self::peer::greet::Identity;
+use self::peer::link::accept::LocalIdentity;
 use self::peer::membership::Membership;
 use self::peer::small_file::BadFile;
-use self::router::{Cluster, Router};
 use self::shards::Shards;
-use self::shards::owners::Owners;
-use self::start::{all_open, open_shards, recall, tell_drained};
+use self::shards::owners::ShardMap;
+use self::shared::logging::Logger;
+use self::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -114,9 +102,12 @@ use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 
-pub use self::core_credentials::Credentials;
-pub use self::journal::Journal;
-pub use self::mesh::Started;
+pub use self::event_loop::credentials::Credentials;
+pub use self::shared::logging::LogHandler;
+pub use self::shared::mesh::Started;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
@@ -135,7 +126,7 @@ pub struct Config {
     /// The addresses on which every core listens.
     pub listen: Vec<SocketAddr>,
     /// The access policy of the client API.
-    pub door: Admission,
+    pub door: AccessPolicy,
     /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
     pub credentials: Option<Latest<Credentials>>,
     /// The cluster of which this node is a member, or `None` for a standalone node.
@@ -172,25 +163,25 @@ pub type Announce = Box<dyn FnOnce(&Started)>;
 
 /// Serves on this core until `Rt::stop` is raised, or a part of the node fails (which raises it).
 ///
-/// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `journal` receives
+/// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `shared::logging` receives
 /// occasional log lines for the operator: corrupt data, a failed log, peers that go down and come back.
 pub async fn run(
     rt: Rt,
     port: Port<Msg>,
     config: Config,
     announce: Announce,
-    journal: impl Into<Journal>,
+    log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
-    let logger = Logger::new(&rt, journal.into());
+    let logger = Logger::new(&rt, log_handler.into());
     let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
-    shared.limit_tables(config.table_bytes);
+    shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
-    shared.queue_requests(&rt);
+    shared.use_request_memory_for_wal_queues(&rt);
     shared.divide_disk(config.shards);
-    let owners = Owners::new(config.shards, port.cores());
+    let owners = ShardMap::new(config.shards, port.cores());
     let dir = config.store.dir.clone();
     let cluster = config.cluster.as_ref().map(|cluster| {
-        let identity = Identity {
+        let identity = LocalIdentity {
             node_uuid: config.store.node_uuid,
             cores: port.cores() as u16,
             shards: config.shards,
@@ -199,30 +190,33 @@ pub async fn run(
         };
         let cluster = Rc::new(cluster.clone());
         let members = Membership::new(&rt, &cluster, identity, &dir, logger.clone());
-        Box::new(Cluster::new(&rt, members))
+        Box::new(ClusterState::new(&rt, members))
     });
     let node = config.cluster.as_ref().map_or(0, |it| u32::from(it.me.0));
     let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
     let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
-    let mut router = Router::new(shards, cluster, dir);
-    let served = serve(&rt, &mut router, config, announce).await;
+    let mut coordinator = Coordinator::new(shards, cluster, dir);
+    let served = serve(&rt, &mut coordinator, config, announce).await;
     if served.is_err() {
         rt.stop().raise();
         // The other cores must not wait for this core's unfinished work.
-        tell_drained(&mut router.shards);
+        broadcast_drained(&mut coordinator.shards);
     } else {
-        router.tick(rt.now());
+        coordinator.tick(rt.now());
     }
-    if let Some(cluster) = &mut router.cluster {
+    if let Some(cluster) = &mut coordinator.cluster {
         if served.is_ok() {
-            let (wall_ms, reached) = (router.shards.wall_ms, router.shards.clock.reached());
-            cluster.members.lower_ceiling(wall_ms, reached).await;
+            let (wall_ms, reached) = (
+                coordinator.shards.wall_ms,
+                coordinator.shards.clock.current(),
+            );
+            cluster.members.lower_clock_bound(wall_ms, reached).await;
         }
-        for hints in &cluster.healing.hints {
+        for hints in &cluster.repair.hints {
             hints.log().close().await;
         }
     }
-    for store in router.shards.take_stores() {
+    for store in coordinator.shards.take_stores() {
         store.close().await;
     }
     served
@@ -230,31 +224,32 @@ pub async fn run(
 
 async fn serve(
     rt: &Rt,
-    router: &mut Router,
+    coordinator: &mut Coordinator,
     config: Config,
     announce: Announce,
 ) -> Result<(), NodeError> {
-    let floor = recall(rt, router).await?;
-    let own = open_shards(rt, router, &config.store, floor).await?;
-    router.count_backups().await;
-    let open = router.shards.open().count();
-    let Some(gathered) = all_open(rt, &mut router.shards.port, own, open).await else {
-        tell_drained(&mut router.shards);
+    let clock_floor = load_cluster_state(rt, coordinator).await?;
+    let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;
+    coordinator.init_backup_gauge().await;
+    let open = coordinator.shards.open().count();
+    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await
+    else {
+        broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };
-    if rt.core() == 0 && gathered.open == 0 && !router.has_other_copies() {
-        return Err(start::nothing_open(&router.shards));
+    if rt.core() == 0 && gathered.open == 0 && !coordinator.has_other_replicas() {
+        return Err(event_loop::start::no_open_shard_error(&coordinator.shards));
     }
     if rt.core() == 0 {
-        start::record(router).await?;
-        start::recall_purging(rt, router, &gathered).await?;
-        ceiling::wait_for_wall(rt, floor).await;
-        tell_others(rt, &mut router.shards.port, || Kind::Listen);
+        event_loop::start::persist_startup_state(coordinator).await?;
+        event_loop::start::load_purge_state(rt, coordinator, &gathered).await?;
+        clock_bound::wait_for_wall_clock(rt, clock_floor).await;
+        broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);
     }
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
-    let net = net.secured(config.credentials.as_ref().and_then(|it| it.get().tls));
+    let net = net.with_tls(config.credentials.as_ref().and_then(|it| it.get().tls));
     let announce = (announce, gathered.started);
-    let mut core = Core::new(rt, net, router, config.door, gathered.early, announce);
+    let mut core = EventLoop::new(rt, net, coordinator, config.door, gathered.early, announce);
     core.credentials = config.credentials;
     core.serve().await.map_err(NodeError::Net)?;
     match core.fault.take() {

@@ -1,21 +1,25 @@
 //! A blocking HTTP client, for the commands and tools that talk to a node from outside.
 //!
-//! [`line`] keeps a connection open for many requests, and [`once`] opens one for a single request.
+//! [`connection`] keeps a connection open for many requests, and [`once`] opens one for a single request.
 
-pub mod line;
+pub mod connection;
 pub mod once;
+mod released;
 
 use std::io;
 use std::net::SocketAddr;
 
 use crate::http::client::request;
 use crate::http::request::Method;
-use crate::rt::early;
-use crate::rt::plain::net::Sockets;
+use crate::rt::blocking_fs;
+use crate::rt::threaded::net::Sockets;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// The maximum size of a response body, in bytes. It exceeds any page of a scan, but keeps a response from exhausting
 /// the memory.
-pub const ANSWER_BYTES_MAX: usize = 1 << 30;
+pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The prefix of the name of a server that is reached over TLS.
 pub const HTTPS: &str = "https://";
@@ -29,7 +33,7 @@ pub fn split_scheme(name: &str) -> (bool, &str) {
 
 /// Resolves the server `name` to its addresses.
 pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    early::resolve(split_scheme(name).1)
+    blocking_fs::resolve(split_scheme(name).1)
 }
 
 /// Starts a non-blocking connection from socket `number` to `address`, with TLS if `name` begins with [`HTTPS`].
@@ -40,7 +44,7 @@ pub fn open(
     address: SocketAddr,
 ) -> io::Result<()> {
     match split_scheme(name) {
-        (true, authority) => sockets.open_secured(number, address, authority),
+        (true, authority) => sockets.open_tls(number, address, authority),
         (false, _) => sockets.open(number, address),
     }
 }

@@ -4,26 +4,26 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::line::{Answered, Line};
+use super::connection::{Connection, Response};
 use super::{Request, Server};
 use crate::http::request::Method;
-use crate::rt::plain::Clock;
-use crate::rt::plain::net::Sockets;
+use crate::rt::threaded::Clock;
+use crate::rt::threaded::net::Sockets;
 use crate::rt::tls::is_tls_failure;
 
 /// The connection timeout for each address of a server.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that `address` accepts connections.
-pub fn connect(address: SocketAddr, patience: Duration) -> io::Result<()> {
-    connect_as("", address, patience)
+pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<()> {
+    connect_as("", address, timeout)
 }
 
-fn connect_as(name: &str, address: SocketAddr, patience: Duration) -> io::Result<()> {
+fn connect_as(name: &str, address: SocketAddr, timeout: Duration) -> io::Result<()> {
     let (mut sockets, clock) = (Sockets::new()?, Clock::start());
     super::open(&mut sockets, 0, name, address)?;
-    let (mut ready, deadline) = (Vec::new(), clock.now() + patience);
-    sockets.wait(patience, &mut ready)?;
+    let (mut ready, deadline) = (Vec::new(), clock.now() + timeout);
+    sockets.wait(timeout, &mut ready)?;
     while ready.is_empty() && clock.now() < deadline {
         sockets.wait(deadline - clock.now(), &mut ready)?;
     }
@@ -43,7 +43,7 @@ pub fn reachable(addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
 pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
     let mut why = io::Error::from(io::ErrorKind::AddrNotAvailable);
     for address in addresses {
-        match connect_as(name, *address, CONNECT_PATIENCE) {
+        match connect_as(name, *address, CONNECT_TIMEOUT) {
             Ok(()) => return Ok(*address),
             Err(error) if is_tls_failure(&error) => return Err(error),
             Err(error) => why = error,
@@ -53,32 +53,32 @@ pub fn reachable_as(name: &str, addresses: &[SocketAddr]) -> io::Result<SocketAd
 }
 
 /// Sends a GET, and returns the status and body of the response. `authorization` is the value of the `Authorization`
-/// header. Fails if no valid HTTP response arrives within `patience`.
+/// header. Fails if no valid HTTP response arrives within `timeout`.
 pub fn get(
     server: impl Into<Server>,
     path: &str,
     authorization: Option<&str>,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<(u16, Vec<u8>)> {
-    let answered = ask(&server.into(), path, authorization, patience)?;
-    Ok((answered.status, answered.body))
+    let response = send_get(&server.into(), path, authorization, timeout)?;
+    Ok((response.status, response.body))
 }
 
 /// True if a kvstore node answers at `server`.
 #[must_use]
-pub fn is_node(server: impl Into<Server>, patience: Duration) -> bool {
-    ask(&server.into(), "/health", None, patience).is_ok_and(|answered| answered.ours)
+pub fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
+    send_get(&server.into(), "/health", None, timeout).is_ok_and(|response| response.ours)
 }
 
-fn ask(
+fn send_get(
     server: &Server,
     path: &str,
     authorization: Option<&str>,
-    patience: Duration,
-) -> io::Result<Answered> {
+    timeout: Duration,
+) -> io::Result<Response> {
     let request = Request::new(Method::Get, path)
         .with("Connection", Some("close"))
         .with("Authorization", authorization);
-    let answered = Line::new(Clock::start())?.ask(server, &request, patience);
-    answered.map_err(|trouble| trouble.error)
+    let response = Connection::new(Clock::start())?.send(server, &request, timeout);
+    response.map_err(|failure| failure.error)
 }

@@ -13,14 +13,14 @@ pub(super) const READABLE: u32 = libc::EPOLLIN as u32;
 pub(super) const WRITABLE: u32 = libc::EPOLLOUT as u32;
 pub(super) const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 /// The peer has closed its sending side, or the connection has failed.
-pub(super) const ENDED: u32 = libc::EPOLLRDHUP as u32 | BROKEN;
+pub(super) const PEER_CLOSED: u32 = libc::EPOLLRDHUP as u32 | BROKEN;
 /// Edge-triggered: readiness is reported when it begins, not for as long as it lasts.
 pub(super) const EDGE: u32 = libc::EPOLLET as u32;
 
 pub(super) struct Epoll {
     set: OwnedFd,
     /// The events that the last wait returned.
-    pub(super) happened: Vec<libc::epoll_event>,
+    pub(super) ready_events: Vec<libc::epoll_event>,
 }
 
 impl Epoll {
@@ -33,7 +33,7 @@ impl Epoll {
         Ok(Epoll {
             // SAFETY: just created, owned by nobody else.
             set: unsafe { OwnedFd::from_raw_fd(set) },
-            happened: Vec::with_capacity(EVENTS_MAX),
+            ready_events: Vec::with_capacity(EVENTS_MAX),
         })
     }
 
@@ -57,38 +57,38 @@ impl Epoll {
         }
     }
 
-    /// Waits for events for up to `at_most`, and returns their number. Fails on kernels before 5.11, and where a
+    /// Waits for events for up to `timeout`, and returns their number. Fails on kernels before 5.11, and where a
     /// seccomp filter forbids `epoll_pwait2`.
-    pub(super) fn wait(&mut self, at_most: Duration) -> io::Result<usize> {
-        let at_most = timespec(at_most);
-        // SAFETY: `happened` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal mask.
+    pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<usize> {
+        let timeout = timespec(timeout);
+        // SAFETY: `ready_events` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal mask.
         let count = unsafe {
             libc::syscall(
                 libc::SYS_epoll_pwait2,
                 self.set.as_raw_fd(),
-                self.happened.as_mut_ptr(),
+                self.ready_events.as_mut_ptr(),
                 EVENTS_MAX as libc::c_int,
-                &raw const at_most,
+                &raw const timeout,
                 std::ptr::null::<libc::sigset_t>(),
                 0_usize,
             )
         };
-        self.keep(count)
+        self.set_event_count(count)
     }
 
     /// Like [`Epoll::wait`], but with a timeout in milliseconds, which works on every kernel.
-    pub(super) fn wait_millis(&mut self, at_most: i32) -> io::Result<usize> {
-        let (set, room) = (self.set.as_raw_fd(), self.happened.as_mut_ptr());
-        // SAFETY: `happened` has room for EVENTS_MAX events.
-        let count = unsafe { libc::epoll_wait(set, room, EVENTS_MAX as i32, at_most) };
-        self.keep(count.into())
+    pub(super) fn wait_millis(&mut self, timeout: i32) -> io::Result<usize> {
+        let (set, buffer) = (self.set.as_raw_fd(), self.ready_events.as_mut_ptr());
+        // SAFETY: `ready_events` has room for EVENTS_MAX events.
+        let count = unsafe { libc::epoll_wait(set, buffer, EVENTS_MAX as i32, timeout) };
+        self.set_event_count(count.into())
     }
 
-    fn keep(&mut self, count: i64) -> io::Result<usize> {
-        self.happened.clear();
+    fn set_event_count(&mut self, count: i64) -> io::Result<usize> {
+        self.ready_events.clear();
         let count = usize::try_from(count).map_err(|_| io::Error::last_os_error())?;
         // SAFETY: the kernel has filled the first `count` entries, which is within the capacity it was told.
-        unsafe { self.happened.set_len(count) };
+        unsafe { self.ready_events.set_len(count) };
         Ok(count)
     }
 }

@@ -34,7 +34,7 @@ enum FileInner {
 /// A page-aligned, zero-filled buffer for one write. Length is a multiple of [`DISK_PAGE_BYTES`].
 pub struct Buf(BufInner);
 
-pub(in crate::rt) enum BufInner {
+pub(super) enum BufInner {
     Aligned(linux::Buf),
     Plain(Vec<u8>),
 }
@@ -43,7 +43,7 @@ pub(in crate::rt) enum BufInner {
 /// would stall the core).
 pub struct Mapped(MappedInner);
 
-pub(in crate::rt) enum MappedInner {
+pub(super) enum MappedInner {
     Map(linux::Mapped),
     Plain(Vec<u8>),
 }
@@ -61,13 +61,13 @@ impl Rt {
     pub async fn map(&self, path: &Path) -> io::Result<Mapped> {
         Ok(Mapped(match &self.0 {
             Inner::Linux(core) => MappedInner::Map(core.map(path).await?),
-            Inner::Sim(process) => MappedInner::Plain(process.read_whole(path).await?),
+            Inner::Sim(process) => MappedInner::Plain(process.read_file(path).await?),
         }))
     }
 
     /// Reads a small file of any length (identity files, CURRENT, manifests).
-    pub async fn read_whole(&self, path: &Path) -> io::Result<Vec<u8>> {
-        either!(&self.0, it => it.read_whole(path).await)
+    pub async fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
+        either!(&self.0, it => it.read_file(path).await)
     }
 
     /// Atomically and durably replaces `path`: writes and syncs a temporary file next to it, renames that, and syncs
@@ -218,9 +218,9 @@ impl DerefMut for Buf {
 
 impl Mapped {
     /// Releases the memory of the bytes before offset `upto`, which the caller will not need again soon.
-    pub fn pass(&self, upto: usize) {
+    pub fn release_before(&self, upto: usize) {
         if let MappedInner::Map(map) = &self.0 {
-            map.pass(upto);
+            map.release_before(upto);
         }
     }
 }

@@ -5,7 +5,10 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::plain::threads::run;
+use super::threaded::threads::run;
+
+#[doc(hidden)]
+pub use crate::rt::released::in_jobs::*;
 
 /// The number of threads this machine runs at once.
 #[must_use]
@@ -13,27 +16,27 @@ pub fn jobs_at_once() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `told`. Once `told` returns
+/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `on_result`. Once `on_result` returns
 /// `false`, no further work is started.
-pub fn share_out<T: Send>(
+pub fn run_parallel<T: Send>(
     numbers: Range<u64>,
     jobs: usize,
     work: impl Fn(u64) -> T + Sync,
-    mut told: impl FnMut(T) -> bool,
+    mut on_result: impl FnMut(T) -> bool,
 ) {
-    let (next, enough) = (AtomicU64::new(numbers.start), AtomicBool::new(false));
-    let work = |_, tell: &dyn Fn(T)| {
-        while !enough.load(Ordering::Relaxed) {
+    let (next, stopped) = (AtomicU64::new(numbers.start), AtomicBool::new(false));
+    let work = |_, send: &dyn Fn(T)| {
+        while !stopped.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= numbers.end {
                 return;
             }
-            tell(work(number));
+            send(work(number));
         }
     };
     run(jobs.max(1), work, |outcome| {
-        if !enough.load(Ordering::Relaxed) && !told(outcome) {
-            enough.store(true, Ordering::Relaxed);
+        if !stopped.load(Ordering::Relaxed) && !on_result(outcome) {
+            stopped.store(true, Ordering::Relaxed);
         }
     });
 }
@@ -43,10 +46,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_number_comes_once_and_an_end_is_an_end() {
+    fn each_number_runs_once_and_the_callback_can_stop_the_run() {
         for jobs in [0, 1, 2, 7] {
             let mut squares = Vec::new();
-            share_out(
+            run_parallel(
                 3..100,
                 jobs,
                 |n| n * n,
@@ -59,7 +62,7 @@ mod tests {
             assert!(squares.iter().copied().eq((3..100).map(|n| n * n)));
         }
         let mut count = 0;
-        share_out(
+        run_parallel(
             0..u64::MAX,
             2,
             |n| n,
@@ -69,6 +72,6 @@ mod tests {
             },
         );
         assert_eq!(count, 10);
-        share_out(5..5, 2, |n| n, |_| unreachable!("there is nothing to do"));
+        run_parallel(5..5, 2, |n| n, |_| unreachable!("there is nothing to do"));
     }
 }

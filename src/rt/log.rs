@@ -27,7 +27,7 @@ use std::time::Duration;
 /// Lines that may wait for each of the two threads. The rest are dropped.
 const LINES_WAITING_MAX: usize = 4096;
 /// How long shutdown waits for pending lines to reach the terminal.
-const TERMINAL_PATIENCE: Duration = Duration::from_secs(1);
+const TERMINAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a line goes besides the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,22 +95,22 @@ fn start_with(
 }
 
 /// The receiving end of a queue of log lines, which one writer thread drains.
-struct Lines {
+struct LineReceiver {
     waiting: Receiver<Option<(Echo, String)>>,
     dropped: Arc<AtomicU64>,
 }
 
-fn queue() -> (LogSink, Lines) {
+fn queue() -> (LogSink, LineReceiver) {
     let (lines, waiting) = sync_channel(LINES_WAITING_MAX);
     let dropped = Arc::new(AtomicU64::new(0));
     let sink = LogSink {
         lines,
         dropped: Arc::clone(&dropped),
     };
-    (sink, Lines { waiting, dropped })
+    (sink, LineReceiver { waiting, dropped })
 }
 
-impl Lines {
+impl LineReceiver {
     /// Writes lines until the log is closed. `lost` is the wording that reports lines dropped by a full queue.
     fn write(&self, lost: &str, mut write: impl FnMut(Echo, String)) {
         while let Ok(Some((echo, text))) = self.waiting.recv() {
@@ -142,7 +142,7 @@ impl LogWriter {
         self.file.join().expect("the log writer does not panic");
         // Nothing is sent on this channel: the wait ends with a disconnect or a timeout, and both are fine.
         self.terminal
-            .recv_timeout(TERMINAL_PATIENCE)
+            .recv_timeout(TERMINAL_TIMEOUT)
             .unwrap_or_default();
     }
 }
@@ -198,7 +198,7 @@ mod tests {
 
     /// The terminal behaves like a full pipe that has no active reader.
     #[test]
-    fn a_terminal_that_blocks_holds_up_neither_the_file_nor_the_end() {
+    fn blocked_terminal_stalls_neither_the_file_nor_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.log");
         let (reader, blocked) = channel::<()>();

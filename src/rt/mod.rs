@@ -14,31 +14,32 @@
 //!
 //! Invariants: nothing above names glommio, `std::fs`, `std::net`, `std::thread` or a clock. A future of this layer may
 //! be dropped at any await; buffers belong to the operation in flight. Cores share no data structures but those of
-//! [`mesh`], [`stop`], [`room`], [`resolve`], [`reload`], [`tls`] and [`log`].
+//! [`mesh`], [`stop`], [`memory_pool`], [`resolve`], [`reload`], [`tls`] and [`log`].
 
-pub mod early;
+pub mod blocking_fs;
 mod epoll;
+mod fd_limit;
 pub mod file;
 pub mod jobs;
 pub(crate) mod linux;
 pub mod log;
 mod lookup;
+pub mod memory_pool;
 pub mod mesh;
 pub mod net;
 pub mod notify;
-pub mod plain;
-pub mod reader;
+pub mod read_handle;
+mod released;
 pub mod reload;
 pub mod resolve;
-pub mod room;
 pub mod sim;
 pub mod stop;
 mod tcp;
+pub mod threaded;
 pub mod tls;
 pub(crate) mod tree;
 pub mod uring;
 pub mod usage;
-mod visits;
 
 use std::future::Future;
 use std::task::{Context, Waker};
@@ -46,12 +47,15 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
+#[doc(hidden)]
+pub use self::released::*;
+
 /// A handle on the runtime of one core. It never leaves that core, and clones share the same state.
 #[derive(Clone)]
-pub struct Rt(pub(in crate::rt) Inner);
+pub struct Rt(Inner);
 
 #[derive(Clone)]
-pub(in crate::rt) enum Inner {
+enum Inner {
     Linux(linux::Core),
     Sim(sim::Process),
 }
@@ -65,7 +69,7 @@ macro_rules! either {
         }
     };
 }
-pub(in crate::rt) use either;
+use either;
 
 impl Rt {
     /// Index of this core among the serving cores of this node, from 0.
@@ -85,9 +89,9 @@ impl Rt {
     /// Returns the reason why this core of the io_uring backend has no ring for files, and therefore reads and writes
     /// on I/O threads (docs/decisions/0008-durable-ring.md). The reason is returned only once per process.
     #[must_use]
-    pub fn ring_trouble(&self) -> Option<String> {
+    pub fn ring_error(&self) -> Option<String> {
         match &self.0 {
-            Inner::Linux(core) => core.ring_trouble(),
+            Inner::Linux(core) => core.ring_error(),
             Inner::Sim(_) => None,
         }
     }
@@ -126,10 +130,10 @@ impl Rt {
     }
 
     /// Called by the event loop between two iterations. Lets the other tasks run, and the reactor too if it is due.
-    /// Queued disk operations are submitted at once, unless `crowd` is set: many requests are then waiting, and their
+    /// Queued disk operations are submitted at once, unless `is_busy` is set: many requests are then waiting, and their
     /// operations are batched.
-    pub async fn give_way(&self, crowd: bool) {
-        either!(&self.0, it => it.give_way(crowd).await);
+    pub async fn yield_event_loop(&self, is_busy: bool) {
+        either!(&self.0, it => it.yield_event_loop(is_busy).await);
     }
 
     /// Runs `task` on this core, detached. It is first polled within this call. A panic in it ends the process.
@@ -158,8 +162,8 @@ impl Rt {
 
     /// The memory budget that all requests of this node share.
     #[must_use]
-    pub fn room(&self) -> &room::Room {
-        either!(&self.0, it => it.room())
+    pub fn memory_pool(&self) -> &memory_pool::MemoryPool {
+        either!(&self.0, it => it.memory_pool())
     }
 
     /// Process-wide request to stop (SIGTERM, SIGINT, or the simulator).

@@ -36,7 +36,7 @@ pub enum Event {
 pub struct Detached(DetachedInner);
 
 enum DetachedInner {
-    Linux(linux::Detached, Option<Box<linux::Encrypted>>),
+    Linux(linux::Detached, Option<Box<linux::TlsConnection>>),
     Sim(sim::Detached),
 }
 
@@ -49,7 +49,7 @@ pub struct Net(NetInner);
 )]
 enum NetInner {
     Linux(linux::Net),
-    Secured(Box<linux::Secured>),
+    Tls(Box<linux::TlsNet>),
     Sim(sim::Net),
 }
 
@@ -57,7 +57,7 @@ macro_rules! net {
     ($self:expr, $it:ident => $call:expr) => {
         match &mut $self.0 {
             NetInner::Linux($it) => $call,
-            NetInner::Secured($it) => $call,
+            NetInner::Tls($it) => $call,
             NetInner::Sim($it) => $call,
         }
     };
@@ -65,8 +65,8 @@ macro_rules! net {
     ($self:expr, bare $it:ident => $call:expr) => {
         match &mut $self.0 {
             NetInner::Linux($it) => $call,
-            NetInner::Secured(secured) => {
-                let $it = &mut secured.net;
+            NetInner::Tls(tls_net) => {
+                let $it = &mut tls_net.net;
                 $call
             }
             NetInner::Sim($it) => $call,
@@ -89,18 +89,18 @@ impl Rt {
 impl Net {
     /// Enables TLS for new connections. Simulated connections never use TLS.
     #[must_use]
-    pub fn secured(self, tls: Option<Tls>) -> Net {
+    pub fn with_tls(self, tls: Option<Tls>) -> Net {
         Net(match (self.0, tls) {
             (NetInner::Linux(net), Some(tls)) => {
-                NetInner::Secured(Box::new(linux::Secured::new(net, tls)))
+                NetInner::Tls(Box::new(linux::TlsNet::new(net, tls)))
             }
             (net, _) => net,
         })
     }
 
-    /// Replaces the TLS configuration that was passed to [`Net::secured`]. Open connections keep their sessions.
+    /// Replaces the TLS configuration that was passed to [`Net::with_tls`]. Open connections keep their sessions.
     pub fn renew(&mut self, tls: Tls) {
-        if let NetInner::Secured(net) = &mut self.0 {
+        if let NetInner::Tls(net) = &mut self.0 {
             net.tls = tls;
         }
     }
@@ -123,7 +123,7 @@ impl Net {
     #[inline]
     fn session(&self, token: Token) -> Option<&Session> {
         match &self.0 {
-            NetInner::Secured(net) => net.session(token),
+            NetInner::Tls(net) => net.session(token),
             _ => None,
         }
     }
@@ -161,7 +161,7 @@ impl Net {
     /// of `authority`. The handshake needs read interest.
     pub fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
         match &mut self.0 {
-            NetInner::Secured(net) => net.dial(to, authority),
+            NetInner::Tls(net) => net.dial(to, authority),
             _ => self.connect(to),
         }
     }
@@ -194,7 +194,7 @@ impl Net {
     pub fn detach(&mut self, token: Token) -> io::Result<Detached> {
         Ok(Detached(match &mut self.0 {
             NetInner::Linux(net) => DetachedInner::Linux(net.detach(token)?, None),
-            NetInner::Secured(net) => {
+            NetInner::Tls(net) => {
                 let (socket, encrypted) = net.detach(token)?;
                 DetachedInner::Linux(socket, encrypted)
             }
@@ -206,7 +206,7 @@ impl Net {
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
             (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
-            (NetInner::Secured(net), DetachedInner::Linux(socket, encrypted)) => {
+            (NetInner::Tls(net), DetachedInner::Linux(socket, encrypted)) => {
                 net.adopt(socket, encrypted)
             }
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),
@@ -226,7 +226,7 @@ impl Net {
         until: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> io::Result<()> {
-        if matches!(&self.0, NetInner::Secured(net) if net.has_readable()) {
+        if matches!(&self.0, NetInner::Tls(net) if net.has_readable()) {
             return Ok(());
         }
         net!(self, bare it => it.park(until, ready).await)

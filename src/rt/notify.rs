@@ -10,9 +10,12 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+#[doc(hidden)]
+pub use crate::rt::released::in_notify::*;
+
 /// A state of the node that is reported to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum ServiceState {
     /// Clients are served.
     Ready,
     /// Shutdown has begun.
@@ -20,21 +23,21 @@ pub enum News {
 }
 
 /// Reports a state to the service manager, if there is one. Any thread may call this, and it never blocks.
-pub fn notify(news: News) {
+pub fn notify(state: ServiceState) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         // A failure is ignored, because there is nowhere to report it.
-        send(&socket, news).unwrap_or_default();
+        send(&socket, state).unwrap_or_default();
     }
 }
 
-fn send(socket: &OsStr, news: News) -> io::Result<()> {
+fn send(socket: &OsStr, state: ServiceState) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
-    let text: &[u8] = match news {
-        News::Ready => b"READY=1",
-        News::Stopping => b"STOPPING=1",
+    let text: &[u8] = match state {
+        ServiceState::Ready => b"READY=1",
+        ServiceState::Stopping => b"STOPPING=1",
     };
     let sender = UnixDatagram::unbound()?;
     sender.set_nonblocking(true)?;
@@ -60,12 +63,15 @@ mod tests {
         ] {
             let named: std::ffi::OsString = named;
             let mut heard = [0; 64];
-            for (news, text) in [(News::Ready, "READY=1"), (News::Stopping, "STOPPING=1")] {
-                send(&named, news).unwrap();
+            for (state, text) in [
+                (ServiceState::Ready, "READY=1"),
+                (ServiceState::Stopping, "STOPPING=1"),
+            ] {
+                send(&named, state).unwrap();
                 let length = listener.recv(&mut heard).unwrap();
                 assert_eq!(&heard[..length], text.as_bytes());
             }
         }
-        assert!(send(OsStr::new("/nowhere"), News::Ready).is_err());
+        assert!(send(OsStr::new("/nowhere"), ServiceState::Ready).is_err());
     }
 }

@@ -16,6 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::rt::released::in_reload::*;
+
 /// A shared value that is occasionally replaced. Each clone tracks which version it has seen.
 #[derive(Clone, Debug)]
 pub struct Latest<T> {
@@ -54,22 +57,22 @@ impl<T: Clone> Latest<T> {
 /// A fingerprint of a file's metadata. It changes when the file is written, replaced, or given another mode or owner.
 /// Symbolic links are followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp(Option<(u64, u64, i64, i64)>);
+pub struct FileFingerprint(Option<(u64, u64, i64, i64)>);
 
-impl Stamp {
+impl FileFingerprint {
     #[must_use]
-    pub fn of(path: &str) -> Stamp {
+    pub fn of(path: &str) -> FileFingerprint {
         let file = std::fs::metadata(path).ok();
-        Stamp(file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())))
+        FileFingerprint(file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())))
     }
 }
 
-/// Calls `look` repeatedly, with `pause` between the calls, on a thread that ends with the process.
-pub fn start(pause: Duration, mut look: impl FnMut() + Send + 'static) -> io::Result<()> {
+/// Calls `poll` repeatedly, with `pause` between the calls, on a thread that ends with the process.
+pub fn start(pause: Duration, mut poll: impl FnMut() + Send + 'static) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("reload".to_string());
     let started = thread.spawn(move || {
         loop {
-            look();
+            poll();
             std::thread::sleep(pause);
         }
     });

@@ -21,41 +21,44 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::early;
+use super::blocking_fs;
+
+#[doc(hidden)]
+pub use crate::rt::released::in_resolve::*;
 
 /// Pause between two rounds of lookups.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// The cached addresses of a growing list of host names. Clones share one cache.
 #[derive(Clone, Debug)]
-pub struct Book(Arc<(Mutex<Vec<Entry>>, Condvar)>);
+pub struct AddressCache(Arc<(Mutex<Vec<Entry>>, Condvar)>);
 
 #[derive(Debug, Default)]
 struct Entry {
     addresses: Vec<SocketAddr>,
     /// True if the addresses did not work, so that the name must be looked up again.
-    doubted: bool,
-    /// The name of an entry that was added by [`Book::enter`]. The names of the initial entries are passed to
+    is_stale: bool,
+    /// The name of an entry that was added by [`AddressCache::enter`]. The names of the initial entries are passed to
     /// [`start`].
     name: Option<String>,
 }
 
-impl FromIterator<Vec<SocketAddr>> for Book {
+impl FromIterator<Vec<SocketAddr>> for AddressCache {
     /// Creates the cache from one address list per name. An empty list means unresolved. Nothing is looked up before
     /// [`start`].
-    fn from_iter<T: IntoIterator<Item = Vec<SocketAddr>>>(lists: T) -> Book {
+    fn from_iter<T: IntoIterator<Item = Vec<SocketAddr>>>(lists: T) -> AddressCache {
         let entry = |addresses| Entry {
             addresses,
             ..Entry::default()
         };
-        Book(Arc::new((
+        AddressCache(Arc::new((
             Mutex::new(lists.into_iter().map(entry).collect()),
             Condvar::new(),
         )))
     }
 }
 
-impl Book {
+impl AddressCache {
     /// Returns the address to try after `tried` failed attempts at this name; `None` if none is known.
     #[must_use]
     pub fn nth(&self, name: usize, tried: usize) -> Option<SocketAddr> {
@@ -82,9 +85,9 @@ impl Book {
     }
 
     /// Marks the addresses of a name as stale because they do not work, so that it is looked up again.
-    pub fn doubt(&self, name: usize) {
+    pub fn mark_stale(&self, name: usize) {
         if let Some(entry) = self.locked().get_mut(name) {
-            entry.doubted = true;
+            entry.is_stale = true;
         }
     }
 
@@ -106,13 +109,13 @@ impl Book {
     }
 
     /// Returns the indexes of the unresolved and stale names, and clears the stale flags.
-    pub fn take_wanted(&self) -> Vec<usize> {
+    pub fn take_pending(&self) -> Vec<usize> {
         let mut entries = self.locked();
-        let wanted = entries.iter_mut().enumerate().filter_map(|(name, entry)| {
-            let doubted = std::mem::replace(&mut entry.doubted, false);
-            (doubted || entry.addresses.is_empty()).then_some(name)
+        let pending = entries.iter_mut().enumerate().filter_map(|(name, entry)| {
+            let is_stale = std::mem::replace(&mut entry.is_stale, false);
+            (is_stale || entry.addresses.is_empty()).then_some(name)
         });
-        wanted.collect()
+        pending.collect()
     }
 
     fn locked(&self) -> MutexGuard<'_, Vec<Entry>> {
@@ -123,59 +126,60 @@ impl Book {
 /// Starts the thread that looks up `names`, which are `host:port` in the order of the cache; `None` is skipped. The
 /// thread ends with the process, because it may be blocked in the resolver and has nothing to finish.
 pub fn start(
-    book: &Book,
+    cache: &AddressCache,
     mut names: Vec<Option<String>>,
-    tell: impl Fn(&str) + Send + 'static,
+    log: impl Fn(&str) + Send + 'static,
 ) -> io::Result<()> {
-    let book = book.clone();
+    let cache = cache.clone();
     let thread = std::thread::Builder::new().name("resolve".to_string());
     let started = thread.spawn(move || {
-        let mut troubles = Vec::new();
+        let mut last_errors = Vec::new();
         loop {
             names.extend(
-                book.locked()
+                cache
+                    .locked()
                     .iter()
                     .skip(names.len())
                     .map(|entry| entry.name.clone()),
             );
-            troubles.resize(names.len(), String::new());
-            look_up(&book, &names, &mut troubles, early::resolve, &tell);
+            last_errors.resize(names.len(), String::new());
+            resolve_pending(&cache, &names, &mut last_errors, blocking_fs::resolve, &log);
             let is_same = |entries: &mut Vec<Entry>| entries.len() <= names.len();
-            drop(book.0.1.wait_timeout_while(book.locked(), PAUSE, is_same));
+            drop(cache.0.1.wait_timeout_while(cache.locked(), PAUSE, is_same));
         }
     });
     started.map(drop)
 }
 
-/// Resolves all unresolved and stale names once. `troubles` holds the last error reported for each name.
-fn look_up(
-    book: &Book,
+/// Resolves all unresolved and stale names once. `last_errors` holds the last error reported for each name.
+fn resolve_pending(
+    cache: &AddressCache,
     names: &[Option<String>],
-    troubles: &mut [String],
+    last_errors: &mut [String],
     resolve: impl Fn(&str) -> io::Result<Vec<SocketAddr>>,
-    tell: &dyn Fn(&str),
+    log: &dyn Fn(&str),
 ) {
-    for at in book.take_wanted() {
+    for at in cache.take_pending() {
         let Some(name) = names.get(at).and_then(Option::as_ref) else {
             continue;
         };
-        let trouble = match resolve(name) {
+        let error_text = match resolve(name) {
             Ok(found) if found.is_empty() => "it has no address".to_string(),
             Ok(found) => {
                 let text: Vec<String> = found.iter().map(SocketAddr::to_string).collect();
-                let knew = book.nth(at, 0).is_some();
+                let was_resolved = cache.nth(at, 0).is_some();
                 // The first successful lookup is logged only if it follows an error.
-                if book.set(at, found) && (knew || !troubles[at].is_empty()) {
-                    tell(&format!("peer {name} is now at {}", text.join(", ")));
+                if cache.set(at, found) && (was_resolved || !last_errors[at].is_empty()) {
+                    log(&format!("peer {name} is now at {}", text.join(", ")));
                 }
                 String::new()
             }
             Err(error) => error.to_string(),
         };
-        if !trouble.is_empty() && troubles[at] != trouble {
-            tell(&format!("peer {name}: {trouble}; retrying every 5 s"));
+        if !error_text.is_empty() && last_errors[at] != error_text {
+            log(&format!("peer {name}: {error_text}; retrying every 5 s"));
         }
-        troubles[at] = trouble;
+        last_errors[at] = error_text;
     }
 }
 
@@ -190,17 +194,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_or_doubted_is_looked_up_and_each_change_told_once() {
-        let book: Book = [vec![], vec![], vec![address(9)]].into_iter().collect();
+    fn unresolved_and_stale_names_are_resolved_and_changes_logged_once() {
+        let cache: AddressCache = [vec![], vec![], vec![address(9)]].into_iter().collect();
         let names = [Some("a:1".to_string()), Some("b:1".to_string()), None];
-        let mut troubles = vec![String::new(); 3];
+        let mut last_errors = vec![String::new(); 3];
         let told = RefCell::new(Vec::new());
         let asked = RefCell::new(Vec::new());
         let mut round = |b: Result<Vec<u8>, &'static str>| {
-            look_up(
-                &book,
+            resolve_pending(
+                &cache,
                 &names,
-                &mut troubles,
+                &mut last_errors,
                 |name| {
                     asked.borrow_mut().push(name.to_string());
                     match (name, &b) {
@@ -213,46 +217,49 @@ mod tests {
             );
             (asked.take().join(" "), told.take().join("; "))
         };
-        let trouble = "peer b:1: no such host; retrying every 5 s";
+        let error_text = "peer b:1: no such host; retrying every 5 s";
         assert_eq!(
             round(Err("no such host")),
-            ("a:1 b:1".into(), trouble.into())
+            ("a:1 b:1".into(), error_text.into())
         );
         assert_eq!(round(Err("no such host")), ("b:1".into(), String::new()));
         let news = "peer b:1 is now at 10.0.0.2:8081, 10.0.0.3:8081";
         assert_eq!(round(Ok(vec![2, 3])), ("b:1".into(), news.into()));
         assert_eq!(round(Ok(vec![4])), (String::new(), String::new()));
         assert_eq!(
-            [0, 1, 2].map(|n| book.nth(1, n)),
+            [0, 1, 2].map(|n| cache.nth(1, n)),
             [2, 3, 2].map(|n| Some(address(n)))
         );
         // After a name is marked stale, unchanged addresses are not reported, and a failed lookup removes none.
-        book.doubt(1);
+        cache.mark_stale(1);
         assert_eq!(round(Ok(vec![3, 2])), ("b:1".into(), String::new()));
-        book.doubt(1);
-        let trouble = "peer b:1: down; retrying every 5 s";
-        assert_eq!(round(Err("down")), ("b:1".into(), trouble.into()));
-        assert_eq!(book.nth(1, 0), Some(address(2)));
-        book.doubt(1);
+        cache.mark_stale(1);
+        let error_text = "peer b:1: down; retrying every 5 s";
+        assert_eq!(round(Err("down")), ("b:1".into(), error_text.into()));
+        assert_eq!(cache.nth(1, 0), Some(address(2)));
+        cache.mark_stale(1);
         let news = "peer b:1 is now at 10.0.0.4:8081";
         assert_eq!(round(Ok(vec![4])), ("b:1".into(), news.into()));
-        assert_eq!(book.nth(1, 5), Some(address(4)));
+        assert_eq!(cache.nth(1, 5), Some(address(4)));
         // Without a name there is no lookup, and an unknown index changes nothing.
-        book.doubt(2);
-        book.doubt(7);
+        cache.mark_stale(2);
+        cache.mark_stale(7);
         assert_eq!(round(Ok(vec![4])), (String::new(), String::new()));
-        assert_eq!((book.nth(2, 0), book.nth(7, 0)), (Some(address(9)), None));
+        assert_eq!((cache.nth(2, 0), cache.nth(7, 0)), (Some(address(9)), None));
     }
 
     #[test]
-    fn the_thread_finds_what_the_system_knows() {
-        let book: Book = [vec![], vec![]].into_iter().collect();
+    fn thread_uses_the_system_resolver() {
+        let cache: AddressCache = [vec![], vec![]].into_iter().collect();
         let names = vec![Some("127.0.0.1:81".to_string()), None];
-        start(&book, names, |_| {}).unwrap();
-        while book.nth(0, 0).is_none() {
+        start(&cache, names, |_| {}).unwrap();
+        while cache.nth(0, 0).is_none() {
             std::thread::yield_now();
         }
-        assert_eq!(book.nth(0, 0), Some(SocketAddr::from(([127, 0, 0, 1], 81))));
-        assert_eq!(book.nth(1, 0), None);
+        assert_eq!(
+            cache.nth(0, 0),
+            Some(SocketAddr::from(([127, 0, 0, 1], 81)))
+        );
+        assert_eq!(cache.nth(1, 0), None);
     }
 }

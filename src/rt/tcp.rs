@@ -62,7 +62,7 @@ pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)>
 
 /// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the
 /// source port. If nothing listens there, TCP's simultaneous open then makes the socket look connected.
-pub(super) fn has_met_itself(socket: &Socket, to: SocketAddr) -> bool {
+pub(super) fn is_self_connected(socket: &Socket, to: SocketAddr) -> bool {
     let local = socket.local_addr().ok().and_then(|local| local.as_socket());
     local.is_some_and(|local| (local.ip(), local.port()) == (to.ip(), to.port()))
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_that_meets_itself_is_told_from_one_that_meets_a_listener() {
+    fn self_connection_is_distinguished_from_a_real_connection() {
         let socket = stream_socket(SocketAddr::from(([127, 0, 0, 1], 1))).expect("a socket");
         let any = SockAddr::from(SocketAddr::from(([127, 0, 0, 1], 0)));
         socket.bind(&any).expect("loopback exists");
@@ -87,13 +87,13 @@ mod tests {
         }
         let peer = socket.peer_addr().expect("it looks connected");
         assert_eq!(peer.as_socket(), Some(own));
-        assert!(has_met_itself(&socket, own));
+        assert!(is_self_connected(&socket, own));
 
         let listener = listener(SocketAddr::from(([127, 0, 0, 1], 0))).expect("loopback exists");
         let there = listener.local_addr().expect("bound").as_socket();
         let there = there.expect("TCP");
         let socket = connect(there).expect("a socket");
-        assert!(!has_met_itself(&socket, there));
+        assert!(!is_self_connected(&socket, there));
     }
 
     #[test]

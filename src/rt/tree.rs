@@ -31,7 +31,7 @@ pub(crate) fn exists(path: &Path) -> bool {
 /// The length of a regular file.
 pub(crate) fn file_len(path: &Path) -> io::Result<u64> {
     match fs::metadata(path)? {
-        facts if facts.is_file() => Ok(facts.len()),
+        metadata if metadata.is_file() => Ok(metadata.len()),
         _ => Err(io::Error::other("not a regular file")),
     }
 }
@@ -44,8 +44,8 @@ pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
 /// Whether standard input is a pipe, a socket or a file with content, as opposed to a terminal or `/dev/null`.
 pub(crate) fn has_standard_input() -> bool {
     let input = io::stdin().as_fd().try_clone_to_owned();
-    let facts = input.and_then(|input| File::from(input).metadata());
-    facts.is_ok_and(|it| it.len() > 0 || it.file_type().is_fifo() || it.file_type().is_socket())
+    let metadata = input.and_then(|input| File::from(input).metadata());
+    metadata.is_ok_and(|it| it.len() > 0 || it.file_type().is_fifo() || it.file_type().is_socket())
 }
 
 /// Creates a file that must not exist, and the directories above it. Nothing is durable before [`sync`].
@@ -65,7 +65,7 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|it| !exists(it)).count();
     fs::create_dir_all(&dir)?;
     let mut parents = dir.ancestors().skip(1).take(missing);
-    parents.try_for_each(super::early::sync_dir)
+    parents.try_for_each(super::blocking_fs::sync_dir)
 }
 
 /// Makes a file durable, or a directory with everything in it.
@@ -75,7 +75,7 @@ pub(crate) fn sync(path: &Path) -> io::Result<()> {
 
 /// Gives a file, or a directory with everything in it, the owner and group of `model`. Only root may do that, so for
 /// other users nothing changes.
-pub(crate) fn own_like(path: &Path, model: &Path) -> io::Result<()> {
+pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
     let model = fs::metadata(model)?;
     let (user, group) = (Some(model.uid()), Some(model.gid()));
     match visit(path, &|path| std::os::unix::fs::lchown(path, user, group)) {
@@ -97,7 +97,7 @@ fn visit(path: &Path, action: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()
 /// Removes a file, or a directory with everything in it, if it exists. Symbolic links are not followed.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(facts) if facts.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -107,12 +107,12 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 /// Renames an entry of `dir` durably.
 pub(crate) fn rename_in(dir: &Path, from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(dir.join(from), dir.join(to))?;
-    super::early::sync_dir(dir)
+    super::blocking_fs::sync_dir(dir)
 }
 
 /// Atomically makes the entry `link` of `dir` a symbolic link to `target`. Only a symbolic link is replaced.
-pub(crate) fn point(dir: &Path, link: &str, target: &str) -> io::Result<()> {
-    if fs::symlink_metadata(dir.join(link)).is_ok_and(|facts| !facts.is_symlink()) {
+pub(crate) fn replace_symlink(dir: &Path, link: &str, target: &str) -> io::Result<()> {
+    if fs::symlink_metadata(dir.join(link)).is_ok_and(|metadata| !metadata.is_symlink()) {
         return Err(ErrorKind::AlreadyExists.into());
     }
     let temporary = format!(".{link}-{target}");

@@ -8,20 +8,20 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::book::Book;
-use super::line::Line;
+use super::connection::Connection;
 use super::plan::Plan;
-use super::rolling::is_ready;
+use super::recorder::Recorder;
+use super::scenarios::rolling_restart::is_ready;
 use crate::base::time::Instant;
-use crate::judge::answer::Reply;
-use crate::judge::ask::Asking;
-use crate::judge::client;
-use crate::judge::history::{Act, How, Outcome, Record};
-use crate::judge::wording::Wording;
+use crate::checker::client;
+use crate::checker::encoding::Encoding;
+use crate::checker::history::{Outcome, ReadKind, Record, RecordedOp};
+use crate::checker::request::ClientRequest;
+use crate::checker::response::Reply;
 use crate::rt::Rt;
 
 /// Returns the host number of a client, which is far above those of the nodes.
-pub(super) fn machine(client: u16) -> u16 {
+pub(super) fn client_host(client: u16) -> u16 {
     100 + client
 }
 
@@ -29,109 +29,109 @@ pub(super) struct Client {
     rt: Rt,
     id: u16,
     /// Draws the operations, and remembers versions.
-    mind: client::Client,
-    wording: Wording,
+    workload: client::Client,
+    encoding: Encoding,
     plan: Rc<Plan>,
-    book: Rc<Book>,
-    line: Line,
+    recorder: Rc<Recorder>,
+    connection: Connection,
     node: u16,
 }
 
 impl Client {
-    pub(super) fn new(rt: &Rt, id: u16, plan: &Rc<Plan>, book: &Rc<Book>) -> Client {
-        let terms = plan.terms();
+    pub(super) fn new(rt: &Rt, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Client {
+        let config = plan.client_config();
         Client {
             rt: rt.clone(),
             id,
-            wording: terms.wording.clone(),
-            mind: client::Client::new(id, plan.seed, terms),
+            encoding: config.wording.clone(),
+            workload: client::Client::new(id, plan.seed, config),
             plan: Rc::clone(plan),
-            book: Rc::clone(book),
-            line: Line::new(rt),
-            node: plan.asked(1),
+            recorder: Rc::clone(recorder),
+            connection: Connection::new(rt),
+            node: plan.target_node(1),
         }
     }
 
     /// Sends all bursts of the plan.
     pub(super) async fn work(mut self) {
         for _ in 0..self.plan.bursts {
-            if self.mind.rng.u8(..4) == 0 {
-                self.node = self.mind.rng.u16(1..=self.plan.nodes);
+            if self.workload.rng.u8(..4) == 0 {
+                self.node = self.workload.rng.u16(1..=self.plan.nodes);
             }
-            self.node = self.book.asked(&self.plan, self.node);
-            let count = self.mind.rng.usize(1..=self.plan.burst_max);
-            let burst: Vec<Asking> = (0..count).map(|_| self.draw()).collect();
-            if !self.carry_out(self.node, &burst).await {
+            self.node = self.recorder.target_node(&self.plan, self.node);
+            let count = self.workload.rng.usize(1..=self.plan.burst_max);
+            let burst: Vec<ClientRequest> = (0..count).map(|_| self.draw()).collect();
+            if !self.execute(self.node, &burst).await {
                 // After a failure, the client backs off as a real one would.
-                let pause_ms = self.mind.rng.u64(1..500);
-                self.rest(Duration::from_millis(pause_ms)).await;
+                let pause_ms = self.workload.rng.u64(1..500);
+                self.sleep(Duration::from_millis(pause_ms)).await;
             }
-            let think_us = self.mind.rng.u64(1..=self.plan.think_ms_max * 1_000);
-            self.rest(Duration::from_micros(think_us)).await;
+            let think_us = self.workload.rng.u64(1..=self.plan.think_ms_max * 1_000);
+            self.sleep(Duration::from_micros(think_us)).await;
         }
-        self.line.hang_up();
-        self.book.busy.set(self.book.busy.get() - 1);
+        self.connection.close();
+        self.recorder.busy.set(self.recorder.busy.get() - 1);
     }
 
     /// Sends requests only to nodes that report themselves ready, until the rolling restart is over.
-    pub(super) async fn follow_ready(mut self) {
-        while self.book.rolling.get() {
-            self.node = self.mind.rng.u16(1..=self.plan.nodes);
-            if is_ready(&mut self.line, self.node).await {
-                let asking = self.draw();
-                self.carry_out(self.node, &[asking]).await;
+    pub(super) async fn work_during_restart(mut self) {
+        while self.recorder.rolling.get() {
+            self.node = self.workload.rng.u16(1..=self.plan.nodes);
+            if is_ready(&mut self.connection, self.node).await {
+                let op = self.draw();
+                self.execute(self.node, &[op]).await;
             }
-            let think_us = self.mind.rng.u64(1..=self.plan.think_ms_max * 1_000);
-            self.rest(Duration::from_micros(think_us)).await;
+            let think_us = self.workload.rng.u64(1..=self.plan.think_ms_max * 1_000);
+            self.sleep(Duration::from_micros(think_us)).await;
         }
-        self.line.hang_up();
-        self.book.busy.set(self.book.busy.get() - 1);
+        self.connection.close();
+        self.recorder.busy.set(self.recorder.busy.get() - 1);
     }
 
-    pub(super) async fn rest(&self, pause: Duration) {
+    pub(super) async fn sleep(&self, pause: Duration) {
         self.rt.sleep(pause).await;
     }
 
-    fn draw(&mut self) -> Asking {
-        let (plan, book) = (&self.plan, &self.book);
-        let new_value = || book.next_value();
-        self.mind.next(&plan.odds, 0..plan.keys, new_value)
+    fn draw(&mut self) -> ClientRequest {
+        let (plan, recorder) = (&self.plan, &self.recorder);
+        let new_value = || recorder.next_value();
+        self.workload.next(&plan.odds, 0..plan.keys, new_value)
     }
 
     /// Sends a burst and records the results. Returns true if every request succeeded.
-    pub(super) async fn carry_out(&mut self, node: u16, burst: &[Asking]) -> bool {
+    pub(super) async fn execute(&mut self, node: u16, burst: &[ClientRequest]) -> bool {
         let requests: Vec<Vec<u8>> = burst
             .iter()
-            .map(|asking| asking.request(&self.wording).bytes("node"))
+            .map(|op| op.request(&self.encoding).bytes("node"))
             .collect();
         let invoke = self.rt.now();
         // The timeout is longer than the node's own, so that its response is not missed.
-        let patience = self.plan.timeout * 2 + Duration::from_secs(1);
-        let replies = self.line.ask(node, &requests, patience).await;
-        let mut well = true;
-        for (asking, (reply, complete)) in burst.iter().zip(replies) {
-            match self.note(asking, invoke, complete, &reply) {
-                Ok(done) => well &= done,
+        let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
+        let replies = self.connection.send(node, &requests, timeout).await;
+        let mut all_succeeded = true;
+        for (op, (reply, complete)) in burst.iter().zip(replies) {
+            match self.record_reply(op, invoke, complete, &reply) {
+                Ok(done) => all_succeeded &= done,
                 Err(what) => {
                     let reply = reply.show();
-                    let text = format!("node {node}, {asking:?}: {what}: {reply}");
-                    self.book.broken(text);
+                    let text = format!("node {node}, {op:?}: {what}: {reply}");
+                    self.recorder.report_violation(text);
                 }
             }
         }
-        well
+        all_succeeded
     }
 
     /// Records a reply. Returns true if the request succeeded.
-    fn note(
+    fn record_reply(
         &mut self,
-        asking: &Asking,
+        op: &ClientRequest,
         invoke: Instant,
         complete: Instant,
         reply: &Reply,
     ) -> Result<bool, String> {
-        let records = self.mind.note(asking, invoke, complete, reply)?;
-        self.count(asking, reply, &records);
+        let records = self.workload.record_reply(op, invoke, complete, reply)?;
+        self.count(op, reply, &records);
         let done = matches!(
             reply,
             Reply::Answer {
@@ -140,37 +140,37 @@ impl Client {
             }
         );
         if !done {
-            let text = format!("client {} {asking:?}: {}", self.id, reply.show());
-            self.book.step(complete, &text);
+            let text = format!("client {} {op:?}: {}", self.id, reply.show());
+            self.recorder.step(complete, &text);
         }
         if !done && self.plan.faults.are_none() {
             return Err("refused although nothing is wrong".to_owned());
         }
         for record in records {
-            self.book.record(record);
+            self.recorder.record(record);
         }
         Ok(done)
     }
 
-    fn count(&self, asking: &Asking, reply: &Reply, records: &[Record]) {
+    fn count(&self, op: &ClientRequest, reply: &Reply, records: &[Record]) {
         let changes = records.len() as u64;
-        self.book.count(|sums| {
+        self.recorder.count(|counts| {
             if let Reply::Answer { status: 507, .. } = reply {
-                sums.full += 1;
+                counts.full += 1;
             }
             // The last item of a batch is never overwritten by another, so its outcome is that of the whole batch.
             match records.last().map(|record| &record.act) {
-                None if asking.ask.is_write() => {}
-                None => sums.unread += 1,
-                Some(Act::Write { outcome, .. }) => match outcome {
-                    Outcome::Acked(_) => sums.acked += changes,
-                    Outcome::NotApplied => sums.not_applied += changes,
-                    Outcome::Unknown => sums.unknown += changes,
+                None if op.ask.is_write() => {}
+                None => counts.unread += 1,
+                Some(RecordedOp::Write { outcome, .. }) => match outcome {
+                    Outcome::Acked(_) => counts.acked += changes,
+                    Outcome::NotApplied => counts.not_applied += changes,
+                    Outcome::Unknown => counts.unknown += changes,
                 },
-                Some(Act::Read { how, .. }) => match how {
-                    How::Healed => sums.healed += 1,
-                    How::Scan => sums.scans += 1,
-                    How::Get | How::Last => sums.gets += 1,
+                Some(RecordedOp::Read { how, .. }) => match how {
+                    ReadKind::Healed => counts.healed += 1,
+                    ReadKind::Scan => counts.scans += 1,
+                    ReadKind::Get | ReadKind::Last => counts.gets += 1,
                 },
             }
         });

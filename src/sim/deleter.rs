@@ -9,26 +9,26 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::book::Book;
-use super::client::machine;
-use super::line::{Line, plain_request};
+use super::client::client_host;
+use super::cluster::SimCluster;
+use super::connection::{Connection, plain_request};
 use super::plan::Plan;
-use super::town::Town;
-use super::{Violation, pass};
-use crate::base::sealed;
+use super::recorder::Recorder;
+use super::{Violation, advance};
+use crate::base::checksummed;
 use crate::base::time::Instant;
+use crate::checker::response::Reply;
 use crate::cluster::purge::Watermarks;
 use crate::http::request::Method;
-use crate::judge::answer::Reply;
 use crate::node::peer::purge_file;
 use crate::rt::Rt;
 
 /// The id of this client.
 const ID: u16 = 600;
 /// How long this client works, and so how long faults continue. It is several times `GC_GRACE`.
-const WORKS_FOR: Duration = Duration::from_secs(30);
+const WORK_DURATION: Duration = Duration::from_secs(30);
 /// In a healed cluster, the anti-entropy passes that allow purging must complete within this time.
-const PURGEABLE_WITHIN: Duration = Duration::from_secs(120);
+const PURGEABLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of keys that have a value at a time. A member that goes down thus holds some keys that are deleted in its
 /// absence.
 const LIVE_KEYS: usize = 6;
@@ -43,55 +43,64 @@ struct Deleter {
     rt: Rt,
     rng: fastrand::Rng,
     plan: Rc<Plan>,
-    book: Rc<Book>,
-    line: Line,
+    recorder: Rc<Recorder>,
+    connection: Connection,
     absent: Absent,
 }
 
 /// Starts the client, if the plan has one.
-pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Option<Absent> {
-    town.step(&format!("GC_GRACE is {:?}", plan.short_grace()?));
-    let deleter = Deleter::new(town, ID, (plan, book), Absent::default());
+pub(super) fn start(
+    cluster: &SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+) -> Option<Absent> {
+    cluster.step(&format!("GC_GRACE is {:?}", plan.short_grace()?));
+    let deleter = Deleter::new(cluster, ID, (plan, recorder), Absent::default());
     let absent = Rc::clone(&deleter.absent);
     deleter.rt.clone().spawn(deleter.work());
     Some(absent)
 }
 
 /// Starts a client that reads every deleted key from all replicas. All faults must have been healed.
-pub(super) fn audit(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>, absent: Absent) {
-    let mut auditor = Deleter::new(town, ID + 1, (plan, book), absent);
+pub(super) fn audit(
+    cluster: &SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+    absent: Absent,
+) {
+    let mut auditor = Deleter::new(cluster, ID + 1, (plan, recorder), absent);
     auditor.rt.clone().spawn(async move {
         let keys = auditor.absent.take();
         for (key, _) in keys {
             if !auditor.expect_absent(key, "all").await {
                 let text = format!("{} cannot be read although all is healed", name(key));
-                auditor.book.broken(text);
+                auditor.recorder.report_violation(text);
             }
         }
-        auditor.leave();
+        auditor.finish();
     });
 }
 
 /// Waits until every node may purge the tombstones from before `healed_ms`, when the faults ended.
 pub(super) fn until_purgeable(
-    town: &mut Town,
+    cluster: &mut SimCluster,
     plan: &Plan,
     healed_ms: u64,
 ) -> Result<(), Violation> {
     let path = plan.options.dir.join(purge_file::FILE);
-    let until = town.world.now() + PURGEABLE_WITHIN;
-    for node in town.names() {
+    let until = cluster.world.now() + PURGEABLE_TIMEOUT;
+    for node in cluster.node_ids() {
         loop {
-            let bytes = town.disk(node).read_durable(&path).unwrap_or_default();
-            let stored: Watermarks = sealed::decode(&bytes, u32::MAX).unwrap_or_default();
+            let bytes = cluster.disk(node).read_durable(&path).unwrap_or_default();
+            let stored: Watermarks = checksummed::decode(&bytes, u32::MAX).unwrap_or_default();
             if stored.purgeable_ms >= healed_ms {
                 break;
             }
-            if town.world.now() > until {
+            if cluster.world.now() > until {
                 let text = format!("node {node} does not purge although all is healed: {stored:?}");
                 return Err(Violation(text));
             }
-            pass(town, Duration::from_secs(1))?;
+            advance(cluster, Duration::from_secs(1))?;
         }
     }
     Ok(())
@@ -103,21 +112,26 @@ fn name(key: u32) -> String {
 }
 
 impl Deleter {
-    fn new(town: &Town, id: u16, (plan, book): (&Rc<Plan>, &Rc<Book>), absent: Absent) -> Deleter {
-        let rt = town.world.boot(machine(id), 1).remove(0);
-        book.busy.update(|busy| busy + 1);
+    fn new(
+        cluster: &SimCluster,
+        id: u16,
+        (plan, recorder): (&Rc<Plan>, &Rc<Recorder>),
+        absent: Absent,
+    ) -> Deleter {
+        let rt = cluster.world.boot(client_host(id), 1).remove(0);
+        recorder.busy.update(|busy| busy + 1);
         Deleter {
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6465_6c65),
             plan: Rc::clone(plan),
-            book: Rc::clone(book),
-            line: Line::new(&rt),
+            recorder: Rc::clone(recorder),
+            connection: Connection::new(&rt),
             absent,
             rt,
         }
     }
 
     async fn work(mut self) {
-        let until = self.rt.now() + WORKS_FOR;
+        let until = self.rt.now() + WORK_DURATION;
         let mut live = VecDeque::new();
         for key in 0.. {
             // A put with an unknown outcome might take effect after a deletion, so its key is not used.
@@ -139,7 +153,7 @@ impl Deleter {
             let pause = Duration::from_millis(self.rng.u64(100..600));
             self.rt.sleep(pause).await;
         }
-        self.leave();
+        self.finish();
     }
 
     /// Deletes the key, or gives it a value that expires. Returns whether no further attempt is to be made.
@@ -158,33 +172,37 @@ impl Deleter {
     /// Returns whether a majority has acknowledged the write.
     async fn write(&mut self, method: Method, key: u32, more: &str) -> bool {
         let target = format!("{}?consistency=quorum{more}", name(key));
-        let reply = self.ask(method, &target).await;
+        let reply = self.send(method, &target).await;
         matches!(reply, Reply::Answer { status: 200, .. })
     }
 
     /// Reports a violation if the key has a value. Returns whether the read was answered.
     async fn expect_absent(&mut self, key: u32, consistency: &str) -> bool {
         let target = format!("{}?consistency={consistency}", name(key));
-        match self.ask(Method::Get, &target).await {
+        match self.send(Method::Get, &target).await {
             Reply::Answer { status: 200, .. } => {
                 let text = format!("{} has come back after it was deleted", name(key));
-                self.book.broken(text);
+                self.recorder.report_violation(text);
                 true
             }
             reply => matches!(reply, Reply::Answer { status: 404, .. }),
         }
     }
 
-    async fn ask(&mut self, method: Method, target: &str) -> Reply {
+    async fn send(&mut self, method: Method, target: &str) -> Reply {
         let node = self.rng.u16(1..=self.plan.nodes);
         let request = plain_request(method, target, || vec![b'v'; VALUE_BYTES]);
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
-        self.line.ask(node, &[request], timeout).await.remove(0).0
+        self.connection
+            .send(node, &[request], timeout)
+            .await
+            .remove(0)
+            .0
     }
 
-    fn leave(mut self) {
-        self.line.hang_up();
-        self.book.busy.update(|busy| busy - 1);
+    fn finish(mut self) {
+        self.connection.close();
+        self.recorder.busy.update(|busy| busy - 1);
     }
 }
 
@@ -192,15 +210,16 @@ impl Deleter {
 mod tests {
     use super::super::plan::{NODES_MAX, Plan};
     use super::super::run;
-    use crate::base::planted::{self, PurgeBug};
+    use crate::base::injected_bugs;
+    use crate::base::injected_bugs::PurgeBug;
 
     #[test]
     fn purging_by_age_alone_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());
-        planted::plant_purge_bug(Some(PurgeBug::ByAgeAlone));
+        injected_bugs::inject_purge_bug(Some(PurgeBug::ByAgeAlone));
         let caught = plans.find(|plan| run(plan).is_err_and(|it| it.0.contains("has come back")));
-        planted::plant_purge_bug(None);
+        injected_bugs::inject_purge_bug(None);
         let plan = caught.expect("some deleted key comes back");
         assert_eq!(run(&plan).err(), None);
     }

@@ -16,35 +16,37 @@
 //! The simulator does not cover real time, real sockets, or one slow core beside fast ones (only whole processes are
 //! paused).
 
-mod book;
+mod cas_client;
 mod client;
-mod contender;
+mod cluster;
+mod connection;
 mod deleter;
-mod line;
 mod nemesis;
 mod operator;
 pub mod plan;
-mod rolling;
-mod shortage;
-mod town;
+mod recorder;
+mod released;
+pub mod scenarios;
 mod watcher;
-pub mod wide;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use self::book::Book;
-pub use self::book::Report;
-use self::client::{Client, machine};
+use self::client::{Client, client_host};
+use self::cluster::{HostResources, SimCluster};
 use self::nemesis::Nemesis;
 use self::operator::Operator;
 use self::plan::Plan;
-use self::town::{Machine, Town};
-use crate::base::level::Level;
-use crate::judge::ask::{Ask, Asking, Rows};
-use crate::judge::history::{self, How};
-use crate::judge::register;
+use self::recorder::Recorder;
+pub use self::recorder::Report;
+use crate::base::consistency::ConsistencyLevel;
+use crate::checker::history::ReadKind;
+use crate::checker::request::{ClientRequest, Operation, Rows};
+use crate::checker::{history, linearizability};
 use crate::rt::sim::wall_ms_at;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// A violated guarantee, described so that it can be understood without repeating the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,32 +55,32 @@ pub struct Violation(pub String);
 /// The interval at which the nodes are polled.
 const TICK: Duration = Duration::from_millis(10);
 /// The time within which all nodes must serve, in the absence of faults.
-const STARTS_WITHIN: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that running nodes are given to connect to each other.
-const MEET_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_WAIT: Duration = Duration::from_secs(5);
 /// The time within which the clients must finish.
-const WORKS_WITHIN: Duration = Duration::from_secs(600);
+const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time that hinted handoff and anti-entropy are given after all faults are healed.
-const HEALS_WITHIN: Duration = Duration::from_secs(30);
+const CONVERGENCE_WAIT: Duration = Duration::from_secs(30);
 /// The time within which the remaining membership changes must complete after all faults are healed.
-const RESTS_WITHIN: Duration = Duration::from_secs(120);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time that an asynchronous read repair is given.
-const REPAIRS_WITHIN: Duration = Duration::from_secs(2);
+const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
-const MENDS_WITHIN: Duration = Duration::from_secs(60);
+const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs one plan and checks the history of its clients.
 pub fn run(plan: &Plan) -> Result<Report, Violation> {
-    let book = Rc::new(Book::default());
+    let recorder = Rc::new(Recorder::default());
     let plan = Rc::new(plan.clone());
-    let mut town = Town::new(&plan, Machine::of(&plan), &book);
-    let lived = live(&mut town, &plan, &book);
-    let mut report = book.sums();
-    report.rotten = town.rotten_reads();
-    report.trace = town.world.trace();
-    let judged = history::check(&book.records(), &plan.rules())
-        .and_then(|()| register::check(&book.calls.borrow(), plan.leeway()));
-    let (key, what) = match (lived, judged) {
+    let mut cluster = SimCluster::new(&plan, HostResources::of(&plan), &recorder);
+    let simulated = run_phases(&mut cluster, &plan, &recorder);
+    let mut report = recorder.counts();
+    report.rotten = cluster.rotten_reads();
+    report.trace = cluster.world.trace();
+    let checked = history::check(&recorder.records(), &plan.rules())
+        .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()));
+    let (key, what) = match (simulated, checked) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),
         (Ok(()), Err(found)) => (
@@ -86,181 +88,189 @@ pub fn run(plan: &Plan) -> Result<Report, Violation> {
             format!("key {}: {}", found.key, found.text),
         ),
     };
-    let steps = book.steps(key);
+    let steps = recorder.steps(key);
     let seed = plan.seed;
     let text = format!("SEED={seed}: {what}\n{plan:?}\n{report:?}\nlast steps:\n{steps}");
     Err(Violation(text))
 }
 
-fn live(town: &mut Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Result<(), Violation> {
-    until_whole(town)?;
-    pass(town, MEET_WITHIN)?;
-    book.stayers.replace((1..=plan.founders()).collect());
+fn run_phases(
+    cluster: &mut SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+) -> Result<(), Violation> {
+    until_all_serve(cluster)?;
+    advance(cluster, CONNECT_WAIT)?;
+    recorder
+        .stable_members
+        .replace((1..=plan.initial_members()).collect());
     for id in 0..plan.clients {
-        let rt = town.world.boot(machine(id), 1).remove(0);
-        rt.spawn(Client::new(&rt, id, plan, book).work());
+        let rt = cluster.world.boot(client_host(id), 1).remove(0);
+        rt.spawn(Client::new(&rt, id, plan, recorder).work());
     }
-    book.busy.set(usize::from(plan.clients));
-    contender::start(town, plan, book);
-    let watcher = watcher::start(town, plan, book);
-    let deleted = deleter::start(town, plan, book);
+    recorder.busy.set(usize::from(plan.clients));
+    cas_client::start(cluster, plan, recorder);
+    let watcher = watcher::start(cluster, plan, recorder);
+    let deleted = deleter::start(cluster, plan, recorder);
     let mut nemesis = Nemesis::new(plan);
-    let mut operator = Operator::new(town, plan, book);
-    until_idle(town, book, |town| {
-        nemesis.act(town, book);
-        operator.iter_mut().for_each(|operator| operator.act(town));
+    let mut operator = Operator::new(cluster, plan, recorder);
+    until_idle(cluster, recorder, |cluster| {
+        nemesis.tick(cluster, recorder);
+        operator
+            .iter_mut()
+            .for_each(|operator| operator.tick(cluster));
     })?;
-    town.heal();
-    let healed_ms = wall_ms_at(town.world.now());
-    let until = town.world.now() + RESTS_WITHIN;
+    cluster.heal();
+    let healed_ms = wall_ms_at(cluster.world.now());
+    let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;
     while operator
         .as_mut()
-        .is_some_and(|operator| !operator.conclude(town))
+        .is_some_and(|operator| !operator.conclude(cluster))
     {
-        if town.world.now() > until {
+        if cluster.world.now() > until {
             return Err(Violation("the members do not come to rest".to_owned()));
         }
-        pass(town, TICK)?;
-        book.verdict()?;
+        advance(cluster, TICK)?;
+        recorder.check()?;
     }
-    book.stayers.take();
-    pass(town, HEALS_WITHIN)?;
-    until_whole(town)?;
-    let rt = town.world.boot(machine(plan.clients), 1).remove(0);
-    book.busy.set(1);
-    let auditor = Client::new(&rt, plan.clients, plan, book);
-    rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(book)));
-    until_idle(town, book, |_| {})?;
+    recorder.stable_members.take();
+    advance(cluster, CONVERGENCE_WAIT)?;
+    until_all_serve(cluster)?;
+    let rt = cluster.world.boot(client_host(plan.clients), 1).remove(0);
+    recorder.busy.set(1);
+    let auditor = Client::new(&rt, plan.clients, plan, recorder);
+    rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(recorder)));
+    until_idle(cluster, recorder, |_| {})?;
     if plan.contenders > 0 {
-        contender::audit(town, plan, book);
-        until_idle(town, book, |_| {})?;
+        cas_client::audit(cluster, plan, recorder);
+        until_idle(cluster, recorder, |_| {})?;
     }
     if let Some(deleted) = deleted {
-        deleter::until_purgeable(town, plan, healed_ms)?;
-        deleter::audit(town, plan, book, deleted);
-        until_idle(town, book, |_| {})?;
+        deleter::until_purgeable(cluster, plan, healed_ms)?;
+        deleter::audit(cluster, plan, recorder, deleted);
+        until_idle(cluster, recorder, |_| {})?;
     }
     if let Some(is_healed) = watcher {
         is_healed.set(true);
-        book.busy.set(1);
-        until_idle(town, book, |_| {})?;
+        recorder.busy.set(1);
+        until_idle(cluster, recorder, |_| {})?;
     }
     if plan.rolling {
-        rolling::roll(town, plan, book)?;
+        scenarios::rolling_restart::run(cluster, plan, recorder)?;
     }
     if plan.has_shortage() {
-        shortage::live(plan, book)?;
+        scenarios::exhaustion::run(plan, recorder)?;
     }
     Ok(())
 }
 
-fn until_whole(town: &mut Town) -> Result<(), Violation> {
-    let until = town.world.now() + STARTS_WITHIN;
-    while !town.is_whole() {
-        if town.world.now() > until {
+fn until_all_serve(cluster: &mut SimCluster) -> Result<(), Violation> {
+    let until = cluster.world.now() + START_TIMEOUT;
+    while !cluster.all_serve() {
+        if cluster.world.now() > until {
             return Err(Violation("not all nodes start".to_owned()));
         }
-        town.world.run_for(TICK);
-        town.tend()?;
+        cluster.world.run_for(TICK);
+        cluster.poll_nodes()?;
     }
     Ok(())
 }
 
 /// Advances the simulation by `span`.
-fn pass(town: &mut Town, span: Duration) -> Result<(), Violation> {
-    let until = town.world.now() + span;
-    while town.world.now() < until {
-        town.world.run_for(TICK);
-        town.tend()?;
+fn advance(cluster: &mut SimCluster, span: Duration) -> Result<(), Violation> {
+    let until = cluster.world.now() + span;
+    while cluster.world.now() < until {
+        cluster.world.run_for(TICK);
+        cluster.poll_nodes()?;
     }
     Ok(())
 }
 
 /// Advances the simulation until every client is done. `meanwhile` is called before each tick.
 fn until_idle(
-    town: &mut Town,
-    book: &Book,
-    mut meanwhile: impl FnMut(&mut Town),
+    cluster: &mut SimCluster,
+    recorder: &Recorder,
+    mut meanwhile: impl FnMut(&mut SimCluster),
 ) -> Result<(), Violation> {
-    let until = town.world.now() + WORKS_WITHIN;
-    while book.busy.get() > 0 {
-        if town.world.now() > until {
+    let until = cluster.world.now() + WORKLOAD_TIMEOUT;
+    while recorder.busy.get() > 0 {
+        if cluster.world.now() > until {
             return Err(Violation("clients do not finish".to_owned()));
         }
-        meanwhile(town);
-        town.world.run_for(TICK);
-        town.tend()?;
-        book.verdict()?;
+        meanwhile(cluster);
+        cluster.world.run_for(TICK);
+        cluster.poll_nodes()?;
+        recorder.check()?;
     }
     Ok(())
 }
 
 /// Reads every key at every node. All faults are healed, so every request must succeed.
-async fn audit(mut client: Client, plan: Rc<Plan>, book: Rc<Book>) {
-    let get = |key, how, level| Asking {
-        ask: Ask::get(key, how),
+async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
+    let get = |key, how, level| ClientRequest {
+        ask: Operation::get(key, how),
         level,
     };
     if plan.faults.flip {
         // Reading a corrupt block makes the node detect it and repair it in the background.
-        client.carry_out(1, &[scan_of_all(&plan)]).await;
-        client.rest(MENDS_WITHIN).await;
+        client.execute(1, &[scan_of_all(&plan)]).await;
+        client.sleep(SCRUB_WAIT).await;
     }
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     // Single replicas can be checked before any read repair in two cases. With anti-entropy, they must be equal even in
     // keys that no client has read. Otherwise, if no hint can be lost, they must have all acknowledged writes.
     let unread = match plan.repair_every {
-        Some(_) => Some(How::Last),
-        None => plan.keeps_all_hints().then_some(How::Healed),
+        Some(_) => Some(ReadKind::Last),
+        None => plan.keeps_all_hints().then_some(ReadKind::Healed),
     };
     if let Some(how) = unread {
-        for (key, node) in each(&plan) {
-            asked.push((node, get(key, how, Level::One)));
+        for (key, node) in key_node_pairs(&plan) {
+            requests.push((node, get(key, how, ConsistencyLevel::One)));
         }
     }
     for key in 0..plan.keys {
-        asked.push((1, get(key, How::Get, Level::All)));
+        requests.push((1, get(key, ReadKind::Get, ConsistencyLevel::All)));
     }
-    let last = asked.len();
-    for (key, node) in each(&plan) {
-        asked.push((node, get(key, How::Last, Level::One)));
+    let last = requests.len();
+    for (key, node) in key_node_pairs(&plan) {
+        requests.push((node, get(key, ReadKind::Last, ConsistencyLevel::One)));
     }
     for node in 1..=plan.nodes {
-        asked.push((node, scan_of_all(&plan)));
-        let level = Level::All;
-        let ask = Ask::Put {
+        requests.push((node, scan_of_all(&plan)));
+        let level = ConsistencyLevel::All;
+        let ask = Operation::Put {
             // This key is outside the range that the clients use.
             key: plan.keys,
-            value: book.next_value(),
+            value: recorder.next_value(),
         };
-        asked.push((node, Asking { ask, level }));
+        requests.push((node, ClientRequest { ask, level }));
     }
-    for (at, (node, asking)) in asked.into_iter().enumerate() {
+    for (at, (node, op)) in requests.into_iter().enumerate() {
         if at == last {
-            client.rest(REPAIRS_WITHIN).await;
+            client.sleep(READ_REPAIR_WAIT).await;
         }
-        let text = format!("node {node} does not serve although all is healed: {asking:?}");
-        if !client.carry_out(node, &[asking]).await {
-            book.broken(text);
+        let text = format!("node {node} does not serve although all is healed: {op:?}");
+        if !client.execute(node, &[op]).await {
+            recorder.report_violation(text);
             break;
         }
     }
-    book.busy.set(0);
+    recorder.busy.set(0);
 }
 
 /// Returns a scan of all keys on all replicas.
-fn scan_of_all(plan: &Plan) -> Asking {
-    let ask = Ask::Scan(Rows {
+fn scan_of_all(plan: &Plan) -> ClientRequest {
+    let ask = Operation::Scan(Rows {
         from: 0,
         to: plan.keys - 1,
         rows_max: None,
     });
-    let level = Level::All;
-    Asking { ask, level }
+    let level = ConsistencyLevel::All;
+    ClientRequest { ask, level }
 }
 
 /// Returns every pair of a key and a node.
-fn each(plan: &Plan) -> impl Iterator<Item = (u16, u16)> + use<> {
+fn key_node_pairs(plan: &Plan) -> impl Iterator<Item = (u16, u16)> + use<> {
     let nodes = plan.nodes;
     (0..plan.keys).flat_map(move |key| (1..=nodes).map(move |node| (key, node)))
 }

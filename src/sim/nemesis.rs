@@ -11,16 +11,16 @@
 
 use std::time::Duration;
 
-use super::book::Book;
 use super::client;
+use super::cluster::SimCluster;
 use super::plan::Plan;
-use super::town::Town;
+use super::recorder::Recorder;
 use crate::base::time::Instant;
 
 /// Draws faults and injects them.
 pub(super) struct Nemesis {
     rng: fastrand::Rng,
-    allowed: Vec<Act>,
+    allowed: Vec<FaultAction>,
     clients: u16,
     /// The only node that may terminate or have disk faults, or `None` if any node may.
     victim: Option<u16>,
@@ -31,7 +31,7 @@ pub(super) struct Nemesis {
 
 /// An action of the nemesis. The names of the variants appear in the log of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum FaultAction {
     CutOneWay,
     CutBothWays,
     /// Isolates one node from all others.
@@ -62,34 +62,46 @@ enum Act {
     Quiet,
 }
 
-fn allowed(plan: &Plan) -> Vec<Act> {
+fn allowed(plan: &Plan) -> Vec<FaultAction> {
     let faults = plan.faults;
-    let kinds: [(bool, &[Act]); 13] = [
+    let kinds: [(bool, &[FaultAction]); 13] = [
         (
             faults.cuts,
             &[
-                Act::CutOneWay,
-                Act::CutBothWays,
-                Act::CutOff,
-                Act::HealNet,
-                Act::HealNet,
+                FaultAction::CutOneWay,
+                FaultAction::CutBothWays,
+                FaultAction::CutOff,
+                FaultAction::HealNet,
+                FaultAction::HealNet,
             ],
         ),
-        (faults.resets, &[Act::Sever]),
-        (faults.kills, &[Act::Kill]),
-        (faults.crashes, &[Act::LosePower, Act::LosePowerSoon]),
-        (faults.stops, &[Act::Stop]),
-        (faults.pauses, &[Act::Pause]),
-        (faults.skews, &[Act::SetClock]),
-        (faults.full_disks, &[Act::FillDisk, Act::MakeRoom]),
-        (faults.failing_disks, &[Act::FailDisk]),
-        (faults.rot, &[Act::Rot, Act::Rot, Act::EndRot]),
-        (faults.new_disk, &[Act::LoseDisk; 3]),
-        (faults.flip, &[Act::Flip; 3]),
-        (plan.short_grace().is_some(), &[Act::StayAway, Act::Quiet]),
+        (faults.resets, &[FaultAction::Sever]),
+        (faults.kills, &[FaultAction::Kill]),
+        (
+            faults.crashes,
+            &[FaultAction::LosePower, FaultAction::LosePowerSoon],
+        ),
+        (faults.stops, &[FaultAction::Stop]),
+        (faults.pauses, &[FaultAction::Pause]),
+        (faults.skews, &[FaultAction::SetClock]),
+        (
+            faults.full_disks,
+            &[FaultAction::FillDisk, FaultAction::MakeRoom],
+        ),
+        (faults.failing_disks, &[FaultAction::FailDisk]),
+        (
+            faults.rot,
+            &[FaultAction::Rot, FaultAction::Rot, FaultAction::EndRot],
+        ),
+        (faults.new_disk, &[FaultAction::LoseDisk; 3]),
+        (faults.flip, &[FaultAction::Flip; 3]),
+        (
+            plan.short_grace().is_some(),
+            &[FaultAction::StayAway, FaultAction::Quiet],
+        ),
     ];
-    let acts = kinds.iter().filter(|kind| kind.0);
-    acts.flat_map(|kind| kind.1.iter().copied()).collect()
+    let actions = kinds.iter().filter(|kind| kind.0);
+    actions.flat_map(|kind| kind.1.iter().copied()).collect()
 }
 
 impl Nemesis {
@@ -106,61 +118,64 @@ impl Nemesis {
     }
 
     /// Injects the next fault, if it is due.
-    pub(super) fn act(&mut self, town: &mut Town, book: &Book) {
-        let now = town.world.now();
+    pub(super) fn tick(&mut self, cluster: &mut SimCluster, recorder: &Recorder) {
+        let now = cluster.world.now();
         if self.allowed.is_empty() || now < self.next_at {
             return;
         }
         let pause_ms = self.rng.u64(1..=2 * self.pause_ms);
         self.next_at = now + Duration::from_millis(pause_ms);
-        let act = self.allowed[self.rng.usize(..self.allowed.len())];
-        let node = self.rng.u16(town.names());
-        match act {
-            Act::CutOneWay | Act::CutBothWays | Act::CutOff | Act::Sever => {
-                self.cut(act, node, town, book);
+        let action = self.allowed[self.rng.usize(..self.allowed.len())];
+        let node = self.rng.u16(cluster.node_ids());
+        match action {
+            FaultAction::CutOneWay
+            | FaultAction::CutBothWays
+            | FaultAction::CutOff
+            | FaultAction::Sever => {
+                self.cut(action, node, cluster, recorder);
             }
-            Act::HealNet => {
-                town.step("the net is healed");
-                town.world.heal();
+            FaultAction::HealNet => {
+                cluster.step("the net is healed");
+                cluster.world.heal();
             }
-            Act::MakeRoom => {
-                town.step("disks have room");
-                town.make_room();
+            FaultAction::MakeRoom => {
+                cluster.step("disks have room");
+                cluster.unlimit_disks();
             }
-            Act::EndRot => {
-                town.step("tables are read as they are");
-                town.end_rot();
+            FaultAction::EndRot => {
+                cluster.step("tables are read as they are");
+                cluster.end_rot();
             }
-            Act::Quiet => {
-                town.step("a quiet time begins");
-                town.world.heal();
-                town.make_room();
+            FaultAction::Quiet => {
+                cluster.step("a quiet time begins");
+                cluster.world.heal();
+                cluster.unlimit_disks();
                 self.next_at = now + Duration::from_millis(self.rng.u64(3_000..12_000));
             }
-            Act::SetClock => {
-                let far_ms = [40, 400, 10_000, 3_600_000][self.rng.usize(..4)];
-                let skew_ms = self.rng.i64(-far_ms..=far_ms);
-                town.step(&format!("the clock of node {node} is {skew_ms} ms off"));
-                town.world.set_skew_ms(node, skew_ms);
-                book.count(|sums| sums.skews += 1);
+            FaultAction::SetClock => {
+                let skew_ms_max = [40, 400, 10_000, 3_600_000][self.rng.usize(..4)];
+                let skew_ms = self.rng.i64(-skew_ms_max..=skew_ms_max);
+                cluster.step(&format!("the clock of node {node} is {skew_ms} ms off"));
+                cluster.world.set_skew_ms(node, skew_ms);
+                recorder.count(|counts| counts.skews += 1);
             }
             _ => {
                 let node = self.victim.unwrap_or(node);
                 // The remaining faults apply only to nodes that run and are not already stopping.
-                if town.is_running(node) {
-                    self.hurt(act, node, town, book);
+                if cluster.is_running(node) {
+                    self.inject_node_fault(action, node, cluster, recorder);
                 }
             }
         }
     }
 
-    fn cut(&mut self, act: Act, node: u16, town: &Town, book: &Book) {
-        let others: Vec<u16> = match act {
-            Act::CutOff => town.names().filter(|other| *other != node).collect(),
+    fn cut(&mut self, action: FaultAction, node: u16, cluster: &SimCluster, recorder: &Recorder) {
+        let others: Vec<u16> = match action {
+            FaultAction::CutOff => cluster.node_ids().filter(|other| *other != node).collect(),
             // Now and then the node is cut off from a client instead of from another node.
-            _ if self.rng.u8(..8) == 0 => vec![client::machine(self.rng.u16(..self.clients))],
+            _ if self.rng.u8(..8) == 0 => vec![client::client_host(self.rng.u16(..self.clients))],
             _ => {
-                let others: Vec<u16> = town.names().filter(|other| *other != node).collect();
+                let others: Vec<u16> = cluster.node_ids().filter(|other| *other != node).collect();
                 self.rng.choice(others).into_iter().collect()
             }
         };
@@ -169,80 +184,87 @@ impl Nemesis {
                 true => (node, other),
                 false => (other, node),
             };
-            if act == Act::Sever {
-                let resets = town.world.sever(from, to);
-                town.step(&format!("{act:?}: {resets} of {from} and {to}"));
-                book.count(|sums| sums.resets += resets);
+            if action == FaultAction::Sever {
+                let resets = cluster.world.sever(from, to);
+                cluster.step(&format!("{action:?}: {resets} of {from} and {to}"));
+                recorder.count(|counts| counts.resets += resets);
                 continue;
             }
-            town.world.partition(from, to);
-            if act != Act::CutOneWay {
-                town.world.partition(to, from);
+            cluster.world.partition(from, to);
+            if action != FaultAction::CutOneWay {
+                cluster.world.partition(to, from);
             }
-            town.step(&format!("{act:?}: {from} and {to}"));
-            book.count(|sums| sums.cuts += 1);
+            cluster.step(&format!("{action:?}: {from} and {to}"));
+            recorder.count(|counts| counts.cuts += 1);
         }
     }
 
-    fn hurt(&mut self, act: Act, node: u16, town: &mut Town, book: &Book) {
-        town.step(&format!("{act:?} node {node}"));
-        match act {
-            Act::Kill => {
-                town.end(node, false);
-                book.count(|sums| sums.kills += 1);
+    fn inject_node_fault(
+        &mut self,
+        action: FaultAction,
+        node: u16,
+        cluster: &mut SimCluster,
+        recorder: &Recorder,
+    ) {
+        cluster.step(&format!("{action:?} node {node}"));
+        match action {
+            FaultAction::Kill => {
+                cluster.terminate(node, false);
+                recorder.count(|counts| counts.kills += 1);
             }
-            Act::LosePower => {
-                town.end(node, true);
-                book.count(|sums| sums.crashes += 1);
+            FaultAction::LosePower => {
+                cluster.terminate(node, true);
+                recorder.count(|counts| counts.crashes += 1);
             }
-            Act::LosePowerSoon => {
-                let disk = town.disk(node);
+            FaultAction::LosePowerSoon => {
+                let disk = cluster.disk(node);
                 disk.crash_at(disk.ops() + self.rng.u64(..40));
             }
-            Act::Stop => {
-                town.stop(node);
-                book.count(|sums| sums.stops += 1);
+            FaultAction::Stop => {
+                cluster.stop(node);
+                recorder.count(|counts| counts.stops += 1);
             }
-            Act::Pause => {
-                let most_ms = [50, 1_000, 8_000][self.rng.usize(..3)];
-                town.pause(node, Duration::from_millis(self.rng.u64(1..=most_ms)));
-                book.count(|sums| sums.pauses += 1);
+            FaultAction::Pause => {
+                let pause_ms_max = [50, 1_000, 8_000][self.rng.usize(..3)];
+                cluster.pause(node, Duration::from_millis(self.rng.u64(1..=pause_ms_max)));
+                recorder.count(|counts| counts.pauses += 1);
             }
-            Act::StayAway => {
-                town.keep_away(node, Duration::from_millis(self.rng.u64(4_000..14_000)));
-                book.count(|sums| sums.kills += 1);
+            FaultAction::StayAway => {
+                cluster.keep_down(node, Duration::from_millis(self.rng.u64(4_000..14_000)));
+                recorder.count(|counts| counts.kills += 1);
             }
-            Act::FillDisk => town.cramp_disk(node, self.rng.u64(..100_000)),
-            Act::FailDisk => town.fail_disk(node, self.rng.u64(..30), self.rng.bool()),
-            Act::Rot => town.rot_disk(node, [1, 4, 20][self.rng.usize(..3)]),
-            Act::LoseDisk => {
+            FaultAction::FillDisk => cluster.limit_disk(node, self.rng.u64(..100_000)),
+            FaultAction::FailDisk => cluster.fail_disk(node, self.rng.u64(..30), self.rng.bool()),
+            FaultAction::Rot => cluster.rot_disk(node, [1, 4, 20][self.rng.usize(..3)]),
+            FaultAction::LoseDisk => {
                 // Losing a second disk could lose rows that only these two nodes had.
-                self.allowed.retain(|act| *act != Act::LoseDisk);
+                self.allowed
+                    .retain(|action| *action != FaultAction::LoseDisk);
                 match self.has_operator && self.rng.u8(..3) == 0 {
-                    true => town.doom(node),
-                    false => town.lose_disk(node),
+                    true => cluster.isolate_as_lost(node),
+                    false => cluster.lose_disk(node),
                 }
-                book.count(|sums| sums.new_disks += 1);
+                recorder.count(|counts| counts.new_disks += 1);
             }
-            Act::Flip => {
+            FaultAction::Flip => {
                 // A second flipped bit could lose rows that only these two nodes had.
                 if self.rng.bool() {
-                    town.stop_and_flip(node);
-                    self.allowed.retain(|act| *act != Act::Flip);
-                } else if town.flip_bit(node, &mut self.rng) {
-                    self.allowed.retain(|act| *act != Act::Flip);
-                    book.count(|sums| sums.flips += 1);
+                    cluster.stop_and_flip(node);
+                    self.allowed.retain(|action| *action != FaultAction::Flip);
+                } else if cluster.flip_bit(node, &mut self.rng) {
+                    self.allowed.retain(|action| *action != FaultAction::Flip);
+                    recorder.count(|counts| counts.flips += 1);
                 }
             }
-            Act::CutOneWay
-            | Act::CutBothWays
-            | Act::CutOff
-            | Act::HealNet
-            | Act::Sever
-            | Act::SetClock
-            | Act::MakeRoom
-            | Act::Quiet
-            | Act::EndRot => {}
+            FaultAction::CutOneWay
+            | FaultAction::CutBothWays
+            | FaultAction::CutOff
+            | FaultAction::HealNet
+            | FaultAction::Sever
+            | FaultAction::SetClock
+            | FaultAction::MakeRoom
+            | FaultAction::Quiet
+            | FaultAction::EndRot => {}
         }
     }
 }

@@ -6,13 +6,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use crate::judge::client::Odds;
-use crate::judge::client::Terms;
-use crate::judge::history::Rules;
-use crate::judge::register::Leeway;
-use crate::judge::wording::{Keys, Wording};
+use crate::checker::client::ClientConfig;
+pub use crate::checker::client::OpMix;
+use crate::checker::encoding::{Encoding, Keys};
+use crate::checker::history::Rules;
+use crate::checker::linearizability::Tolerance;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
+
+#[doc(hidden)]
+pub use crate::sim::released::in_plan::*;
 
 /// The maximum number of nodes wherever a seed is reported or replayed. It is fixed so that a seed always draws the
 /// same plan.
@@ -53,7 +56,7 @@ pub struct Plan {
     pub think_ms_max: u64,
     pub value_bytes_max: usize,
     /// The mix of operations.
-    pub odds: Odds,
+    pub odds: OpMix,
     pub faults: Faults,
     /// If set, only this node terminates or has disk faults, and clients send it no requests until all faults are
     /// healed. So the writes that it missed must reach it by hinted handoff, without read repair.
@@ -123,8 +126,8 @@ impl Faults {
     #[must_use]
     pub fn end_nodes(self) -> bool {
         // A node terminates if it cannot open a table.
-        let sick = self.full_disks || self.failing_disks || self.rot;
-        self.kills || self.crashes || self.stops || sick || self.new_disk
+        let has_disk_faults = self.full_disks || self.failing_disks || self.rot;
+        self.kills || self.crashes || self.stops || has_disk_faults || self.new_disk
     }
 }
 
@@ -134,12 +137,15 @@ impl Plan {
     pub fn draw(seed: u64, nodes_max: u16) -> Plan {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x636c_7573);
         let nodes = [1, 2, 3, 3, 3, 4, 5][rng.usize(..7)].min(nodes_max);
-        let copies = nodes.min([1, 2, 3, 3, 3, 4][rng.usize(..6)]);
+        let replication_factor = nodes.min([1, 2, 3, 3, 3, 4][rng.usize(..6)]);
         // Most plans have quorums that overlap.
         let (write_quorum, read_quorum) = match rng.u8(..4) {
-            0 => (rng.u16(1..=copies), rng.u16(1..=copies)),
-            1 => (copies, 1),
-            _ => (copies / 2 + 1, copies / 2 + 1),
+            0 => (
+                rng.u16(1..=replication_factor),
+                rng.u16(1..=replication_factor),
+            ),
+            1 => (replication_factor, 1),
+            _ => (replication_factor / 2 + 1, replication_factor / 2 + 1),
         };
         let think_ms_max = [1, 20, 200, 600][rng.usize(..4)];
         let plan = Plan {
@@ -147,7 +153,7 @@ impl Plan {
             nodes,
             cores_max: rng.usize(1..=2),
             shards: rng.u16(1..=3),
-            copies,
+            copies: replication_factor,
             write_quorum,
             read_quorum,
             virtual_nodes: [1, 4, 16][rng.usize(..3)],
@@ -163,7 +169,7 @@ impl Plan {
             burst_max: [1, 1, 3][rng.usize(..3)],
             think_ms_max,
             value_bytes_max: [0, 100, 2_000][rng.usize(..3)],
-            odds: odds(&mut rng),
+            odds: draw_op_mix(&mut rng),
             faults: Faults::draw(&mut rng, nodes),
             victim: None,
             fault_ms: [50, 400, 2_000][rng.usize(..3)],
@@ -193,17 +199,17 @@ impl Plan {
     #[must_use]
     pub fn changing(mut self, rng: &mut fastrand::Rng) -> Plan {
         self.nodes = self.nodes.max(NODES_MAX.min(self.copies + rng.u16(1..=2)));
-        let varies_copies = rng.u8(..3) == 0;
+        let varies_n = rng.u8(..3) == 0;
         let mut changes = Changes {
             founders: self.nodes,
-            varies_copies,
+            varies_copies: varies_n,
             pause_ms: [20, 200, 1_000][rng.usize(..3)],
             move_rate: [2 << 10, 64 << 20][rng.usize(..2)],
         };
         self.changes = Some(changes);
-        changes.founders = rng.u16(self.copies_min()..=self.nodes);
+        changes.founders = rng.u16(self.replication_factor_min()..=self.nodes);
         self.changes = Some(changes);
-        if varies_copies {
+        if varies_n {
             // An explicit replica count would have a different meaning for each N.
             self.odds.explicit = 0;
         }
@@ -213,7 +219,7 @@ impl Plan {
     }
 
     /// Returns the lower bound for the replication factor and for the number of members during the run.
-    pub(super) fn copies_min(&self) -> u16 {
+    pub(super) fn replication_factor_min(&self) -> u16 {
         let is_safe = !self.faults.new_disk && !self.faults.flip;
         match self.changes.is_some_and(|it| it.varies_copies) && is_safe {
             true => self.write_quorum.max(self.read_quorum),
@@ -222,7 +228,7 @@ impl Plan {
     }
 
     /// Returns the number of initial members.
-    pub(super) fn founders(&self) -> u16 {
+    pub(super) fn initial_members(&self) -> u16 {
         self.changes.map_or(self.nodes, |it| it.founders)
     }
 
@@ -327,7 +333,8 @@ impl Plan {
     pub(super) fn short_grace(&self) -> Option<Duration> {
         let faults = self.faults;
         let is_spared = faults.are_none() || faults.skews || faults.flip || self.has_shortage();
-        let is_able = self.copies_min() > 1 && self.repair_every.is_some() && !is_spared;
+        let is_able =
+            self.replication_factor_min() > 1 && self.repair_every.is_some() && !is_spared;
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x7075_7267);
         let seconds = [None, Some(1), Some(3)][rng.usize(..3)];
         seconds.filter(|_| is_able).map(Duration::from_secs)
@@ -357,7 +364,7 @@ impl Plan {
 
     /// Returns the node that gets a request meant for `node`. It differs only if `node` is the victim.
     #[must_use]
-    pub fn asked(&self, node: u16) -> u16 {
+    pub fn target_node(&self, node: u16) -> u16 {
         match self.victim == Some(node) {
             true => node % self.nodes + 1,
             false => node,
@@ -366,9 +373,9 @@ impl Plan {
 
     /// Returns the configuration of the clients.
     #[must_use]
-    pub(super) fn terms(&self) -> Terms {
-        Terms {
-            wording: Wording {
+    pub(super) fn client_config(&self) -> ClientConfig {
+        ClientConfig {
+            wording: Encoding {
                 keys: Keys::Odd,
                 value_bytes_max: self.value_bytes_max,
             },
@@ -378,8 +385,8 @@ impl Plan {
         }
     }
 
-    pub(super) fn leeway(&self) -> Leeway {
-        Leeway {
+    pub(super) fn tolerance(&self) -> Tolerance {
+        Tolerance {
             // A core reads its clock once per iteration of its event loop, and in whole milliseconds.
             clocks: (!self.faults.skews).then_some(Duration::from_millis(5)),
             forgets: self.purges(),
@@ -398,9 +405,9 @@ impl Plan {
     }
 }
 
-fn odds(rng: &mut fastrand::Rng) -> Odds {
+fn draw_op_mix(rng: &mut fastrand::Rng) -> OpMix {
     let mut some = |percent: u8| if rng.bool() { percent } else { 0 };
-    Odds {
+    OpMix {
         get: 40,
         delete: some(15),
         batch: some(10),
@@ -459,7 +466,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plans_are_possible_and_of_every_kind() {
+    fn plans_are_valid_and_cover_every_kind_of_fault() {
         let plans: Vec<Plan> = (0..500).map(|seed| Plan::draw(seed, 5)).collect();
         for plan in &plans {
             assert!((1..=plan.nodes).contains(&plan.copies), "{plan:?}");
@@ -470,8 +477,8 @@ mod tests {
         for nodes in 1..=5 {
             assert!(plans.iter().any(|plan| plan.nodes == nodes), "{nodes}");
         }
-        let calm = plans.iter().filter(|plan| plan.faults.are_none()).count();
-        assert!((20..200).contains(&calm), "{calm}");
+        let fault_free = plans.iter().filter(|plan| plan.faults.are_none()).count();
+        assert!((20..200).contains(&fault_free), "{fault_free}");
         let rotten = plans.iter().filter(|plan| plan.faults.rot).count();
         assert!((50..250).contains(&rotten), "{rotten}");
         let pauses = plans.iter().filter(|plan| plan.faults.pauses).count();
@@ -490,8 +497,8 @@ mod tests {
         let victims: Vec<&Plan> = plans.iter().filter(|plan| plan.victim.is_some()).collect();
         assert!((50..250).contains(&victims.len()), "{}", victims.len());
         for plan in victims {
-            assert!((1..=plan.nodes).all(|node| plan.asked(node) <= plan.nodes));
-            assert!((1..=plan.nodes).all(|node| Some(plan.asked(node)) != plan.victim));
+            assert!((1..=plan.nodes).all(|node| plan.target_node(node) <= plan.nodes));
+            assert!((1..=plan.nodes).all(|node| Some(plan.target_node(node)) != plan.victim));
         }
         assert!((0..50).all(|seed| Plan::draw(seed, 1).nodes == 1));
     }

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::book::Book;
-use super::client::machine;
-use super::line::{Line, plain_request};
+use super::client::client_host;
+use super::cluster::SimCluster;
+use super::connection::{Connection, plain_request};
 use super::plan::Plan;
-use super::town::Town;
-use crate::base::limits::WATCH_BEAT;
+use super::recorder::Recorder;
+use crate::base::limits::WATCH_HEARTBEAT;
 use crate::base::time::Instant;
+use crate::checker::response::Reply;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
-use crate::judge::answer::Reply;
 use crate::rt::Rt;
 
 /// The id of this client.
@@ -33,11 +33,11 @@ struct Watcher {
     rt: Rt,
     rng: fastrand::Rng,
     plan: Rc<Plan>,
-    book: Rc<Book>,
-    line: Line,
+    recorder: Rc<Recorder>,
+    connection: Connection,
     node: u16,
     /// When the last line was received, or the stream was opened.
-    heard_at: Instant,
+    received_at: Instant,
     /// The last resume token.
     next: String,
     lines: Lines,
@@ -52,20 +52,24 @@ impl Plan {
 }
 
 /// Starts the watcher, if the plan has one. Once the returned flag is set, the watcher runs its audit and then clears
-/// `Book::busy`.
-pub(super) fn start(town: &Town, plan: &Rc<Plan>, book: &Rc<Book>) -> Option<Rc<Cell<bool>>> {
+/// `Recorder::busy`.
+pub(super) fn start(
+    cluster: &SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+) -> Option<Rc<Cell<bool>>> {
     if !plan.is_watched() {
         return None;
     }
-    let rt = town.world.boot(machine(ID), 1).remove(0);
+    let rt = cluster.world.boot(client_host(ID), 1).remove(0);
     let watcher = Watcher {
         rt: rt.clone(),
         rng: fastrand::Rng::with_seed(plan.seed ^ 0x7761_7463),
         plan: Rc::clone(plan),
-        book: Rc::clone(book),
-        line: Line::new(&rt),
+        recorder: Rc::clone(recorder),
+        connection: Connection::new(&rt),
         node: 1,
-        heard_at: rt.now(),
+        received_at: rt.now(),
         next: String::new(),
         lines: Lines::new(),
     };
@@ -85,27 +89,29 @@ impl Watcher {
         while !is_healed.get() {
             self.listen().await;
             if self.rng.u8(..16) == 0 {
-                self.line.hang_up();
+                self.connection.close();
             }
         }
         if let Err(what) = self.audit().await {
-            self.book
-                .broken(format!("the watcher at node {}: {what}", self.node));
+            self.recorder
+                .report_violation(format!("the watcher at node {}: {what}", self.node));
         }
-        self.line.hang_up();
-        self.book.busy.set(0);
+        self.connection.close();
+        self.recorder.busy.set(0);
     }
 
     /// Receives and applies the events of one `PAUSE`, reconnecting first if necessary.
     async fn listen(&mut self) {
-        if !self.line.is_open() || self.rt.now().since(self.heard_at) > WATCH_BEAT + 4 * PAUSE {
+        if !self.connection.is_open()
+            || self.rt.now().since(self.received_at) > WATCH_HEARTBEAT + 4 * PAUSE
+        {
             if self.rng.u8(..4) == 0 {
                 self.node = self.rng.u16(1..=self.plan.nodes);
             }
-            self.line.hang_up();
-            self.heard_at = self.rt.now();
-            self.book.step(
-                self.heard_at,
+            self.connection.close();
+            self.received_at = self.rt.now();
+            self.recorder.step(
+                self.received_at,
                 &format!("the watcher asks node {} after {:?}", self.node, self.next),
             );
         }
@@ -113,12 +119,15 @@ impl Watcher {
             "GET /watch?after={} HTTP/1.1\r\nHost: node\r\n\r\n",
             self.next
         );
-        let lines = self.line.listen(self.node, request.as_bytes(), PAUSE).await;
-        parsed(&lines).for_each(|line| self.fold(line));
+        let lines = self
+            .connection
+            .listen(self.node, request.as_bytes(), PAUSE)
+            .await;
+        parsed(&lines).for_each(|line| self.apply(line));
     }
 
-    fn fold(&mut self, line: Value) {
-        self.heard_at = self.rt.now();
+    fn apply(&mut self, line: Value) {
+        self.received_at = self.rt.now();
         if line["state"] == "begin" {
             self.lines.clear();
         }
@@ -131,42 +140,42 @@ impl Watcher {
             // A conditional write that no majority has accepted may be undone.
             && !key.starts_with('c')
         {
-            self.book
-                .broken(format!("the watcher is told {line} after {before}"));
+            self.recorder
+                .report_violation(format!("the watcher is told {line} after {before}"));
         }
     }
 
     async fn audit(&mut self) -> Result<(), String> {
-        let (mut other, patience) = (Line::new(&self.rt), 2 * self.plan.timeout);
+        let (mut other, timeout) = (Connection::new(&self.rt), 2 * self.plan.timeout);
         if self.rng.bool() {
-            self.line.hang_up();
+            self.connection.close();
         }
         let put = plain_request(Method::Put, "watched?consistency=all", Vec::new);
-        other.ask(self.node, &[put], patience).await;
+        other.send(self.node, &[put], timeout).await;
         let scan =
             [b"GET /scan?format=ndjson&consistency=all HTTP/1.1\r\nHost: node\r\n\r\n".to_vec()];
-        let mut verdict = Err("no scan is answered".to_owned());
+        let mut result = Err("no scan is answered".to_owned());
         for _ in 0..ATTEMPTS {
             self.listen().await;
             let Reply::Answer {
                 status: 200, body, ..
-            } = other.ask(self.node, &scan, patience).await.remove(0).0
+            } = other.send(self.node, &scan, timeout).await.remove(0).0
             else {
                 continue;
             };
             let all: Lines = parsed(&body)
                 .filter_map(|line| Some((line["key"].as_str()?.to_owned(), line)))
                 .collect();
-            let told = |key| self.lines.get(key).filter(|line| line["deleted"] != true);
+            let watched = |key| self.lines.get(key).filter(|line| line["deleted"] != true);
             let Some(key) = all
                 .keys()
                 .chain(self.lines.keys())
-                .find(|key| told(*key) != all.get(*key))
+                .find(|key| watched(*key) != all.get(*key))
             else {
-                verdict = Ok(());
+                result = Ok(());
                 break;
             };
-            verdict = Err(format!(
+            result = Err(format!(
                 "it has {:?}, and a scan {:?}",
                 self.lines.get(key),
                 all.get(key)
@@ -175,9 +184,9 @@ impl Watcher {
             let mut path = String::new();
             put_query_value(&mut path, key.as_bytes());
             let get = plain_request(Method::Get, &(path + "?consistency=all"), Vec::new);
-            other.ask(self.node, &[get], patience).await;
+            other.send(self.node, &[get], timeout).await;
         }
-        other.hang_up();
-        verdict
+        other.close();
+        result
     }
 }

@@ -3,19 +3,22 @@
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll};
 
-use crate::base::bell::Bell;
+use crate::base::notify::Notify;
+
+#[doc(hidden)]
+pub use crate::store::released::in_completions::*;
 
 /// Outcome of one accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct Completion {
     /// The ticket that the caller passed to `Store::write`.
     pub ticket: u64,
-    pub result: Result<(), Failed>,
+    pub result: Result<(), WriteFailure>,
 }
 
 /// Why an accepted write was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failed {
+pub enum WriteFailure {
     /// The WAL failed during the write, which may or may not be on disk. It must never be reported as "not written".
     Unknown,
     /// The disk is full, and the record was certainly not written.
@@ -25,24 +28,24 @@ pub enum Failed {
 /// The completion queue of one core, shared by its shards. It uses plain cells, because only one thread accesses it.
 #[derive(Default)]
 pub struct Completions {
-    done: RefCell<Vec<Done>>,
+    done: RefCell<Vec<Completion>>,
     failure: RefCell<Option<String>>,
     /// True once the event loop has taken the failure, so that it no longer makes `poll_any` ready.
-    heeded: Cell<bool>,
-    arrival: Bell,
+    failure_taken: Cell<bool>,
+    arrival: Notify,
 }
 
 impl Completions {
     /// Adds one outcome. The event loop is woken once, however many more outcomes arrive before it runs.
-    pub(crate) fn push(&self, done: Done) {
+    pub(crate) fn push(&self, done: Completion) {
         self.done.borrow_mut().push(done);
-        self.arrival.ring();
+        self.arrival.notify();
     }
 
     /// Records a fatal error of a shard. Only the first reason is kept.
     pub(crate) fn fail(&self, why: String) {
         self.failure.borrow_mut().get_or_insert(why);
-        self.arrival.ring();
+        self.arrival.notify();
     }
 
     /// Returns the fatal error of a shard of this core, if there is one. The caller should send the responses that it
@@ -53,20 +56,21 @@ impl Completions {
 
     /// Like [`Completions::failure`], but returns the error only once. Afterwards `poll_any` is ready only for
     /// outcomes. Otherwise an event loop that still has responses to send would spin.
-    pub(crate) fn heed_failure(&self) -> Option<String> {
-        let failure = self.failure().filter(|_| !self.heeded.get());
-        self.heeded.set(failure.is_some() || self.heeded.get());
+    pub(crate) fn take_failure(&self) -> Option<String> {
+        let failure = self.failure().filter(|_| !self.failure_taken.get());
+        self.failure_taken
+            .set(failure.is_some() || self.failure_taken.get());
         failure
     }
 
     /// Moves every outcome to the end of `into`, oldest first.
-    pub fn take(&self, into: &mut Vec<Done>) {
+    pub fn take(&self, into: &mut Vec<Completion>) {
         into.append(&mut self.done.borrow_mut());
     }
 
-    /// Returns `Ready` if an outcome is waiting or a shard has failed. Otherwise the task is woken when that happens.
+    /// Returns `ReadySegment` if an outcome is waiting or a shard has failed. Otherwise the task is woken when that happens.
     pub fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let has_failed = !self.heeded.get() && self.failure.borrow().is_some();
+        let has_failed = !self.failure_taken.get() && self.failure.borrow().is_some();
         if has_failed || !self.done.borrow().is_empty() {
             return Poll::Ready(());
         }
@@ -83,40 +87,40 @@ mod tests {
 
     #[test]
     fn outcomes_keep_their_order_and_are_taken_once() {
-        let box_ = Completions::default();
+        let completions = Completions::default();
         let mut cx = Context::from_waker(Waker::noop());
-        assert!(box_.poll_any(&mut cx).is_pending());
-        box_.push(Done {
+        assert!(completions.poll_any(&mut cx).is_pending());
+        completions.push(Completion {
             ticket: 1,
             result: Ok(()),
         });
-        box_.push(Done {
+        completions.push(Completion {
             ticket: 2,
-            result: Err(Failed::Unknown),
+            result: Err(WriteFailure::Unknown),
         });
-        assert!(box_.poll_any(&mut cx).is_ready());
+        assert!(completions.poll_any(&mut cx).is_ready());
         let mut got = Vec::new();
-        box_.take(&mut got);
-        box_.take(&mut got);
+        completions.take(&mut got);
+        completions.take(&mut got);
         assert_eq!(
             got.iter().map(|done| done.ticket).collect::<Vec<_>>(),
             [1, 2]
         );
-        assert!(box_.poll_any(&mut cx).is_pending());
+        assert!(completions.poll_any(&mut cx).is_pending());
     }
 
     #[test]
-    fn a_failure_stays_and_is_waited_for_until_it_is_heeded() {
-        let box_ = Completions::default();
+    fn the_first_failure_is_kept_and_polls_ready_until_taken() {
+        let completions = Completions::default();
         let mut cx = Context::from_waker(Waker::noop());
-        assert_eq!(box_.heed_failure(), None);
+        assert_eq!(completions.take_failure(), None);
         for why in ["first", "second"] {
-            box_.fail(why.to_owned());
-            assert!(box_.poll_any(&mut cx).is_ready());
+            completions.fail(why.to_owned());
+            assert!(completions.poll_any(&mut cx).is_ready());
         }
-        assert_eq!(box_.heed_failure().as_deref(), Some("first"));
-        assert!(box_.poll_any(&mut cx).is_pending());
-        assert_eq!(box_.heed_failure(), None);
-        assert_eq!(box_.failure().as_deref(), Some("first"));
+        assert_eq!(completions.take_failure().as_deref(), Some("first"));
+        assert!(completions.poll_any(&mut cx).is_pending());
+        assert_eq!(completions.take_failure(), None);
+        assert_eq!(completions.failure().as_deref(), Some("first"));
     }
 }

@@ -32,27 +32,27 @@ struct Bounds {
 impl Bounds {
     fn of(table: &Rc<Table>) -> Bounds {
         Bounds {
-            first: number(&table.meta().smallest),
-            last: number(&table.meta().largest),
+            first: key_prefix(&table.meta().smallest),
+            last: key_prefix(&table.meta().largest),
         }
     }
 
-    /// Whether the table begins after `key`, whose [`number`] is `head`.
+    /// Whether the table begins after `key`, whose [`key_prefix`] is `key_start`.
     #[inline]
-    fn is_above(&self, table: &Table, head: u128, key: &[u8]) -> bool {
-        self.first > head || self.first == head && &table.meta().smallest[..] > key
+    fn starts_after(&self, table: &Table, key_start: u128, key: &[u8]) -> bool {
+        self.first > key_start || self.first == key_start && &table.meta().smallest[..] > key
     }
 
-    /// Whether the table ends before `key`, whose [`number`] is `head`.
+    /// Whether the table ends before `key`, whose [`key_prefix`] is `key_start`.
     #[inline]
-    fn is_below(&self, table: &Table, head: u128, key: &[u8]) -> bool {
-        self.last < head || self.last == head && &table.meta().largest[..] < key
+    fn ends_before(&self, table: &Table, key_start: u128, key: &[u8]) -> bool {
+        self.last < key_start || self.last == key_start && &table.meta().largest[..] < key
     }
 }
 
 /// Returns the prefix of a key as an integer. Unequal prefixes are ordered like their keys; equal ones decide nothing.
 #[inline]
-fn number(key: &[u8]) -> u128 {
+fn key_prefix(key: &[u8]) -> u128 {
     let [high, low] = prefix(key);
     u128::from(high) << 64 | u128::from(low)
 }
@@ -85,7 +85,7 @@ impl Levels {
     }
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
-    pub(crate) fn edited(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Levels {
+    pub(crate) fn with_edit(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Levels {
         let kept = self
             .with_levels()
             .filter(|(_, table)| !removed.contains(&table.meta().id));
@@ -109,18 +109,18 @@ impl Levels {
     }
 
     /// Returns the tables whose key range contains `key`, newest first.
-    pub(crate) fn holding<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
-        let (upper, lower) = self.around(key);
+    pub(crate) fn overlapping<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Table>> {
+        let (upper, lower) = self.overlapping_by_level(key);
         upper.chain(lower.into_iter().flatten())
     }
 
     /// Returns the tables whose key range contains `key` and whose Bloom filter does not rule it out, newest first.
-    pub(crate) fn admitting<'a>(
+    pub(crate) fn candidates<'a>(
         &'a self,
         key: &'a [u8],
         hash: KeyHash,
     ) -> impl Iterator<Item = &'a Rc<Table>> {
-        let (upper, lower) = self.around(key);
+        let (upper, lower) = self.overlapping_by_level(key);
         // Each filter probe is a CPU cache miss. All filters are probed before any result is used, so that the misses
         // overlap.
         let passes = lower.map(|table| table.is_some_and(|table| table.may_hold(hash)));
@@ -130,30 +130,34 @@ impl Levels {
 
     /// Returns the tables whose key range contains `key`: those of level 0, and at most one of each deeper level.
     #[inline]
-    fn around<'a>(&'a self, key: &'a [u8]) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
-        let head = number(key);
+    fn overlapping_by_level<'a>(
+        &'a self,
+        key: &'a [u8],
+    ) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
+        let key_start = key_prefix(key);
         let has = move |(table, bounds): &(&Rc<Table>, &Bounds)| {
-            !bounds.is_above(table, head, key) && !bounds.is_below(table, head, key)
+            !bounds.starts_after(table, key_start, key)
+                && !bounds.ends_before(table, key_start, key)
         };
         let upper = self.levels[0].iter().zip(&self.bounds[0]).filter(has);
         let lower = std::array::from_fn(|at| {
-            let (level, at) = (at + 1, self.position(at + 1, head, key));
+            let (level, at) = (at + 1, self.position(at + 1, key_start, key));
             let table = self.levels[level].get(at)?;
-            (!self.bounds[level][at].is_above(table, head, key)).then_some(table)
+            (!self.bounds[level][at].starts_after(table, key_start, key)).then_some(table)
         });
         (upper.map(|(table, _)| table), lower)
     }
 
     /// How many tables of a level below level 0 end before `key`.
     pub(crate) fn ending_before(&self, level: usize, key: &[u8]) -> usize {
-        self.position(level, number(key), key)
+        self.position(level, key_prefix(key), key)
     }
 
     #[inline]
-    fn position(&self, level: usize, head: u128, key: &[u8]) -> usize {
+    fn position(&self, level: usize, key_start: u128, key: &[u8]) -> usize {
         let bounds = &self.bounds[level];
-        let at = bounds.partition_point(|bounds| bounds.last < head);
-        if bounds.get(at).is_none_or(|bounds| bounds.last != head) {
+        let at = bounds.partition_point(|bounds| bounds.last < key_start);
+        if bounds.get(at).is_none_or(|bounds| bounds.last != key_start) {
             return at;
         }
         at + self.levels[level][at..].partition_point(|table| &table.meta().largest[..] < key)
@@ -161,7 +165,7 @@ impl Levels {
 
     /// Estimates how many of `rows` consecutive rows come from a table or level with this many entries, assuming that
     /// keys are spread evenly.
-    pub(crate) fn share(&self, rows: usize, entries: u64) -> usize {
+    pub(crate) fn expected_rows(&self, rows: usize, entries: u64) -> usize {
         let all = self.entries.iter().sum::<u64>().max(1);
         (rows as u64).saturating_mul(entries).div_ceil(all) as usize
     }
@@ -194,7 +198,7 @@ mod tests {
     use super::*;
     use crate::rt::Rt;
     use crate::rt::sim::World;
-    use crate::store::table_write::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
+    use crate::store::table::writer::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
 
     /// Returns a tree in which each level has a random subset of `rows`, split into tables at random.
     async fn random_levels(rt: &Rt, rng: &mut Rng, rows: &Rows) -> Levels {
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginnings_of_keys_find_the_tables_that_whole_keys_find() {
+    fn key_prefixes_select_the_same_tables_as_full_keys() {
         for seed in 0..20 {
             let mut rng = Rng::with_seed(seed);
             let world = World::new(seed);
@@ -229,16 +233,20 @@ mod tests {
                 let all = levels.with_levels().map(|(_, table)| table);
                 let has =
                     |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
-                let (holding, hash): (Vec<_>, _) = (all.filter(has).collect(), KeyHash::of(key));
-                let admitting = holding.iter().copied().filter(|table| table.may_hold(hash));
+                let (overlapping, hash): (Vec<_>, _) =
+                    (all.filter(has).collect(), KeyHash::of(key));
+                let candidates = overlapping
+                    .iter()
+                    .copied()
+                    .filter(|table| table.may_hold(hash));
                 assert_eq!(
-                    ids(levels.admitting(key, hash)),
-                    ids(admitting),
+                    ids(levels.candidates(key, hash)),
+                    ids(candidates),
                     "SEED={seed}"
                 );
                 assert_eq!(
-                    ids(levels.holding(key)),
-                    ids(holding.into_iter()),
+                    ids(levels.overlapping(key)),
+                    ids(overlapping.into_iter()),
                     "SEED={seed}"
                 );
                 for level in 1..LEVELS {

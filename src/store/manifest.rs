@@ -27,19 +27,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::task::{Poll, Waker};
 
+use super::error::FileError;
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_FIELDS, FORMAT_WITH_GAPS, Header, Kind, Log, group_bytes,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, Header, Kind, Log,
+    group_bytes,
 };
-use super::format::walk::{End, Walk};
+use super::format::log_reader::{End, LogReader};
 use super::format::{
     CURRENT, Corrupt, NO_MANIFEST, Owner, RESERVE, TMP_SUFFIX, current_line, manifest_id,
     manifest_name, segment_id, table_id,
 };
-use super::gaps::Gaps;
-use super::reserve::is_full;
-use super::tape::Tape;
-use super::unreadable::Unreadable;
+use super::recovery::gaps::Gaps;
+use super::space::reserve::is_out_of_space;
+use super::wal::log_writer::LogWriter;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -73,7 +74,7 @@ pub(crate) struct Manifest {
 struct Inner {
     contents: Contents,
     /// `None` after a failed write: the next append starts a new file.
-    log: Option<Tape>,
+    log: Option<LogWriter>,
     /// The id of the manifest that CURRENT certainly names. `None` if it names none, or if that is unknown after a
     /// failure.
     current: Option<u64>,
@@ -91,7 +92,7 @@ pub(crate) enum AppendError {
 }
 
 /// A shard's manifest that has been read but not written to yet.
-pub(crate) struct Found {
+pub(crate) struct RecoveredManifest {
     dir: PathBuf,
     owner: Owner,
     pub(crate) contents: Contents,
@@ -99,20 +100,24 @@ pub(crate) struct Found {
     names: Vec<String>,
 }
 
-impl Found {
+impl RecoveredManifest {
     /// Reads the manifest in the shard directory `dir`, without changing any file.
-    pub(crate) async fn read(rt: &Rt, dir: &Path, owner: Owner) -> Result<Found, Unreadable> {
+    pub(crate) async fn read(
+        rt: &Rt,
+        dir: &Path,
+        owner: Owner,
+    ) -> Result<RecoveredManifest, FileError> {
         let current = current(rt, dir).await?;
-        let names = rt.list(dir).await.map_err(Unreadable::io(dir))?;
+        let names = rt.list(dir).await.map_err(FileError::io(dir))?;
         let ids: Vec<u64> = names.iter().filter_map(|name| manifest_id(name)).collect();
         let contents = match current {
             Some(id) => read(rt, dir, owner, id).await?,
             None => {
-                refuse_remains(rt, dir, owner, &ids).await?;
+                check_shard_is_empty(rt, dir, owner, &ids).await?;
                 Contents::default()
             }
         };
-        Ok(Found {
+        Ok(RecoveredManifest {
             dir: dir.to_path_buf(),
             owner,
             contents,
@@ -122,10 +127,10 @@ impl Found {
     }
 
     /// Starts a new manifest file, and returns the manifest for writing.
-    pub(crate) async fn begin(self, rt: &Rt) -> Result<Manifest, Unreadable> {
+    pub(crate) async fn begin(self, rt: &Rt) -> Result<Manifest, FileError> {
         let manifest = self.into_manifest(rt, MANIFEST_BYTES);
-        let begun = manifest.begin().await;
-        begun.map_err(Unreadable::io(&manifest.dir))?;
+        let started = manifest.begin().await;
+        started.map_err(FileError::io(&manifest.dir))?;
         Ok(manifest)
     }
 
@@ -160,19 +165,20 @@ impl Manifest {
 
     /// As [`Manifest::begin`], but the file is short if the shard has no tables. Its successors have the usual length.
     pub(crate) async fn begin_small(&self) -> io::Result<()> {
-        let is_empty = self.turn().await.inner.contents.tables.is_empty();
+        let is_empty = self.lock().await.inner.contents.tables.is_empty();
         self.begin_with(is_empty.then_some(SHORT_PAGES[0])).await
     }
 
-    async fn begin_with(&self, spare: Option<usize>) -> io::Result<()> {
-        let mut turn = self.turn().await;
+    async fn begin_with(&self, spare_pages: Option<usize>) -> io::Result<()> {
+        let mut guard = self.lock().await;
         for name in &self.names {
-            let stale = manifest_id(name).is_some_and(|id| Some(id) != turn.inner.current);
+            let stale = manifest_id(name).is_some_and(|id| Some(id) != guard.inner.current);
             if stale || name.ends_with(TMP_SUFFIX) && name != RESERVE {
                 discard(&self.rt, &self.dir.join(name)).await;
             }
         }
-        self.roll(&mut turn.inner, &Edit::default(), spare).await
+        self.roll(&mut guard.inner, &Edit::default(), spare_pages)
+            .await
     }
 
     /// Makes `edit` durable. Calls may overlap, and take effect one after the other.
@@ -184,40 +190,42 @@ impl Manifest {
     /// later append succeeds, after which it is not. Until then the caller must keep both the files that the edit adds
     /// and those that it removes.
     pub(crate) async fn append(&self, edit: &Edit) -> Result<(), AppendError> {
-        let mut turn = self.turn().await;
-        let sum = turn.inner.contents.sum_after(edit).map_err(|why| {
+        let mut guard = self.lock().await;
+        let sum = guard.inner.contents.sum_after(edit).map_err(|why| {
             AppendError::Unknown(io::Error::new(io::ErrorKind::InvalidInput, why))
         })?;
         let mut body = Vec::new();
         edit.encode(sum, &mut body);
-        match turn.inner.log.take() {
-            Some(mut log) if log.fits(body.len()) && !turn.inner.contents.outgrown_by(edit) => {
+        match guard.inner.log.take() {
+            Some(mut log)
+                if log.fits(body.len()) && !guard.inner.contents.needs_format_upgrade(edit) =>
+            {
                 let written = async {
                     log.write(&body).await?;
-                    log.mark(Kind::Seal).await
+                    log.write_marker(Kind::Seal).await
                 };
                 // After an error the file is not written again.
-                turn.inner.log = written.await.is_ok().then_some(log);
+                guard.inner.log = written.await.is_ok().then_some(log);
             }
             Some(full) => {
-                if let Err(error) = self.roll(&mut turn.inner, edit, None).await {
-                    if turn.inner.current.is_none() {
+                if let Err(error) = self.roll(&mut guard.inner, edit, None).await {
+                    if guard.inner.current.is_none() {
                         return Err(AppendError::Unknown(error));
                     }
                     // The full manifest is intact, and is still the current one.
-                    turn.inner.log = Some(full);
+                    guard.inner.log = Some(full);
                     return Err(AppendError::Unwritten(error));
                 }
             }
             None => {}
         }
-        if turn.inner.log.is_none() {
+        if guard.inner.log.is_none() {
             // A write has failed, so start a new file. If the disk still fails, writing that file reports the error.
-            self.roll(&mut turn.inner, edit, None)
+            self.roll(&mut guard.inner, edit, None)
                 .await
                 .map_err(AppendError::Unknown)?;
         }
-        turn.inner.contents.apply(edit);
+        guard.inner.contents.apply(edit);
         Ok(())
     }
 
@@ -227,7 +235,7 @@ impl Manifest {
     }
 
     /// Waits for exclusive access to the manifest's state.
-    async fn turn(&self) -> Turn<'_> {
+    async fn lock(&self) -> ManifestGuard<'_> {
         let inner = poll_fn(|cx| match self.inner.take() {
             Some(inner) => Poll::Ready(inner),
             None => {
@@ -235,16 +243,21 @@ impl Manifest {
                 Poll::Pending
             }
         });
-        Turn {
+        ManifestGuard {
             manifest: self,
             inner: inner.await,
         }
     }
 
     /// Starts a new manifest that holds the state after `edit`, and makes it the current one. After an error,
-    /// `inner.current` is set if the previous manifest is still current. `spare` is as for [`Manifest::write`].
-    async fn roll(&self, inner: &mut Inner, edit: &Edit, spare: Option<usize>) -> io::Result<()> {
-        let log = self.create(inner, edit, spare).await?;
+    /// `inner.current` is set if the previous manifest is still current. `spare_pages` is as for [`Manifest::write`].
+    async fn roll(
+        &self,
+        inner: &mut Inner,
+        edit: &Edit,
+        spare_pages: Option<usize>,
+    ) -> io::Result<()> {
+        let log = self.create(inner, edit, spare_pages).await?;
         let old = inner.current.take();
         let current = self.dir.join(CURRENT);
         let name = manifest_name(log.id);
@@ -275,16 +288,16 @@ impl Manifest {
         &self,
         inner: &mut Inner,
         edit: &Edit,
-        spare: Option<usize>,
-    ) -> io::Result<Tape> {
+        spare_pages: Option<usize>,
+    ) -> io::Result<LogWriter> {
         let mut contents = inner.contents.clone();
         contents.apply(edit);
         let id = inner.next_id;
         inner.next_id += 1;
         let name = manifest_name(id);
-        let mut written = self.write(id, &name, &contents, spare).await;
+        let mut written = self.write(id, &name, &contents, spare_pages).await;
         for pages in SHORT_PAGES {
-            if written.as_ref().is_err_and(is_full) {
+            if written.as_ref().is_err_and(is_out_of_space) {
                 written = self.write(id, &name, &contents, Some(pages)).await;
             }
         }
@@ -296,18 +309,18 @@ impl Manifest {
         written
     }
 
-    /// Writes and syncs a manifest file with a snapshot of `contents`. `spare` is the number of pages left for edits,
+    /// Writes and syncs a manifest file with a snapshot of `contents`. `spare_pages` is the number of pages left for edits,
     /// or `None` for the usual number.
     async fn write(
         &self,
         id: u64,
         name: &str,
         contents: &Contents,
-        spare: Option<usize>,
-    ) -> io::Result<Tape> {
+        spare_pages: Option<usize>,
+    ) -> io::Result<LogWriter> {
         let snapshot = &contents.snapshot()[..];
         let snapshot_bytes = group_bytes(snapshot.len());
-        let bytes = match spare {
+        let bytes = match spare_pages {
             None => (SNAPSHOT_SHARE * snapshot_bytes).max(self.bytes_min),
             Some(pages) => snapshot_bytes + pages * PAGE,
         };
@@ -333,12 +346,12 @@ impl Manifest {
         file.sync().await?;
         self.rt.rename(&tmp, &path).await?;
         self.rt.sync_dir(&self.dir).await?;
-        Ok(Tape {
+        Ok(LogWriter {
             id,
             bytes: bytes as u64,
             file: self.rt.open(&path, Mode::WriteDurable).await?,
             path,
-            at: (at + PAGE) as u64,
+            offset: (at + PAGE) as u64,
             chain,
             sealed: true,
         })
@@ -346,12 +359,12 @@ impl Manifest {
 }
 
 /// Exclusive access to the manifest. Dropping the guard releases it, even if the future is dropped at an await point.
-struct Turn<'a> {
+struct ManifestGuard<'a> {
     manifest: &'a Manifest,
     inner: Inner,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ManifestGuard<'_> {
     fn drop(&mut self) {
         let inner = Inner {
             contents: std::mem::take(&mut self.inner.contents),
@@ -408,9 +421,9 @@ impl Contents {
     }
 
     /// Returns true if the edit needs a newer manifest format than this state has.
-    fn outgrown_by(&self, edit: &Edit) -> bool {
+    fn needs_format_upgrade(&self, edit: &Edit) -> bool {
         self.format() == FORMAT && edit.added.iter().any(|(level, _)| *level == GAPS)
-            || self.promises.is_none() && edit.has_fields()
+            || self.promises.is_none() && edit.has_row_meta()
     }
 
     /// Applies an edit that `sum_after` has accepted.
@@ -426,14 +439,14 @@ impl Contents {
         self.flushed_seq = self.flushed_seq.max(edit.flushed_seq.unwrap_or(0));
         self.next_file_id = self.next_file_id.max(edit.next_file_id);
         self.sealed_max = self.sealed_max.max(edit.sealed_max);
-        if edit.has_fields() {
+        if edit.has_row_meta() {
             let open = edit.promises.clone().or(self.promises.take());
             self.promises = Some(open.unwrap_or_default());
         }
     }
 
     /// Returns the gaps and the tables separately.
-    pub(crate) fn by_kind(&self) -> (Gaps, BTreeMap<u64, (u8, TableMeta)>) {
+    pub(crate) fn split_gaps_and_tables(&self) -> (Gaps, BTreeMap<u64, (u8, TableMeta)>) {
         let gaps = self.tables.values().filter(|(level, _)| *level == GAPS);
         let gaps = Gaps::new(gaps.map(|(_, gap)| gap.clone()));
         let mut tables = self.tables.clone();
@@ -445,7 +458,7 @@ impl Contents {
     /// or row metadata from opening the shard.
     fn format(&self) -> u16 {
         match self.tables.values().any(|(level, _)| *level == GAPS) {
-            _ if self.promises.is_some() => FORMAT_WITH_FIELDS,
+            _ if self.promises.is_some() => FORMAT_WITH_ROW_META,
             true => FORMAT_WITH_GAPS,
             false => FORMAT,
         }
@@ -473,14 +486,14 @@ async fn discard(rt: &Rt, path: &Path) {
 }
 
 /// Returns the id of the manifest that CURRENT names, or `None` if the shard has never been opened.
-async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, Unreadable> {
+async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, FileError> {
     let path = dir.join(CURRENT);
-    let bytes = match rt.read_whole(&path).await {
+    let bytes = match rt.read_file(&path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let why = "the file is missing; it was made with the data directory, so files of this shard are lost";
-            return Err(Unreadable::corrupt(&path, 0, why));
+            return Err(FileError::corrupt(&path, 0, why));
         }
-        read => read.map_err(Unreadable::io(&path))?,
+        read => read.map_err(FileError::io(&path))?,
     };
     if bytes == current_line(NO_MANIFEST) {
         return Ok(None);
@@ -492,13 +505,18 @@ async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, Unreadable> {
         .and_then(manifest_id);
     match id {
         Some(id) => Ok(Some(id)),
-        None => Err(Unreadable::corrupt(&path, 0, "it does not name a manifest")),
+        None => Err(FileError::corrupt(&path, 0, "it does not name a manifest")),
     }
 }
 
 /// Refuses a shard that holds data although its CURRENT names no manifest. A crash during the very first open may leave
 /// a manifest without content, which is allowed.
-async fn refuse_remains(rt: &Rt, dir: &Path, owner: Owner, ids: &[u64]) -> Result<(), Unreadable> {
+async fn check_shard_is_empty(
+    rt: &Rt,
+    dir: &Path,
+    owner: Owner,
+    ids: &[u64],
+) -> Result<(), FileError> {
     for (below, is_data) in [
         ("sst", table_id as fn(&str) -> Option<u64>),
         ("wal", segment_id),
@@ -506,18 +524,18 @@ async fn refuse_remains(rt: &Rt, dir: &Path, owner: Owner, ids: &[u64]) -> Resul
         let below = dir.join(below);
         let names = match rt.list(&below).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            names => names.map_err(Unreadable::io(&below))?,
+            names => names.map_err(FileError::io(&below))?,
         };
         if names.iter().any(|name| is_data(name).is_some()) {
             let why = "CURRENT says that the shard is new, but there is data here";
-            return Err(Unreadable::corrupt(&below, 0, why));
+            return Err(FileError::corrupt(&below, 0, why));
         }
     }
     for id in ids {
         let state = read(rt, dir, owner, *id).await?;
         if !state.tables.is_empty() || state.flushed_seq > 0 {
             let why = "CURRENT says that the shard is new, but this manifest lists data";
-            return Err(Unreadable::corrupt(&dir.join(manifest_name(*id)), 0, why));
+            return Err(FileError::corrupt(&dir.join(manifest_name(*id)), 0, why));
         }
     }
     Ok(())
@@ -529,20 +547,20 @@ pub(super) async fn read(
     dir: &Path,
     owner: Owner,
     id: u64,
-) -> Result<Contents, Unreadable> {
+) -> Result<Contents, FileError> {
     let path = dir.join(manifest_name(id));
-    let corrupt = |offset: u64, why: &str| Unreadable::corrupt(&path, offset, why);
-    let file = match rt.read_whole(&path).await {
+    let corrupt = |offset: u64, why: &str| FileError::corrupt(&path, offset, why);
+    let file = match rt.read_file(&path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(corrupt(0, "CURRENT names this manifest, but it is missing"));
         }
-        file => file.map_err(Unreadable::io(&path))?,
+        file => file.map_err(FileError::io(&path))?,
     };
     let header = match Header::decode(Log::Manifest, owner, &file) {
         Ok(header) => header,
         Err(BadHeader::UnknownFormat(format)) => {
             let why = format!("format {format} is unknown; this program reads formats 1 to 3");
-            return Err(Unreadable::newer(&path, &why));
+            return Err(FileError::from_newer_version(&path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
             let (shard, node) = (owner.shard, owner.node);
@@ -563,13 +581,13 @@ pub(super) async fn read(
 }
 
 /// Replays the edits of one manifest.
-pub(super) fn replay(path: &Path, file: &[u8], header: Header) -> Result<Contents, Unreadable> {
-    let corrupt = |offset: u64, why: &str| Unreadable::corrupt(path, offset, why);
+pub(super) fn replay(path: &Path, file: &[u8], header: Header) -> Result<Contents, FileError> {
+    let corrupt = |offset: u64, why: &str| FileError::corrupt(path, offset, why);
     let mut state = Contents::default();
-    let mut walk = Walk::new(file, header, 1, u64::MAX);
+    let mut reader = LogReader::new(file, header, 1, u64::MAX);
     loop {
-        let at = walk.at();
-        let Some(group) = walk.next() else {
+        let at = reader.at();
+        let Some(group) = reader.next() else {
             break;
         };
         let decoded = Edit::decode(group.body);
@@ -579,10 +597,10 @@ pub(super) fn replay(path: &Path, file: &[u8], header: Header) -> Result<Content
         }
         state.apply(&edit);
     }
-    match walk.end() {
+    match reader.end() {
         End::Clean | End::Torn => Ok(state),
         End::Broken { offset, why } => Err(corrupt(offset, why)),
-        End::Rolled => Err(corrupt(walk.at(), "a manifest does not roll")),
+        End::Rolled => Err(corrupt(reader.at(), "a manifest does not roll")),
     }
 }
 

@@ -31,14 +31,15 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry as Place;
+use std::collections::btree_map::Entry as MapEntry;
 use std::ops::Bound;
 use std::ptr::NonNull;
 use std::rc::Rc;
 
-use super::format::block::Held;
+use super::format::block::StoredEntry;
 use super::format::edit::TableMeta;
-use crate::base::planted::{self, Bug};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
@@ -68,40 +69,42 @@ impl Memtable {
         self.max_version = self.max_version.max(entry.version);
         let min_version = self.min_version.unwrap_or(entry.version);
         self.min_version = Some(min_version.min(entry.version));
-        let is_dead = |entry: &Entry<'_>| u64::from(entry.is_deletion());
+        let is_tombstone = |entry: &Entry<'_>| u64::from(entry.is_deletion());
         match self.map.entry(KeyRef::probe(key)) {
-            Place::Occupied(mut place) => {
-                let slot = place.get_mut();
+            MapEntry::Occupied(mut map_entry) => {
+                let slot = map_entry.get_mut();
                 // SAFETY: the slot belongs to this table, so its span points into `self.arena`.
-                let held = unsafe { slot.entry() };
-                if entry.order(&held) == Ordering::Greater || planted::is(Bug::LastArrivalWins) {
-                    self.tombstones += is_dead(&entry);
-                    self.tombstones -= is_dead(&held);
+                let existing = unsafe { slot.entry() };
+                if entry.order(&existing) == Ordering::Greater
+                    || injected_bugs::is_active(Bug::LastArrivalWins)
+                {
+                    self.tombstones += is_tombstone(&entry);
+                    self.tombstones -= is_tombstone(&existing);
                     *slot = Slot::new(&mut self.arena.borrow_mut(), entry, late);
                 }
             }
-            Place::Vacant(place) => {
-                self.tombstones += is_dead(&entry);
+            MapEntry::Vacant(map_entry) => {
+                self.tombstones += is_tombstone(&entry);
                 // The probe becomes the stored key, with its span redirected to the copy in the arena. That saves a
                 // second search.
                 let mut arena = self.arena.borrow_mut();
-                place.key().span.set(arena.store(key));
-                place.insert(Slot::new(&mut arena, entry, late));
+                map_entry.key().span.set(arena.store(key));
+                map_entry.insert(Slot::new(&mut arena, entry, late));
             }
         }
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<Held<'_>> {
+    pub fn get(&self, key: &[u8]) -> Option<StoredEntry<'_>> {
         let slot = self.map.get(&KeyRef::probe(key))?;
-        Some(slot.held())
+        Some(slot.stored_entry())
     }
 
     /// Returns the entries in key order. The iterator must not be kept across an await: copy a few entries, and resume
     /// with `Excluded`.
-    pub fn range(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Held<'_>)> {
+    pub fn range(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], StoredEntry<'_>)> {
         self.slots(from).map(|(key, slot)| {
-            // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `self`.
-            (unsafe { key.bytes() }, slot.held())
+            // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `crate::store::memtable`.
+            (unsafe { key.bytes() }, slot.stored_entry())
         })
     }
 
@@ -137,7 +140,7 @@ impl Memtable {
     /// Returns the metadata of the table that a flush would produce, or `None` if the memtable is empty. The id is the
     /// greatest possible, because that table would be the newest.
     pub(crate) fn as_table(&self) -> Option<TableMeta> {
-        // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `self`.
+        // SAFETY: keys in the map are `stored` in `self.arena`, which lives as long as `crate::store::memtable`.
         let bytes = |(key, _): (&KeyRef, &Slot)| unsafe { key.bytes() }.to_vec();
         Some(TableMeta {
             thins_ms: None,
@@ -192,7 +195,7 @@ impl MemtableCursor {
         let slots = table.slots(from).take(self.refill);
         self.ahead
             .extend(slots.map(|(key, slot)| (key.span.get(), *slot)));
-        (0..ENTRIES_FETCHED).for_each(|at| self.prefetch(at));
+        (0..PREFETCH_DISTANCE).for_each(|at| self.prefetch(at));
     }
 
     #[inline]
@@ -207,10 +210,10 @@ impl MemtableCursor {
 
     /// The current key and entry, as they were when they were read ahead.
     #[inline]
-    pub(super) fn head(&self) -> Option<(&[u8], Held<'_>)> {
+    pub(super) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         let (key, slot) = self.ahead.get(self.at)?;
         // SAFETY: the key was stored in `self.arena`, as was the value, and what is stored there never moves.
-        Some((unsafe { key.bytes() }, slot.held()))
+        Some((unsafe { key.bytes() }, slot.stored_entry()))
     }
 
     /// The current key and version.
@@ -226,7 +229,7 @@ impl MemtableCursor {
     pub(super) fn advance(&mut self) {
         self.at += 1;
         if self.at < self.ahead.len() {
-            self.prefetch(self.at + ENTRIES_FETCHED);
+            self.prefetch(self.at + PREFETCH_DISTANCE);
             return;
         }
         if let Some((last, _)) = self.ahead.last().copied() {
@@ -294,10 +297,10 @@ impl Slot {
     }
 
     /// Returns the entry, with the lifetime of the borrow of the slot, and hence of its arena.
-    fn held(&self) -> Held<'_> {
+    fn stored_entry(&self) -> StoredEntry<'_> {
         // SAFETY: a slot is reachable only through its table or a cursor, whose arena outlives the borrow.
         let entry = unsafe { self.entry() };
-        Held {
+        StoredEntry {
             entry,
             late: self.late,
         }
@@ -306,7 +309,7 @@ impl Slot {
 
 /// The number of entries that are prefetched ahead of the current one. It is enough to hide the memory latency, and few
 /// enough for the processor to track them all.
-const ENTRIES_FETCHED: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 /// The number of bytes that are prefetched of one key or value. The hardware prefetcher handles the rest, because it
 /// recognises a sequential copy.
 const PREFETCH_BYTES_MAX: usize = 256;
@@ -371,8 +374,8 @@ impl KeyRef {
 /// Returns the prefix of a key, big-endian and zero-padded, so that prefixes order like the bytes. Equal prefixes do
 /// not imply equal keys.
 pub(super) fn prefix(key: &[u8]) -> Prefix {
-    let whole = match (key.first_chunk(), key.first_chunk::<8>(), key.last_chunk()) {
-        (Some(whole), _, _) => u128::from_be_bytes(*whole),
+    let packed = match (key.first_chunk(), key.first_chunk::<8>(), key.last_chunk()) {
+        (Some(packed), _, _) => u128::from_be_bytes(*packed),
         // Two overlapping loads; the bytes they share are shifted out of the second.
         (None, Some(first), Some(last)) => {
             let beyond = u128::from(u64::from_be_bytes(*last)) << (8 * (PREFIX_BYTES - key.len()));
@@ -384,12 +387,12 @@ pub(super) fn prefix(key: &[u8]) -> Prefix {
             u128::from_be_bytes(bytes)
         }
     };
-    [(whole >> 64) as u64, whole as u64]
+    [(packed >> 64) as u64, packed as u64]
 }
 
 /// Compares two keys, given their prefixes and lengths. `rest` compares what follows the prefixes.
 #[inline]
-pub(super) fn order(
+pub(super) fn compare_keys(
     own: Prefix,
     own_len: usize,
     other: Prefix,
@@ -408,7 +411,7 @@ pub(super) fn order(
 impl Ord for KeyRef {
     fn cmp(&self, other: &KeyRef) -> Ordering {
         let (own, others) = (self.span.get().len, other.span.get().len);
-        order(self.head, own as usize, other.head, others as usize, || {
+        compare_keys(self.head, own as usize, other.head, others as usize, || {
             // SAFETY: stored keys live as long as their table, probes as long as the call that compares them.
             unsafe { self.bytes()[PREFIX_BYTES..].cmp(&other.bytes()[PREFIX_BYTES..]) }
         })
@@ -455,10 +458,7 @@ impl Arena {
             let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
             self.chunks.push(Vec::with_capacity(next.max(bytes.len())));
         }
-        let chunk = self
-            .chunks
-            .last_mut()
-            .expect("a chunk was just allocated");
+        let chunk = self.chunks.last_mut().expect("a chunk was just allocated");
         let start = chunk.len();
         chunk.extend_from_slice(bytes);
         Span::of(&chunk[start..])

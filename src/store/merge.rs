@@ -18,15 +18,16 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-use super::cache::Cache;
-use super::format::block::Held;
+use super::error::FileError;
+use super::format::block::StoredEntry;
 use super::format::edit::TableMeta;
 use super::levels::Levels;
-use super::memtable::{MemtableCursor, Prefix, order, prefix};
+use super::memtable::{MemtableCursor, Prefix, compare_keys, prefix};
 use super::table::Table;
-use super::table_cursor::TableCursor;
-use super::unreadable::Unreadable;
-use crate::base::planted::{self, Bug};
+use super::table::cache::Cache;
+use super::table::cursor::TableCursor;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::version::Version;
 
 /// One sorted input.
@@ -37,35 +38,35 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Starts a seek. A seek has the same three steps as in [`TableCursor`]: `aim`, `land` and `reach`.
-    fn aim(&mut self, from: &[u8]) {
+    /// Starts a seek. A seek has the same three steps as in [`TableCursor`]: `start_seek`, `seek_in_memory` and `finish_seek`.
+    fn start_seek(&mut self, from: &[u8]) {
         match self {
             Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
-            Source::Table(cursor) => cursor.aim(from),
-            Source::Level(cursor) => cursor.aim(from),
+            Source::Table(cursor) => cursor.start_seek(from),
+            Source::Level(cursor) => cursor.start_seek(from),
         }
     }
 
-    fn land(&mut self, from: &[u8]) -> Result<bool, Unreadable> {
+    fn seek_in_memory(&mut self, from: &[u8]) -> Result<bool, FileError> {
         match self {
             Source::Table(cursor)
             | Source::Level(LevelCursor {
                 open: Some(cursor), ..
-            }) => cursor.land(from),
+            }) => cursor.seek_in_memory(from),
             Source::Memtable(_) | Source::Level(_) => Ok(true),
         }
     }
 
-    async fn reach(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+    async fn finish_seek(&mut self, from: &[u8]) -> Result<(), FileError> {
         match self {
             Source::Memtable(_) => Ok(()),
-            Source::Table(cursor) => cursor.reach(from).await,
-            Source::Level(cursor) => cursor.reach(from).await,
+            Source::Table(cursor) => cursor.finish_seek(from).await,
+            Source::Level(cursor) => cursor.finish_seek(from).await,
         }
     }
 
     #[inline]
-    fn head(&self) -> Option<(&[u8], Held<'_>)> {
+    fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         match self {
             Source::Memtable(cursor) => cursor.head(),
             Source::Table(cursor) => cursor.head(),
@@ -85,7 +86,7 @@ impl Source {
 
     /// Goes to the next entry if that needs no I/O. Returns false if the source has not moved, and `advance` is needed.
     #[inline]
-    fn step(&mut self) -> Result<bool, Unreadable> {
+    fn step(&mut self) -> Result<bool, FileError> {
         match self {
             Source::Memtable(cursor) => {
                 cursor.advance();
@@ -100,7 +101,7 @@ impl Source {
     }
 
     /// Goes to the next entry after `step` could not.
-    async fn advance(&mut self) -> Result<(), Unreadable> {
+    async fn advance(&mut self) -> Result<(), FileError> {
         match self {
             Source::Memtable(_) => Ok(()),
             Source::Table(cursor) => cursor.advance().await,
@@ -127,21 +128,21 @@ pub(crate) struct Merge {
     current: Vec<usize>,
     /// A lower bound on the key prefixes of all sources but the winner. It is a fast path: one level has most keys, and
     /// so wins many times in a row.
-    others: Prefix,
+    others_min_prefix: Prefix,
 }
 
 impl Merge {
     /// Creates a merge that is positioned on the first key that is not less than `from`.
-    pub(crate) async fn seek(mut sources: Vec<Source>, from: &[u8]) -> Result<Merge, Unreadable> {
+    pub(crate) async fn seek(mut sources: Vec<Source>, from: &[u8]) -> Result<Merge, FileError> {
         seek_all(&mut sources, from).await?;
         let mut merge = Merge {
             heads: vec![None; sources.len()],
             current: Vec::with_capacity(sources.len()),
-            others: Prefix::default(),
+            others_min_prefix: Prefix::default(),
             sources,
         };
         for at in 0..merge.sources.len() {
-            merge.note_head(at);
+            merge.update_head(at);
         }
         merge.choose();
         Ok(merge)
@@ -149,7 +150,7 @@ impl Merge {
 
     /// The winning entry of the current key; `None` at the end.
     #[inline]
-    pub(crate) fn head(&self) -> Option<(&[u8], Held<'_>)> {
+    pub(crate) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         self.sources.get(*self.current.first()?)?.head()
     }
 
@@ -162,17 +163,17 @@ impl Merge {
                 .flatten()
                 .map(|head| head.version)
         };
-        let Some((winner, others)) = self.current.split_first() else {
+        let Some((winner, rest)) = self.current.split_first() else {
             return false;
         };
-        let mut others = others.iter().filter(|at| **at < sources);
-        others.any(|at| version(*at) < version(*winner))
+        let mut rest = rest.iter().filter(|at| **at < sources);
+        rest.any(|at| version(*at) < version(*winner))
     }
 
     /// Goes to the next key if that needs no I/O, which avoids the cost of a future. If it returns false, the next call
     /// must be `advance`.
     #[inline]
-    pub(crate) fn step(&mut self) -> Result<bool, Unreadable> {
+    pub(crate) fn step(&mut self) -> Result<bool, FileError> {
         // A single source has nothing to be compared with.
         if let [source] = &mut self.sources[..] {
             if self.current.pop().is_some() && !source.step()? {
@@ -186,8 +187,8 @@ impl Merge {
             if !self.sources[at].step()? {
                 return Ok(false);
             }
-            self.note_head(at);
-            if self.heads[at].is_some_and(|head| head.prefix < self.others) {
+            self.update_head(at);
+            if self.heads[at].is_some_and(|head| head.prefix < self.others_min_prefix) {
                 return Ok(true);
             }
             self.current.clear();
@@ -197,18 +198,18 @@ impl Merge {
                 self.current.push(at);
                 return Ok(false);
             }
-            self.note_head(at);
+            self.update_head(at);
         }
         self.choose();
         Ok(true)
     }
 
     /// Goes to the next greater key.
-    pub(crate) async fn advance(&mut self) -> Result<(), Unreadable> {
+    pub(crate) async fn advance(&mut self) -> Result<(), FileError> {
         while !self.step()? {
             if let Some(at) = self.current.pop() {
                 self.sources[at].advance().await?;
-                self.note_head(at);
+                self.update_head(at);
             }
         }
         Ok(())
@@ -216,7 +217,7 @@ impl Merge {
 
     /// Updates the head of source `at` after it has moved.
     #[inline]
-    fn note_head(&mut self, at: usize) {
+    fn update_head(&mut self, at: usize) {
         self.heads[at] = self.sources[at].key().map(|(key, version)| Head {
             prefix: prefix(key),
             key_len: key.len(),
@@ -241,19 +242,19 @@ impl Merge {
     /// Finds the smallest key among the heads, every source that has it, and the winner among those.
     fn choose(&mut self) {
         let mut best: Option<(usize, Head)> = None;
-        self.others = [u64::MAX; 2];
+        self.others_min_prefix = [u64::MAX; 2];
         for (at, mine) in self.heads.iter().enumerate() {
             let Some(mine) = *mine else {
                 continue;
             };
-            let Some((winner, held)) = best else {
+            let Some((winner, best_head)) = best else {
                 best = Some((at, mine));
                 self.current.push(at);
                 continue;
             };
-            let (own, other) = (mine.prefix, held.prefix);
-            self.others = self.others.min(own.max(other));
-            let by_key = order(own, mine.key_len, other, held.key_len, || {
+            let (own, other) = (mine.prefix, best_head.prefix);
+            self.others_min_prefix = self.others_min_prefix.min(own.max(other));
+            let by_key = compare_keys(own, mine.key_len, other, best_head.key_len, || {
                 self.order_of_keys(at, winner)
             });
             match by_key {
@@ -264,9 +265,11 @@ impl Merge {
                 }
                 Ordering::Greater => {}
                 Ordering::Equal => {
-                    let by_version = mine.version.cmp(&held.version);
+                    let by_version = mine.version.cmp(&best_head.version);
                     let by_version = by_version.then_with(|| self.order_of_entries(at, winner));
-                    if by_version == Ordering::Greater && !planted::is(Bug::FirstHitWins) {
+                    if by_version == Ordering::Greater
+                        && !injected_bugs::is_active(Bug::FirstHitWins)
+                    {
                         best = Some((at, mine));
                         self.current.insert(0, at);
                     } else {
@@ -278,15 +281,17 @@ impl Merge {
     }
 }
 
-type Seek<'a> = Pin<Box<dyn Future<Output = Result<(), Unreadable>> + 'a>>;
+type Seek<'a> = Pin<Box<dyn Future<Output = Result<(), FileError>> + 'a>>;
 
 /// Positions all sources, and waits for the first block of each at the same time.
-async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), Unreadable> {
+async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), FileError> {
     let mut waiting: Vec<Seek<'_>> = Vec::new();
-    sources.iter_mut().for_each(|source| source.aim(from));
+    sources
+        .iter_mut()
+        .for_each(|source| source.start_seek(from));
     for source in sources {
-        if !source.land(from)? {
-            waiting.push(Box::pin(source.reach(from)));
+        if !source.seek_in_memory(from)? {
+            waiting.push(Box::pin(source.finish_seek(from)));
         }
     }
     poll_fn(|cx| {
@@ -311,7 +316,7 @@ async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), Unreadable>
 /// A cursor over the disjoint tables of one level, which it reads one after the other.
 pub(crate) struct LevelCursor {
     /// The tables after the open one.
-    next: Next,
+    next: RemainingTables,
     open: Option<TableCursor>,
     cache: Option<Rc<Cache>>,
     /// The number of rows that will probably be read.
@@ -319,46 +324,46 @@ pub(crate) struct LevelCursor {
 }
 
 /// The remaining tables of a level, in key order.
-enum Next {
+enum RemainingTables {
     /// An owned list. Each table is dropped once it has been read, so that its file can be unlinked.
-    Own(VecDeque<Rc<Table>>),
-    /// The tables of a snapshot from index `at` on that pass the [`Wanted`] filter. Nothing is copied, however many
+    Owned(VecDeque<Rc<Table>>),
+    /// The tables of a snapshot from index `at` on that pass the [`TableFilter`] filter. Nothing is copied, however many
     /// there are.
-    Of {
+    Snapshot {
         levels: Rc<Levels>,
         level: usize,
         at: usize,
-        wanted: Rc<Wanted>,
+        filter: Rc<TableFilter>,
     },
 }
 
 /// The filter that selects the tables of a scan.
 #[derive(Clone)]
-pub(crate) struct Wanted {
+pub(crate) struct TableFilter {
     /// The last key that the scan may reach.
     pub(crate) to: Option<Box<[u8]>>,
     /// The ids of the tables that the scan skips.
-    pub(crate) without: Vec<u64>,
+    pub(crate) excluded: Vec<u64>,
 }
 
-impl Wanted {
+impl TableFilter {
     /// Returns true if `table` starts within the range, and is not excluded.
-    pub(crate) fn has(&self, table: &TableMeta) -> bool {
+    pub(crate) fn accepts(&self, table: &TableMeta) -> bool {
         let starts = |to: &[u8]| &table.smallest[..] <= to;
-        self.to.as_deref().is_none_or(starts) && !self.without.contains(&table.id)
+        self.to.as_deref().is_none_or(starts) && !self.excluded.contains(&table.id)
     }
 }
 
-impl Next {
+impl RemainingTables {
     /// Leaves out the tables that end before `from`.
-    fn pass(&mut self, from: &[u8]) {
+    fn skip_before(&mut self, from: &[u8]) {
         let ends_before = |table: &Rc<Table>| table.meta().largest.as_slice() < from;
         match self {
-            Next::Own(tables) => {
+            RemainingTables::Owned(tables) => {
                 let passed = tables.partition_point(ends_before);
                 tables.drain(..passed);
             }
-            Next::Of {
+            RemainingTables::Snapshot {
                 levels, level, at, ..
             } => *at = levels.ending_before(*level, from),
         }
@@ -366,16 +371,16 @@ impl Next {
 
     fn take(&mut self) -> Option<Rc<Table>> {
         match self {
-            Next::Own(tables) => tables.pop_front(),
-            Next::Of {
+            RemainingTables::Owned(tables) => tables.pop_front(),
+            RemainingTables::Snapshot {
                 levels,
                 level,
                 at,
-                wanted,
+                filter,
             } => loop {
                 let table = levels.level(*level).get(*at)?;
                 *at += 1;
-                if wanted.has(table.meta()) {
+                if filter.accepts(table.meta()) {
                     return Some(Rc::clone(table));
                 }
             },
@@ -387,7 +392,7 @@ impl LevelCursor {
     /// Creates a cursor for a compaction that replaces these tables of a level.
     pub(crate) fn new(tables: Vec<Rc<Table>>) -> LevelCursor {
         LevelCursor {
-            next: Next::Own(tables.into()),
+            next: RemainingTables::Owned(tables.into()),
             open: None,
             cache: None,
             rows: usize::MAX,
@@ -395,17 +400,17 @@ impl LevelCursor {
     }
 
     /// Creates a cursor for a scan of one level of a snapshot.
-    pub(crate) fn of(
+    pub(crate) fn for_scan(
         levels: &Rc<Levels>,
         level: usize,
-        wanted: &Rc<Wanted>,
+        filter: &Rc<TableFilter>,
         (rows, cache): (usize, Option<Rc<Cache>>),
     ) -> LevelCursor {
-        let next = Next::Of {
+        let next = RemainingTables::Snapshot {
             levels: Rc::clone(levels),
             level,
             at: 0,
-            wanted: Rc::clone(wanted),
+            filter: Rc::clone(filter),
         };
         LevelCursor {
             next,
@@ -415,30 +420,30 @@ impl LevelCursor {
         }
     }
 
-    fn aim(&mut self, from: &[u8]) {
-        self.next.pass(from);
+    fn start_seek(&mut self, from: &[u8]) {
+        self.next.skip_before(from);
         self.open = self.next_cursor();
         if let Some(cursor) = &mut self.open {
-            cursor.aim(from);
+            cursor.start_seek(from);
         }
     }
 
-    async fn reach(&mut self, from: &[u8]) -> Result<(), Unreadable> {
+    async fn finish_seek(&mut self, from: &[u8]) -> Result<(), FileError> {
         if let Some(cursor) = &mut self.open {
-            cursor.reach(from).await?;
+            cursor.finish_seek(from).await?;
         }
-        self.leave_ended().await
+        self.skip_exhausted().await
     }
 
-    async fn advance(&mut self) -> Result<(), Unreadable> {
+    async fn advance(&mut self) -> Result<(), FileError> {
         if let Some(cursor) = &mut self.open {
             cursor.advance().await?;
         }
-        self.leave_ended().await
+        self.skip_exhausted().await
     }
 
     /// Moves on to the next table while the open one is exhausted.
-    async fn leave_ended(&mut self) -> Result<(), Unreadable> {
+    async fn skip_exhausted(&mut self) -> Result<(), FileError> {
         while self.open.as_ref().is_some_and(|it| it.key().is_none()) {
             self.open = self.next_cursor();
             if let Some(cursor) = &mut self.open {
@@ -450,6 +455,10 @@ impl LevelCursor {
 
     fn next_cursor(&mut self) -> Option<TableCursor> {
         let table = self.next.take()?;
-        Some(table.cursor(self.cache.clone()).expecting(self.rows))
+        Some(
+            table
+                .cursor(self.cache.clone())
+                .with_expected_rows(self.rows),
+        )
     }
 }

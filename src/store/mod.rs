@@ -21,55 +21,29 @@
 //! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
 //! overlap across threads.
 
-mod admission;
-pub mod anew;
-mod background;
-mod backlog;
-mod begin;
-pub(crate) mod begun;
-mod cache;
-mod clean;
-mod compact;
+mod checkpoint;
+pub(crate) mod compaction;
 pub mod completions;
-mod ends;
+pub mod error;
 pub(crate) mod feed;
-mod flush;
-mod footprint;
 pub mod format;
-mod gaps;
 mod levels;
-mod lookup;
 mod manifest;
 pub mod memtable;
-mod mend;
 mod merge;
+pub mod offline;
 pub mod options;
-mod pace;
-mod pick;
-mod promises;
-mod quiet;
-mod recover;
-pub mod replay;
-pub mod rescue;
-mod reserve;
-mod resize;
-mod rest;
-pub mod room;
+mod paxos;
+mod read;
+pub mod recovery;
+mod released;
 mod scan;
-mod segments;
 pub mod shared;
-mod snapshot;
+pub mod space;
 mod table;
-mod table_cursor;
-mod table_write;
-mod tape;
 #[cfg(test)]
 mod tests;
-mod throttle;
-pub mod unreadable;
-mod votes;
 pub mod wal;
-mod wal_queue;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -80,32 +54,35 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use self::background::Lane;
-use self::completions::{Done, Failed};
+use self::compaction::backoff::Backoff;
+use self::compaction::scheduler::Lane;
+use self::compaction::tombstone_flush::IdleDetector;
+use self::completions::{Completion, WriteFailure};
 use self::feed::Feed;
 use self::format::record::Ops;
 use self::format::table::BlockHandle;
-use self::gaps::Gaps;
 use self::levels::Levels;
 use self::manifest::Manifest;
 use self::memtable::Memtable;
 use self::options::Options;
-use self::promises::Promises;
-use self::quiet::Quiet;
-use self::reserve::Reserve;
-use self::rest::Rest;
-use self::room::Room;
+use self::paxos::promises::Promises;
+use self::recovery::gaps::Gaps;
 use self::shared::Shared;
+use self::space::disk_space::DiskSpace;
+use self::space::reserve::Reserve;
+use self::space::throttle::Throttle;
 use self::table::Table;
-use self::throttle::Throttle;
 use self::wal::{Group, Wal, WalStats};
-use crate::base::bell::Bell;
+use crate::base::notify::Notify;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// The LSM tree of one shard. One core owns it, so calls can overlap only as futures on that core.
 pub struct Store {
@@ -120,41 +97,41 @@ pub struct Store {
     manifest: Manifest,
     reserve: Rc<Reserve>,
     /// The latest classification of the shard's free disk space.
-    room: Cell<Room>,
+    space_state: Cell<DiskSpace>,
     /// The disk space state that was last reported in the operator's log.
-    told_room: Cell<Room>,
+    logged_space_state: Cell<DiskSpace>,
     /// The number of bytes that the running compaction has yet to write.
-    promised: Cell<u64>,
+    compaction_pending_bytes: Cell<u64>,
     throttle: Cell<Throttle>,
     /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
-    looked: Cell<(Instant, u64)>,
+    last_space_check: Cell<(Instant, u64)>,
     state: RefCell<State>,
     /// The change feed, or `None` while it has no subscribers.
     feed: RefCell<Option<Feed>>,
     /// The state of the running cleanup, or `None` if no rows are to be removed.
-    cleaning: RefCell<Option<clean::Cleaning>>,
+    cleanup: RefCell<Option<compaction::cleanup::Cleanup>>,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// The number of background jobs running.
     jobs: Cell<u32>,
     /// The retry backoff of each lane of background jobs.
-    rests: [RefCell<Rest>; Lane::ALL.len()],
-    quiet: RefCell<Quiet>,
+    backoffs: [RefCell<Backoff>; Lane::ALL.len()],
+    idle_detector: RefCell<IdleDetector>,
     /// Set after the WAL has shrunk: the segments up to this group are to be released when no frozen memtable is left.
     release_due: Cell<Option<u64>>,
     /// The last flush failed because the disk was full, returned an error or damaged the new table.
-    flush_finds_no_room: Cell<bool>,
+    flush_is_blocked: Cell<bool>,
     /// A task is waiting to unlink replaced tables that are still being read.
-    unlinks_later: Cell<bool>,
+    has_unlink_task: Cell<bool>,
     /// True once the WAL and the manifest can be written. Until then neither the commit loop nor a background job runs.
-    has_begun: Cell<bool>,
+    is_writable: Cell<bool>,
     /// True if the manifest has the format that allows rows with metadata.
-    has_fields: Cell<bool>,
+    has_row_meta: Cell<bool>,
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
     /// Notified when a background job or the commit loop ends.
-    ended: Bell,
+    task_ended: Notify,
 }
 
 /// The state that readers see. Every change is made without an await point, so readers never see part of one.
@@ -222,7 +199,7 @@ impl Miss {
 
 /// The reason why a write was not accepted. Nothing was written anywhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum WriteRejected {
     /// The queues are full, or flushing is behind. The response is 503, and the client may retry soon.
     Busy,
     /// The disk is full. The response is 507.
@@ -242,7 +219,7 @@ pub struct ReadError {
 }
 
 /// The result of a lookup in memory.
-pub enum Got<R> {
+pub enum Lookup<R> {
     /// The lookup was answered from memory.
     Answer(R),
     /// A block must be read first.
@@ -298,7 +275,7 @@ pub struct Stats {
     /// Puts are refused, or will be soon, because the disk is full or fails.
     pub full: bool,
     /// The classification of the free disk space.
-    pub room: Room,
+    pub room: DiskSpace,
     /// The number of replaced files that could not be unlinked. The next start removes them.
     pub unlink_failures: u64,
     /// The number of key ranges that were lost to corruption and cannot be read.
@@ -313,7 +290,7 @@ impl Store {
     }
 
     /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
-    fn apply(&self, group: &Group<'_>) {
+    fn apply_group(&self, group: &Group<'_>) {
         let mut state = self.state.borrow_mut();
         for row in Ops::new(group.body) {
             let row = row.expect("the body was encoded by this process");
@@ -324,16 +301,16 @@ impl Store {
                 .flatten()
                 .for_each(|row| feed.push(row));
         }
-        let full = state.active.borrow().bytes() >= self.options.memtable_bytes;
+        let memtable_is_full = state.active.borrow().bytes() >= self.options.memtable_bytes;
         let wal_bytes = self.wal.stats().bytes;
-        let long = wal_bytes - state.wal_bytes_before >= self.options.wal_bytes_kept();
+        let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
         drop(state);
-        if full || long {
+        if memtable_is_full || wal_is_long {
             self.freeze();
         }
-        self.keep_room();
+        self.check_space_if_due();
         for ticket in group.tickets {
-            self.shared.completions().push(Done {
+            self.shared.completions().push(Completion {
                 ticket: *ticket,
                 result: Ok(()),
             });
@@ -343,7 +320,7 @@ impl Store {
     /// Queues the active memtable for its flush, and then updates write admission.
     fn freeze(&self) {
         self.queue_flush();
-        self.regulate();
+        self.update_admission();
     }
 
     /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
@@ -352,27 +329,27 @@ impl Store {
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
         if !state.active.borrow().is_empty() {
-            self.measure(|throttle| throttle.filled(filled));
+            self.update_throttle(|throttle| throttle.record_memtable(filled));
         }
         state.freeze();
         drop(state);
-        self.quiet.borrow_mut().begin();
+        self.idle_detector.borrow_mut().on_new_memtable();
         self.shared.wake();
     }
 
     /// Runs the commit loop of this shard until `close` is called or the WAL fails.
-    async fn commit(self: Rc<Self>) {
-        let apply = |group: Group<'_>| self.apply(&group);
+    async fn run_commit_loop(self: Rc<Self>) {
+        let apply = |group: Group<'_>| self.apply_group(&group);
         let failed = |tickets: &[u64], error: &io::Error| {
             let why = match error.kind() {
-                io::ErrorKind::StorageFull => Failed::Full,
-                _ => Failed::Unknown,
+                io::ErrorKind::StorageFull => WriteFailure::Full,
+                _ => WriteFailure::Unknown,
             };
-            if why == Failed::Full {
-                self.regulate();
+            if why == WriteFailure::Full {
+                self.update_admission();
             }
             for ticket in tickets {
-                self.shared.completions().push(Done {
+                self.shared.completions().push(Completion {
                     ticket: *ticket,
                     result: Err(why),
                 });
@@ -380,7 +357,7 @@ impl Store {
         };
         let ended = Rc::clone(&self.wal).run(apply, failed).await;
         self.wal_ended.set(true);
-        self.ended.ring();
+        self.task_ended.notify();
         if let Err(error) = ended {
             self.fail(&format!("write-ahead log: {error}"));
         }
@@ -408,9 +385,9 @@ impl Store {
                 .sum(),
             frozen_memtables: state.frozen.len() as u64,
             log_queue_bytes: self.wal.queued_bytes() as u64,
-            full: self.wal.is_refusing(),
+            full: self.wal.is_rejecting_puts(),
             gaps: state.gaps.iter().count() as u64,
-            room: self.room.get(),
+            room: self.space_state.get(),
             l0_files: state.levels.level(0).len() as u64,
             index_bytes: state.levels.memory_bytes(),
             ..Stats::default()
@@ -429,7 +406,7 @@ impl Store {
     /// Freezes the active memtable and waits until everything frozen is in tables. For tests and tools.
     pub async fn flush(&self) {
         self.freeze();
-        self.until(|| self.closing.get() || self.state.borrow().frozen.is_empty())
+        self.wait_until(|| self.closing.get() || self.state.borrow().frozen.is_empty())
             .await;
     }
 
@@ -437,23 +414,23 @@ impl Store {
     pub async fn close(&self) {
         self.closing.set(true);
         self.wal.close();
-        self.until(|| {
-            let ended = self.wal_ended.get() || !self.has_begun.get();
+        self.wait_until(|| {
+            let ended = self.wal_ended.get() || !self.is_writable.get();
             ended && self.jobs.get() == 0
         })
         .await;
         // The next start needs disk space, whatever other programs write until then.
-        self.reserve.settle().await;
-        self.make_reserve().await;
+        self.reserve.wait_until_idle().await;
+        self.replenish_reserve().await;
     }
 
     /// Waits until `done` returns true; it is called again whenever a job or the commit loop ends.
-    async fn until(&self, done: impl Fn() -> bool) {
+    async fn wait_until(&self, done: impl Fn() -> bool) {
         poll_fn(|cx| {
             if done() {
                 return Poll::Ready(());
             }
-            self.ended.register(cx);
+            self.task_ended.register(cx);
             Poll::Pending
         })
         .await;
@@ -469,9 +446,11 @@ impl State {
     /// Applies a row or a Paxos promise from the WAL group `seq`.
     fn insert(&mut self, row: Row<'_>, seq: u64) {
         if row.entry.is_promise() {
-            return self.promises.get_mut().make(row.key, row.entry.version);
+            return self.promises.get_mut().record(row.key, row.entry.version);
         }
-        self.promises.get_mut().stored(row.key, row.entry.version);
+        self.promises
+            .get_mut()
+            .on_row_stored(row.key, row.entry.version);
         let late = row.entry.version <= self.sealed_max;
         let mut active = self.active.borrow_mut();
         active.insert(row.key, row.entry, late, seq);

@@ -45,7 +45,7 @@ impl Options {
 
     /// Returns the amount of WAL at which a memtable is flushed however little it holds. Padding makes the WAL of small
     /// writes many times larger than the memtable, and an idle shard must not pin segments for ever.
-    pub(crate) fn wal_bytes_kept(&self) -> u64 {
+    pub(crate) fn wal_flush_threshold(&self) -> u64 {
         4 * self.memtable_bytes.max(self.wal_segment_bytes)
     }
 }

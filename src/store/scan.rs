@@ -11,12 +11,13 @@
 
 use std::rc::Rc;
 
+use super::error::FileError;
 use super::format::edit::LEVELS;
 use super::memtable::MemtableCursor;
-use super::merge::{LevelCursor, Merge, Source, Wanted};
-use super::table::{Damage, Table, just_above, just_below};
-use super::unreadable::Unreadable;
-use super::{Page, ReadError, ScanRange, Store, gaps};
+use super::merge::{LevelCursor, Merge, Source, TableFilter};
+use super::recovery::gaps;
+use super::table::{CorruptRange, Table, predecessor_key, successor_key};
+use super::{Page, ReadError, ScanRange, Store};
 use crate::base::hash::KeyHash;
 use crate::base::record::Row;
 use crate::base::slices::Slice;
@@ -29,11 +30,11 @@ const EXAMINED_MAX: usize = 4096;
 const REFILL_MIN: usize = 16;
 const REFILL_MAX: usize = 128;
 
-impl Wanted {
+impl TableFilter {
     /// Excludes a corrupt table, and ends the page before the first key that the corruption can affect.
-    fn pass(&mut self, damage: &Damage) {
-        self.without.push(damage.table);
-        let before = just_below(&damage.from);
+    fn exclude(&mut self, damage: &CorruptRange) {
+        self.excluded.push(damage.table);
+        let before = predecessor_key(&damage.from);
         if self.to.as_ref().is_none_or(|to| before < *to) {
             self.to = Some(before);
         }
@@ -49,32 +50,33 @@ impl Store {
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
         let mut page = Page::default();
-        let mut wanted = Wanted {
+        let mut bounds = TableFilter {
             to: range.to.clone(),
-            without: Vec::new(),
+            excluded: Vec::new(),
         };
-        let start = range.after.as_deref().map(just_above);
+        let start = range.after.as_deref().map(successor_key);
         let start = start.as_deref().max(range.from.as_deref());
-        let reach = match range.remains {
+        let readable_end = match range.remains {
             true => Ok(None),
             false => self
                 .state
                 .borrow()
                 .gaps
-                .reach(start.unwrap_or_default(), range.to.as_deref()),
+                .readable_end(start.unwrap_or_default(), range.to.as_deref()),
         };
-        let before_gap = reach.map_err(|upto| gaps::unreadable(self.options.shard, Some(upto)))?;
+        let before_gap =
+            readable_end.map_err(|upto| gaps::gap_error(self.options.shard, Some(upto)))?;
         if before_gap.is_some() {
-            wanted.to = before_gap;
+            bounds.to = before_gap;
         }
-        let mut wanted = Rc::new(wanted);
+        let mut bounds = Rc::new(bounds);
         loop {
-            let filled = self.fill(&mut page, range, &wanted, (rows_max, bytes_max));
+            let filled = self.fill_page(&mut page, range, &bounds, (rows_max, bytes_max));
             let Err(error) = filled.await else {
                 if page.resume.is_none() {
                     // If the page was cut short before corruption, the next page resumes there and reports it. The end
                     // of the requested range needs no resume key.
-                    page.resume = wanted.to.clone().filter(|to| Some(to) != range.to.as_ref());
+                    page.resume = bounds.to.clone().filter(|to| Some(to) != range.to.as_ref());
                 }
                 return Ok(page);
             };
@@ -84,58 +86,58 @@ impl Store {
                 page.resume = Some(last.key.into());
                 return Ok(page);
             }
-            let Some(damage) = self.damage(&error).filter(|_| range.apart) else {
-                return Err(self.met(error));
+            let Some(damage) = self.corrupt_range(&error).filter(|_| range.apart) else {
+                return Err(self.on_read_error(error));
             };
             let start = range.after.as_ref().max(range.from.as_ref());
-            if start.is_some_and(|start| just_above(start) >= damage.from) {
+            if start.is_some_and(|start| successor_key(start) >= damage.from) {
                 let upto = Some(damage.upto);
                 return Err(ReadError {
                     upto,
-                    ..self.met(error)
+                    ..self.on_read_error(error)
                 });
             }
-            Rc::make_mut(&mut wanted).pass(&damage);
+            Rc::make_mut(&mut bounds).exclude(&damage);
         }
     }
 
     /// Returns the key range that is affected by the corrupt block that `error` names.
-    fn damage(&self, error: &Unreadable) -> Option<Damage> {
+    fn corrupt_range(&self, error: &FileError) -> Option<CorruptRange> {
         let state = self.state.borrow();
         let mut tables = state.levels.with_levels();
-        tables.find_map(|(_, table)| table.damage(error))
+        tables.find_map(|(_, table)| table.corrupt_range(error))
     }
 
     /// Fills `page` from a merge of the current memtables and tables.
-    async fn fill(
+    async fn fill_page(
         &self,
         page: &mut Page,
         range: &ScanRange,
-        wanted: &Rc<Wanted>,
+        bounds: &Rc<TableFilter>,
         (rows_max, bytes_max): (usize, usize),
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), FileError> {
         let rows_max = rows_max.min(EXAMINED_MAX);
         let after = range.after.as_deref();
-        let above = after.map(just_above);
+        let above = after.map(successor_key);
         let from = above.as_deref().max(range.from.as_deref());
         let from = from.unwrap_or_default();
         let mut merge =
-            Merge::seek(self.sources(rows_max, range.apart, from, wanted), from).await?;
+            Merge::seek(self.scan_sources(rows_max, range.apart, from, bounds), from).await?;
         let mut examined = 0;
-        while let Some((key, held)) = merge.head() {
-            if wanted.to.as_deref().is_some_and(|to| key > to) {
+        while let Some((key, stored)) = merge.head() {
+            if bounds.to.as_deref().is_some_and(|to| key > to) {
                 break;
             }
             if after.is_none_or(|after| key > after) {
-                let value = held.entry.value();
-                if (value.is_some() || range.dead) && range.holds(key) {
+                let value = stored.entry.value();
+                if (value.is_some() || range.dead) && range.in_slices(key) {
                     if page.rows.is_empty() {
                         // The rows of a range are mostly similar, so the first one predicts the size of the page.
                         let row = key.len() + value.unwrap_or_default().len();
                         let bytes = row.saturating_mul(rows_max).min(bytes_max);
                         page.rows.reserve(rows_max, bytes + bytes / 8);
                     }
-                    let entry = held.entry;
+                    let entry = stored.entry;
                     page.rows.push(Row { key, entry });
                 }
                 examined += 1;
@@ -154,20 +156,20 @@ impl Store {
     }
 
     /// Returns the cursors that a page merges, newest first.
-    fn sources(
+    fn scan_sources(
         &self,
         rows_max: usize,
-        apart: bool,
+        is_background: bool,
         from: &[u8],
-        wanted: &Rc<Wanted>,
+        bounds: &Rc<TableFilter>,
     ) -> Vec<Source> {
         // A table outside the range would be read needlessly, and would fail the page if it is corrupt.
-        let has = |table: &&Rc<Table>| {
+        let overlaps = |table: &&Rc<Table>| {
             let meta = table.meta();
-            &meta.largest[..] >= from && wanted.has(meta)
+            &meta.largest[..] >= from && bounds.accepts(meta)
         };
         let state = self.state.borrow();
-        let cache = (!apart).then(|| Rc::clone(self.shared.cache()));
+        let cache = (!is_background).then(|| Rc::clone(self.shared.cache()));
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
         let tables = (0..LEVELS).map(|level| match level {
@@ -182,15 +184,17 @@ impl Store {
                 .memtables()
                 .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill))),
         );
-        sources.extend(state.levels.level(0).iter().filter(has).map(|table| {
-            let rows = state.levels.share(rows_max, table.meta().entries);
-            Source::Table(table.cursor(cache.clone()).expecting(rows))
+        sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {
+            let rows = state.levels.expected_rows(rows_max, table.meta().entries);
+            Source::Table(table.cursor(cache.clone()).with_expected_rows(rows))
         }));
         for level in 1..LEVELS {
             if !state.levels.level(level).is_empty() {
-                let rows = state.levels.share(rows_max, state.levels.entries(level));
+                let rows = state
+                    .levels
+                    .expected_rows(rows_max, state.levels.entries(level));
                 let reading = (rows, cache.clone());
-                let cursor = LevelCursor::of(&state.levels, level, wanted, reading);
+                let cursor = LevelCursor::for_scan(&state.levels, level, bounds, reading);
                 sources.push(Source::Level(cursor));
             }
         }
@@ -200,7 +204,7 @@ impl Store {
 
 impl ScanRange {
     /// Whether `key` lies in one of the requested slices.
-    fn holds(&self, key: &[u8]) -> bool {
+    fn in_slices(&self, key: &[u8]) -> bool {
         self.slices
             .as_ref()
             .is_none_or(|slices| slices.contains(Slice::of(KeyHash::of(key).token())))

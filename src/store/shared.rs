@@ -8,23 +8,24 @@ use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use super::background::{JobError, Lane, Work};
-use super::cache::Cache;
+use super::Store;
+use super::compaction::pace::Pace;
+use super::compaction::scheduler::{JobError, Lane, Work};
 use super::completions::Completions;
 use super::format::compress::Compression;
 use super::options::Options;
-use super::pace::Pace;
-use super::{Store, room};
-use crate::base::bell::Bell;
+use super::space::disk_space;
+use super::table::cache::Cache;
 use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
+use crate::base::notify::Notify;
 use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
 /// The interval at which shards are checked for work that becomes due with time.
-const REVIEW_PAUSE: Duration = Duration::from_secs(10);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which shards are checked for old memtables that never fill up.
-const SETTLE_PAUSE: Duration = Duration::from_secs(3600);
+const STALE_MEMTABLE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The resources that the shards of one core share. Each core creates one before it opens its shards.
 pub struct Shared {
@@ -33,22 +34,22 @@ pub struct Shared {
     /// The configured capacity of the block cache.
     cache_bytes: u64,
     /// The memory budget for the block cache together with the indexes and Bloom filters of all tables.
-    table_bytes: Cell<u64>,
+    table_memory_limit: Cell<u64>,
     /// True once the operator has been warned that indexes and filters exceed their memory budget.
-    is_cramped: Cell<bool>,
+    warned_of_memory_limit: Cell<bool>,
     compression: Cell<Compression>,
     queue_bytes_max: Cell<usize>,
     /// For each lane, a notification that a shard may have work.
-    work: [Bell; Lane::ALL.len()],
+    work: [Notify; Lane::ALL.len()],
     /// For each lane, the shard that got the last job.
-    served: [Cell<u16>; Lane::ALL.len()],
+    last_served: [Cell<u16>; Lane::ALL.len()],
     stores: RefCell<Vec<Weak<Store>>>,
     job_failures: Cell<u64>,
-    clock_is_right: Cell<bool>,
+    clock_is_trusted: Cell<bool>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
     /// The number of shards on the disk, including those of other cores. It is 0 until `divide_disk` is called.
-    disk_parts: Cell<u16>,
+    shards_on_disk: Cell<u16>,
     log: Rc<dyn Fn(&str)>,
 }
 
@@ -64,30 +65,32 @@ impl Shared {
             completions: Completions::default(),
             cache: Rc::new(Cache::new(cache_bytes)),
             cache_bytes,
-            table_bytes: Cell::new(u64::MAX),
-            is_cramped: Cell::new(false),
+            table_memory_limit: Cell::new(u64::MAX),
+            warned_of_memory_limit: Cell::new(false),
             compression: Cell::default(),
-            queue_bytes_max: Cell::new(WAL_QUEUE_BYTES_MAX.min(rt.room().size() as usize / 8)),
+            queue_bytes_max: Cell::new(
+                WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8),
+            ),
             work: Default::default(),
-            served: Default::default(),
+            last_served: Default::default(),
             stores: RefCell::default(),
             job_failures: Cell::new(0),
-            clock_is_right: Cell::new(true),
+            clock_is_trusted: Cell::new(true),
             purge_limit_ms: Cell::new(u64::MAX),
-            disk_parts: Cell::new(0),
+            shards_on_disk: Cell::new(0),
             log,
         });
         for lane in Lane::ALL {
             rt.spawn(run_jobs(rt.clone(), Rc::clone(&shared), lane));
         }
-        rt.spawn(review(rt.clone(), Rc::downgrade(&shared)));
+        rt.spawn(run_maintenance(rt.clone(), Rc::downgrade(&shared)));
         shared
     }
 
     /// Raises the WAL queue limit of shards that are opened from now on to the memory budget of requests. This is safe
     /// because their writes have reserved memory from that budget, or are small.
-    pub fn queue_requests(&self, rt: &Rt) {
-        self.queue_bytes_max.set(rt.room().size() as usize);
+    pub fn use_request_memory_for_wal_queues(&self, rt: &Rt) {
+        self.queue_bytes_max.set(rt.memory_pool().size() as usize);
     }
 
     /// Returns the WAL queue limit for a store that is opened now.
@@ -97,8 +100,8 @@ impl Shared {
 
     /// Limits the memory of the block cache together with the indexes and filters of all tables. Indexes and filters
     /// take what they need, and the cache gets the rest.
-    pub fn limit_tables(&self, bytes: u64) {
-        self.table_bytes.set(bytes);
+    pub fn limit_table_memory(&self, bytes: u64) {
+        self.table_memory_limit.set(bytes);
     }
 
     /// Sets the compression of new tables in the deeper levels, which is initially off. Existing tables stay as they
@@ -116,16 +119,16 @@ impl Shared {
         let stores = self.stores.borrow();
         let stores = stores.iter().filter_map(Weak::upgrade);
         let pinned: u64 = stores.map(|store| store.levels().memory_bytes()).sum();
-        let whole = self.table_bytes.get();
-        let left = whole.saturating_sub(pinned);
+        let limit = self.table_memory_limit.get();
+        let left = limit.saturating_sub(pinned);
         let bytes = left.max(CACHE_BYTES_MIN).min(self.cache_bytes);
         self.cache.resize(bytes);
-        if pinned > whole && !self.is_cramped.replace(true) {
+        if pinned > limit && !self.warned_of_memory_limit.replace(true) {
             (self.log)(&format!(
                 "indexes and filters of tables take {} MiB on this core, but its share of MEMORY_LIMIT for them and \
                  the block cache is {} MiB: raise the limit",
                 pinned >> 20,
-                whole >> 20
+                limit >> 20
             ));
         }
     }
@@ -159,30 +162,30 @@ impl Shared {
     ///
     /// Each shard budgets with its share of the free space, and keeps a reserve file. Without this call, a shard
     /// budgets with all free space and keeps no reserve.
-    pub fn divide_disk(&self, parts: u16) {
-        self.disk_parts.set(parts);
+    pub fn divide_disk(&self, shards: u16) {
+        self.shards_on_disk.set(shards);
     }
 
-    pub(crate) fn disk_parts(&self) -> u64 {
-        self.disk_parts.get().max(1).into()
+    pub(crate) fn shards_on_disk(&self) -> u64 {
+        self.shards_on_disk.get().max(1).into()
     }
 
     /// The length of the reserve that a shard with these settings keeps.
     pub(crate) fn reserve_bytes(&self, options: &Options, disk: Option<Space>) -> u64 {
-        match self.disk_parts.get() {
+        match self.shards_on_disk.get() {
             0 => 0,
-            parts => room::reserve_bytes(options, disk, parts.into()),
+            shards => disk_space::reserve_bytes(options, disk, shards.into()),
         }
     }
 
     /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
     /// purged, because a clock that is weeks ahead would purge tombstones that absent members still lack.
-    pub fn trust_clock(&self, right: bool) {
-        self.clock_is_right.set(right);
+    pub fn trust_clock(&self, is_trusted: bool) {
+        self.clock_is_trusted.set(is_trusted);
     }
 
-    pub(crate) fn clock_is_right(&self) -> bool {
-        self.clock_is_right.get()
+    pub(crate) fn clock_is_trusted(&self) -> bool {
+        self.clock_is_trusted.get()
     }
 
     /// Allows only tombstones older than this time to be purged, because other replicas may lack later ones. Without
@@ -197,12 +200,12 @@ impl Shared {
 
     /// Starts cleanup in all open shards: the removal of the rows of these slices, which are no longer read or written
     /// on this node.
-    pub fn give_up(&self, slices: &Slices) {
+    pub fn start_cleanup(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
         stores
             .iter()
             .filter_map(Weak::upgrade)
-            .for_each(|store| store.give_up(slices));
+            .for_each(|store| store.start_cleanup(slices));
     }
 
     /// The log that the operator reads.
@@ -216,8 +219,8 @@ impl Shared {
 
     /// Wakes the task of each lane, because a shard may have work for it.
     pub(crate) fn wake(&self) {
-        for bell in &self.work {
-            bell.ring();
+        for notify in &self.work {
+            notify.notify();
         }
     }
 
@@ -232,10 +235,10 @@ impl Shared {
 
     /// Returns true if writes to any shard of this core wait for background work. All shards share the lanes, so the
     /// running job delays those writes even if it belongs to another shard.
-    pub(crate) fn makes_writers_wait(&self) -> bool {
+    pub(crate) fn has_stalled_writers(&self) -> bool {
         let stores = self.stores.borrow();
         let mut stores = stores.iter().filter_map(Weak::upgrade);
-        stores.any(|store| store.wal.holds_back())
+        stores.any(|store| store.wal.delays_writes())
     }
 
     pub(crate) fn fail(&self, why: String) {
@@ -257,28 +260,34 @@ impl Shared {
     fn next_job(&self, lane: Lane) -> Option<(Rc<Store>, Work)> {
         let mut stores = self.stores.borrow_mut();
         stores.retain(|store| store.strong_count() > 0);
-        let last = self.served[lane as usize].get();
+        let last = self.last_served[lane as usize].get();
         let jobs = stores.iter().filter_map(Weak::upgrade).filter_map(|store| {
             let (urgency, work) = store.next_work(lane)?;
             let shard = store.options.shard;
-            let turn = (shard > last, Reverse(shard));
-            Some((urgency, turn, store, work))
+            let rank = (shard > last, Reverse(shard));
+            Some((urgency, rank, store, work))
         });
         let order = |a: &Candidate, b: &Candidate| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
         let (_, _, store, work) = jobs.max_by(order)?;
-        self.served[lane as usize].set(store.options.shard);
+        self.last_served[lane as usize].set(store.options.shard);
         Some((store, work))
     }
 
     /// Updates the lane's backoff with the result of a job, and logs a new kind of failure or a recovery.
-    fn note(self: &Rc<Self>, rt: &Rt, store: &Store, lane: Lane, ended: Result<(), JobError>) {
+    fn record_job_result(
+        self: &Rc<Self>,
+        rt: &Rt,
+        store: &Store,
+        lane: Lane,
+        result: Result<(), JobError>,
+    ) {
         // The message, and the key by which repetitions are recognised. The message cannot be that key, because each
         // attempt names a different new file.
-        let failure = match ended {
+        let failure = match result {
             // The shard is closing or has failed, which is reported elsewhere.
             Err(JobError::Closing | JobError::Manifest(_)) => return,
             // The result of the immediate retry is recorded instead.
-            Err(JobError::Again) => return,
+            Err(JobError::Retry) => return,
             Ok(()) => None,
             Err(JobError::Disk(error) | JobError::Release(error)) => {
                 Some((error.to_string(), error.kind().to_string()))
@@ -287,16 +296,16 @@ impl Shared {
             Err(JobError::Damaged(why)) => Some((why.clone(), why)),
         };
         let (shard, what) = (store.options.shard, lane.name());
-        let mut rest = store.rests[lane as usize].borrow_mut();
+        let mut backoff = store.backoffs[lane as usize].borrow_mut();
         let Some((why, reason)) = failure else {
-            if rest.end() {
+            if backoff.record_success() {
                 (self.log)(&format!("shard {shard}: {what} works again"));
             }
             return;
         };
         self.job_failures.update(|count| count + 1);
-        let (pause, is_news) = rest.fail(rt.now(), &reason, lane.rest_max());
-        if is_news {
+        let (pause, is_new_reason) = backoff.record_failure(rt.now(), &reason, lane.backoff_max());
+        if is_new_reason {
             (self.log)(&format!(
                 "shard {shard}: {what} failed and will be retried: {why}"
             ));
@@ -312,27 +321,27 @@ impl Shared {
 }
 
 /// Periodically does the maintenance that becomes due with time instead of being triggered by writes.
-async fn review(rt: Rt, shared: Weak<Shared>) {
-    let mut settled = rt.now();
+async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
+    let mut last_stale_check = rt.now();
     loop {
-        rt.sleep(REVIEW_PAUSE).await;
+        rt.sleep(MAINTENANCE_INTERVAL).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
-        let has_time_passed = rt.now() - settled >= SETTLE_PAUSE;
+        let is_stale_check_due = rt.now() - last_stale_check >= STALE_MEMTABLE_INTERVAL;
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {
-            store.regulate();
-            store.tell_room();
-            store.freeze_deletions();
+            store.update_admission();
+            store.log_space_state();
+            store.freeze_for_tombstones();
             store.shrink_if_idle().await;
-            store.make_reserve().await;
-            if has_time_passed {
-                store.freeze_settled();
+            store.replenish_reserve().await;
+            if is_stale_check_due {
+                store.freeze_if_cold();
             }
         }
-        if has_time_passed {
-            settled = rt.now();
+        if is_stale_check_due {
+            last_stale_check = rt.now();
         }
         // There may be new jobs: values may have expired, tombstones may be old enough to purge, and a failed
         // read-ahead whose error was never consumed may have made a table suspect.
@@ -346,9 +355,9 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
     let pace = Pace::new(&rt);
     loop {
         let (store, work) = shared.wait_for_job(lane).await;
-        let ended = pace.drive(store.perform(&work, &pace)).await;
-        shared.note(&rt, &store, lane, ended);
-        store.regulate();
+        let result = pace.drive(store.run_job(&work, &pace)).await;
+        shared.record_job_result(&rt, &store, lane, result);
+        store.update_admission();
         shared.fit_cache();
         // A flush can create work for the compaction lane.
         shared.wake();

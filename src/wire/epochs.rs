@@ -14,26 +14,26 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::hello::{field, put_last};
+use super::hello::{append_field, field};
 use super::message::{Malformed, read_bytes};
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::limits::QUESTION_BYTES_MAX;
+use crate::base::limits::EPOCH_RPC_BYTES_MAX;
+
+#[doc(hidden)]
+pub use crate::wire::released::in_epochs::*;
 
 /// A message about membership or rollback detection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Epochs<'a> {
+pub enum EpochMessage<'a> {
     /// The epoch watermark of a link: all later requests on it were planned in epoch `oldest` or later. `newest` is the
     /// latest epoch that the sender knows.
-    Mark {
-        oldest: u64,
-        newest: u64,
-    },
-    /// A request of the membership RPC ([`crate::cluster::report`]), as JSON.
+    Mark { oldest: u64, newest: u64 },
+    /// A request of the membership RPC ([`crate::cluster::epoch_rpc`]), as JSON.
     Ask(&'a [u8]),
     /// The reply of the membership RPC, as JSON.
     Answer(&'a [u8]),
     /// The generation that the responder has stored on its disk. This is not a heartbeat.
-    Beat(Beat),
+    Beat(Generation),
 }
 
 /// The generation counter of a data directory, which reveals a rollback.
@@ -41,23 +41,23 @@ pub enum Epochs<'a> {
 /// The lower 32 bits count. The upper 32 bits are chosen at random when the counter starts, and generations that differ
 /// in them cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beat(u64);
+pub struct Generation(u64);
 
-impl Beat {
+impl Generation {
     /// Starts a new counter, whose upper half is taken from `entropy`.
     #[must_use]
-    pub fn first(entropy: u64) -> Beat {
-        Beat(entropy << 32)
+    pub fn first(entropy: u64) -> Generation {
+        Generation(entropy << 32)
     }
 
     #[must_use]
-    pub fn next(self) -> Beat {
-        Beat(self.0.wrapping_add(1))
+    pub fn next(self) -> Generation {
+        Generation(self.0.wrapping_add(1))
     }
 
     /// True if both generations are of the same counter, and this one is later.
     #[must_use]
-    pub fn is_after(self, other: Beat) -> bool {
+    pub fn is_after(self, other: Generation) -> bool {
         self.0 >> 32 == other.0 >> 32 && self.0 > other.0
     }
 }
@@ -68,41 +68,44 @@ const ANSWER: u8 = 0xa1;
 const BEAT: u8 = 0xa2;
 
 const EPOCH: &str = "X-KV-Epoch";
-const CALL: &str = "X-KV-Call";
-const HEARD: &str = "X-KV-Heard";
+const RPC: &str = "X-KV-Call";
+const SEEN_GENERATION: &str = "X-KV-Heard";
 const PURGED: &str = "X-KV-Purged";
 
-impl<'a> Epochs<'a> {
+impl<'a> EpochMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
         match self {
-            Epochs::Mark { .. } => MARK,
-            Epochs::Ask(_) => ASK,
-            Epochs::Answer(_) => ANSWER,
-            Epochs::Beat(_) => BEAT,
+            EpochMessage::Mark { .. } => MARK,
+            EpochMessage::Ask(_) => ASK,
+            EpochMessage::Answer(_) => ANSWER,
+            EpochMessage::Beat(_) => BEAT,
         }
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Epochs::Mark { oldest, newest } => {
+            EpochMessage::Mark { oldest, newest } => {
                 out.extend(oldest.to_le_bytes());
                 out.extend(newest.to_le_bytes());
             }
-            Epochs::Ask(json) | Epochs::Answer(json) => put_prefixed(out, json),
-            Epochs::Beat(beat) => out.extend(beat.0.to_le_bytes()),
+            EpochMessage::Ask(json) | EpochMessage::Answer(json) => put_prefixed(out, json),
+            EpochMessage::Beat(generation) => out.extend(generation.0.to_le_bytes()),
         }
     }
 
     /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
-    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<Epochs<'a>>, Malformed> {
+    pub(super) fn read(
+        kind: u8,
+        cursor: &mut Cursor<'a>,
+    ) -> Result<Option<EpochMessage<'a>>, Malformed> {
         Ok(Some(match kind {
-            MARK => Epochs::Mark {
+            MARK => EpochMessage::Mark {
                 oldest: cursor.u64()?,
                 newest: cursor.u64()?,
             },
-            ASK => Epochs::Ask(read_bytes(cursor, QUESTION_BYTES_MAX)?),
-            ANSWER => Epochs::Answer(read_bytes(cursor, QUESTION_BYTES_MAX)?),
-            BEAT => Epochs::Beat(Beat(cursor.u64()?)),
+            ASK => EpochMessage::Ask(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
+            ANSWER => EpochMessage::Answer(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
+            BEAT => EpochMessage::Beat(Generation(cursor.u64()?)),
             _ => return Ok(None),
         }))
     }
@@ -111,7 +114,7 @@ impl<'a> Epochs<'a> {
 /// Adds the sender's epoch to a handshake head, unless it is 0.
 pub fn put_epoch(head: &mut Vec<u8>, number: u64) {
     if number > 0 {
-        put_last(head, EPOCH, number);
+        append_field(head, EPOCH, number);
     }
 }
 
@@ -122,22 +125,24 @@ pub fn epoch<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u64 {
 }
 
 /// Adds to a handshake head the latest generation of the other node that the sender has seen.
-pub fn put_heard(head: &mut Vec<u8>, beat: Option<Beat>) {
-    if let Some(beat) = beat {
-        put_last(head, HEARD, beat.0);
+pub fn put_seen_generation(head: &mut Vec<u8>, generation: Option<Generation>) {
+    if let Some(generation) = generation {
+        append_field(head, SEEN_GENERATION, generation.0);
     }
 }
 
 /// Returns the latest generation of this node that the sender of a handshake head has seen.
 #[must_use]
-pub fn heard<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Beat> {
-    field(fields, HEARD).map(Beat)
+pub fn seen_generation<'a>(
+    fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+) -> Option<Generation> {
+    field(fields, SEEN_GENERATION).map(Generation)
 }
 
 /// Adds to a handshake head the time up to which the sender may have purged tombstones.
 pub(crate) fn put_purged(head: &mut Vec<u8>, purged_ms: u64) {
     if purged_ms > 0 {
-        put_last(head, PURGED, purged_ms);
+        append_field(head, PURGED, purged_ms);
     }
 }
 
@@ -147,12 +152,12 @@ pub(crate) fn purged<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) 
 }
 
 /// Marks a handshake request as a connection for one membership RPC.
-pub fn put_call(request_head: &mut Vec<u8>) {
-    put_last(request_head, CALL, "yes");
+pub fn put_rpc(request_head: &mut Vec<u8>) {
+    append_field(request_head, RPC, "yes");
 }
 
 /// True if a handshake request opens a connection for one membership RPC.
 #[must_use]
-pub fn is_call<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
-    field::<String>(fields, CALL).is_some_and(|value| value == "yes")
+pub fn is_rpc<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> bool {
+    field::<String>(fields, RPC).is_some_and(|value| value == "yes")
 }

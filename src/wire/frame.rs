@@ -21,10 +21,13 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
-use super::message::{Malformed, Message, Why};
+use super::message::{Malformed, Message, RefusalReason};
 use super::proof::Mac;
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
+
+#[doc(hidden)]
+pub use crate::wire::released::in_frame::*;
 
 /// The size of a frame's header.
 pub const FRAME_HEAD_BYTES: usize = 20;
@@ -45,19 +48,21 @@ pub struct Frame<'a> {
 
 /// The id of a frame that is not the reply to any request. No request has this id, so an initiator that does not expect
 /// the frame ignores it.
-pub const UNASKED: u64 = u64::MAX;
+pub const UNSOLICITED_ID: u64 = u64::MAX;
 
 /// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Decide`
 /// request that is still unanswered was started.
-pub const FAREWELL: Frame<'static> = Frame {
-    id: UNASKED,
-    message: Message::Refused { why: Why::Closed },
+pub const GOAWAY: Frame<'static> = Frame {
+    id: UNSOLICITED_ID,
+    message: Message::Refused {
+        why: RefusalReason::Closed,
+    },
 };
 
 /// The error that the received bytes are not a valid frame. The connection must be closed, and the outcome of all
 /// requests in flight on it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
+pub enum FrameError {
     /// The peer uses another protocol.
     Magic(u16),
     /// The frame has a version that the handshake did not agree on.
@@ -96,41 +101,44 @@ pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
 
 /// Decodes the frame at the start of `bytes`, and returns it with its length. Returns `None` while the frame is
 /// incomplete.
-pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Broken> {
+pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     next_within(bytes, FRAME_BODY_BYTES_MAX)
 }
 
 /// Like [`next`], for an initiator that has not authenticated yet. A frame that is longer than a proof is rejected by
 /// its header, so that an unauthenticated peer cannot make this node buffer a long frame.
-pub fn next_unproven(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, Broken> {
+pub fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     next_within(bytes, size_of::<Mac>())
 }
 
-fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>, usize)>, Broken> {
+fn next_within(
+    bytes: &[u8],
+    body_bytes_max: usize,
+) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     let mut cursor = Cursor::new(bytes);
-    let Ok(head) = Head::read(&mut cursor) else {
+    let Ok(head) = FrameHeader::read(&mut cursor) else {
         return Ok(None);
     };
     // The header is checked before the body arrives, so that a foreign protocol or an impossible length is rejected at
     // once.
     if head.magic != MAGIC {
-        return Err(Broken::Magic(head.magic));
+        return Err(FrameError::Magic(head.magic));
     }
     if head.version != VERSION {
-        return Err(Broken::Version(head.version));
+        return Err(FrameError::Version(head.version));
     }
     let body_bytes = head.len as usize;
     if body_bytes > body_bytes_max {
-        return Err(Broken::Length(head.len));
+        return Err(FrameError::Length(head.len));
     }
     let (Some(covered), Ok(body)) = (bytes.get(..COVERED_BYTES), cursor.bytes(body_bytes)) else {
         return Ok(None);
     };
     if crc(covered, body) != head.crc {
-        return Err(Broken::Checksum);
+        return Err(FrameError::Checksum);
     }
     let message =
-        Message::read(head.kind, body).map_err(|Malformed| Broken::Body { kind: head.kind })?;
+        Message::read(head.kind, body).map_err(|Malformed| FrameError::Body { kind: head.kind })?;
     let frame = Frame {
         id: head.id,
         message,
@@ -138,32 +146,32 @@ fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>,
     Ok(Some((frame, FRAME_HEAD_BYTES + body_bytes)))
 }
 
-/// Passes the received input to `take`: the bytes that earlier calls left in `kept`, followed by `bytes`. `take`
-/// returns how many bytes it has consumed, and the rest is stored in `kept`.
+/// Passes the received input to `take`: the bytes that earlier calls left in `buffered`, followed by `bytes`. `take`
+/// returns how many bytes it has consumed, and the rest is stored in `buffered`.
 ///
 /// Complete frames are decoded in place. A long frame arrives in many pieces, and is copied only once: moving all of it
 /// for each piece would take quadratic time.
 pub fn offer<E>(
-    kept: &mut Vec<u8>,
+    buffered: &mut Vec<u8>,
     bytes: &[u8],
     take: impl FnOnce(&[u8]) -> Result<usize, E>,
 ) -> Result<(), E> {
-    if kept.is_empty() {
+    if buffered.is_empty() {
         let used = take(bytes)?;
-        kept.extend_from_slice(&bytes[used..]);
+        buffered.extend_from_slice(&bytes[used..]);
         return Ok(());
     }
-    kept.extend_from_slice(bytes);
-    let used = take(kept)?;
+    buffered.extend_from_slice(bytes);
+    let used = take(buffered)?;
     if used > 0 {
         // The remainder moves to an allocation of its own size, so that the memory of a long frame is freed.
-        *kept = kept[used..].to_vec();
+        *buffered = buffered[used..].to_vec();
     }
     Ok(())
 }
 
 /// The fields of a frame's header, not yet validated.
-struct Head {
+struct FrameHeader {
     magic: u16,
     version: u8,
     kind: u8,
@@ -172,9 +180,9 @@ struct Head {
     crc: u32,
 }
 
-impl Head {
-    fn read(cursor: &mut Cursor<'_>) -> Result<Head, Short> {
-        Ok(Head {
+impl FrameHeader {
+    fn read(cursor: &mut Cursor<'_>) -> Result<FrameHeader, Short> {
+        Ok(FrameHeader {
             magic: cursor.u16()?,
             version: cursor.u8()?,
             kind: cursor.u8()?,
@@ -196,7 +204,7 @@ fn crc(covered: &[u8], body: &[u8]) -> u32 {
 mod tests {
     use super::*;
     use crate::wire::golden;
-    use crate::wire::message::{Why, samples};
+    use crate::wire::message::{RefusalReason, samples};
 
     const GOLDEN: &str = include_str!("../../tests/golden/wire/frame.txt");
 
@@ -212,27 +220,27 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_whole_however_they_were_cut() {
+    fn frames_are_reassembled_from_pieces_of_any_size() {
         let messages = samples::all();
         let sent: Vec<u8> = (0..messages.len())
             .flat_map(|at| framed(at, &messages[at]))
             .collect();
         for cut in [1, 7, 100, 4096, sent.len()] {
-            let (mut kept, mut ids) = (Vec::new(), Vec::new());
+            let (mut buffered, mut ids) = (Vec::new(), Vec::new());
             for piece in sent.chunks(cut) {
-                let taken = offer(&mut kept, piece, |bytes| {
+                let taken = offer(&mut buffered, piece, |bytes| {
                     let mut used = 0;
                     while let Some((frame, count)) = next(&bytes[used..])? {
                         ids.push(frame.id);
                         used += count;
                     }
-                    Ok::<_, Broken>(used)
+                    Ok::<_, FrameError>(used)
                 });
                 assert_eq!(taken, Ok(()), "{cut}");
             }
             let want = (0..messages.len()).map(id_at);
             assert_eq!(ids, want.collect::<Vec<_>>(), "{cut}");
-            assert_eq!(kept.capacity(), 0, "{cut}: memory goes back");
+            assert_eq!(buffered.capacity(), 0, "{cut}: memory goes back");
         }
     }
 
@@ -252,7 +260,7 @@ mod tests {
 
     /// Every flipped bit is detected at once, except one that increases the length: the frame then looks incomplete.
     #[test]
-    fn every_bit_of_a_frame_counts() {
+    fn every_flipped_bit_is_detected() {
         for (title, bytes) in golden::blocks(GOLDEN) {
             for bit in 0..bytes.len() * 8 {
                 let mut flipped = bytes.clone();
@@ -267,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_turned_away_by_their_head() {
+    fn invalid_headers_are_rejected_before_the_body() {
         let good = framed(0, &Message::Written);
         let with = |at: usize, bytes: &[u8]| {
             let mut head = good[..FRAME_HEAD_BYTES].to_vec();
@@ -275,40 +283,45 @@ mod tests {
             next(&head).map(|frame| frame.is_some())
         };
         assert_eq!(with(0, b"VK"), Ok(true));
-        assert_eq!(with(0, b"HTTP/1.1"), Err(Broken::Magic(0x5448)));
-        assert_eq!(with(2, &[2]), Err(Broken::Version(2)));
+        assert_eq!(with(0, b"HTTP/1.1"), Err(FrameError::Magic(0x5448)));
+        assert_eq!(with(2, &[2]), Err(FrameError::Version(2)));
         let max = FRAME_BODY_BYTES_MAX as u32;
         assert_eq!(with(4, &max.to_le_bytes()), Ok(false));
         assert_eq!(
             with(4, &(max + 1).to_le_bytes()),
-            Err(Broken::Length(max + 1))
+            Err(FrameError::Length(max + 1))
         );
-        assert_eq!(with(16, &[0; 4]), Err(Broken::Checksum));
+        assert_eq!(with(16, &[0; 4]), Err(FrameError::Checksum));
     }
 
     #[test]
-    fn before_the_proof_no_frame_is_longer_than_it() {
+    fn frames_before_authentication_are_limited_to_the_proof_size() {
         let proof = framed(0, &Message::Proof { mac: [7; 32] });
-        assert_eq!(next_unproven(&proof), next(&proof));
+        assert_eq!(next_unauthenticated(&proof), next(&proof));
         assert!(next(&proof).is_ok_and(|frame| frame.is_some()));
         let mut head = proof[..FRAME_HEAD_BYTES].to_vec();
-        assert_eq!(next_unproven(&head), Ok(None));
+        assert_eq!(next_unauthenticated(&head), Ok(None));
         head[4] += 1;
-        assert_eq!(next_unproven(&head), Err(Broken::Length(33)));
+        assert_eq!(next_unauthenticated(&head), Err(FrameError::Length(33)));
     }
 
     /// A correct checksum does not imply a valid body.
     #[test]
-    fn a_body_of_another_kind_is_the_senders_fault() {
-        let mut bytes = framed(0, &Message::Refused { why: Why::Busy });
+    fn a_body_of_another_kind_is_rejected() {
+        let mut bytes = framed(
+            0,
+            &Message::Refused {
+                why: RefusalReason::Busy,
+            },
+        );
         bytes[3] = Message::Written.kind();
         let crc = crc(&bytes[..COVERED_BYTES], &bytes[FRAME_HEAD_BYTES..]);
         bytes[COVERED_BYTES..FRAME_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(next(&bytes), Err(Broken::Body { kind: bytes[3] }));
+        assert_eq!(next(&bytes), Err(FrameError::Body { kind: bytes[3] }));
     }
 
     #[test]
-    fn noise_is_never_a_frame_and_never_a_panic() {
+    fn random_bytes_are_never_a_frame_and_never_panic() {
         let seed = 11;
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut broken = 0;
@@ -317,8 +330,8 @@ mod tests {
             // Half of the inputs get a valid start of a header, so that the later checks are reached too.
             if round % 2 == 0 {
                 let front = [0x56, 0x4b, 1, rng.u8(..), rng.u8(0..60), 0, 0, 0];
-                for (place, byte) in noise.iter_mut().zip(front) {
-                    *place = byte;
+                for (slot, byte) in noise.iter_mut().zip(front) {
+                    *slot = byte;
                 }
             }
             match next(&noise) {

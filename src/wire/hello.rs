@@ -33,25 +33,28 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Write};
 
-use super::proof::{Ends, Mac, Role, Secret};
+use super::proof::{HandshakeContext, Mac, Role, Secret};
 use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
+
+#[doc(hidden)]
+pub use crate::wire::released::in_hello::*;
 
 /// The HTTP path to which peers connect. It is not for clients.
 pub const PATH: &str = "/internal/peer";
 /// The protocol requested in the `Upgrade` field, with the version of its frames.
 pub const PROTOCOL: &str = "kvpeer/1";
-/// The first protocol version with row metadata and the messages of [`super::order`].
-pub const SPEAKS_ORDER: u16 = 2;
-/// The first protocol version with the messages of [`super::observe`].
-pub const SPEAKS_OBSERVE: u16 = 3;
-/// The protocol version of this release, which adds the messages of [`super::epochs`].
-pub const SPEAKS_CURRENT: u16 = 4;
+/// The first protocol version with row metadata and the messages of [`crate::wire::paxos`].
+pub const PROTOCOL_VERSION_PAXOS: u16 = 2;
+/// The first protocol version with the messages of [`crate::wire::watch`].
+pub const PROTOCOL_VERSION_WATCH: u16 = 3;
+/// The protocol version of this release, which adds the messages of [`crate::wire::epochs`].
+pub const PROTOCOL_VERSION_CURRENT: u16 = 4;
 
 /// The beginning of the text of a topology [`Mismatch`].
-pub const DIFFERS: &str = "topology differs in";
+pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";
 /// The suffix of a topology refusal if the refusing node has met more than half of the members with its own member
 /// list.
-pub const BACKED: &str = "; most members have had this list";
+pub const MAJORITY_LIST_SUFFIX: &str = "; most members have had this list";
 
 /// What a node says about itself in a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,19 +79,19 @@ pub struct Hello<'a> {
 }
 
 /// Adds to a request the initiator's core that opens the connection.
-pub fn put_dialler(request_head: &mut Vec<u8>, core: u16) {
-    put_last(request_head, DIALLER, core);
+pub fn put_initiator_core(request_head: &mut Vec<u8>, core: u16) {
+    append_field(request_head, DIALLER, core);
 }
 
 /// Returns the initiator's core that has opened the connection, or `None` for release 0.1.0, which does not send it.
 #[must_use]
-pub fn dialler<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
+pub fn initiator_core<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<u16> {
     field(fields, DIALLER)
 }
 
 /// Adds to a response that the initiator's data directory was accepted in place of an earlier one.
 pub fn put_replaced(answer_head: &mut Vec<u8>) {
-    put_last(answer_head, REPLACED, "yes");
+    append_field(answer_head, REPLACED, "yes");
 }
 
 /// True if a response says that the initiator's data directory was accepted in place of an earlier one. Releases before
@@ -100,28 +103,28 @@ pub fn is_replaced<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) ->
 }
 
 /// Adds the sender's protocol version to a request or response head.
-pub fn put_speaks(head: &mut Vec<u8>) {
-    put_last(head, SPEAKS, SPEAKS_CURRENT);
+pub fn put_protocol_version(head: &mut Vec<u8>) {
+    append_field(head, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_CURRENT);
 }
 
 /// Returns the protocol version of a head's sender. Releases before 0.5.0 do not send one, and have version 1.
 #[must_use]
-pub fn speaks<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
-    field(fields, SPEAKS).unwrap_or(1)
+pub fn protocol_version<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> u16 {
+    field(fields, PROTOCOL_VERSION_FIELD).unwrap_or(1)
 }
 
 /// Parses the first header field with the given name. Returns `None` if it is missing or invalid.
 pub(super) fn field<'a, T: std::str::FromStr>(
     fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    of: &str,
+    wanted_name: &str,
 ) -> Option<T> {
     let mut fields = fields.into_iter();
-    let (_, text) = fields.find(|(name, _)| name.eq_ignore_ascii_case(of))?;
+    let (_, text) = fields.find(|(name, _)| name.eq_ignore_ascii_case(wanted_name))?;
     str::from_utf8(text.trim_ascii()).ok()?.parse().ok()
 }
 
 /// Appends a field to a head that already ends with its blank line.
-pub(super) fn put_last(head: &mut Vec<u8>, name: &str, value: impl Display) {
+pub(super) fn append_field(head: &mut Vec<u8>, name: &str, value: impl Display) {
     let end = head.len() - 2;
     let line = format!("{name}: {value}\r\n");
     head.splice(end..end, line.bytes());
@@ -129,7 +132,7 @@ pub(super) fn put_last(head: &mut Vec<u8>, name: &str, value: impl Display) {
 
 /// The response to a [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer<'a> {
+pub struct HelloResponse<'a> {
     pub hello: Hello<'a>,
     /// The responder's number of cores, which is at least one.
     pub cores: u16,
@@ -142,7 +145,7 @@ pub struct Answer<'a> {
 /// The error that a head is not a valid handshake. A responder replies 400, or 426 if `field` is `Upgrade`. An
 /// initiator closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bad {
+pub struct BadHandshake {
     pub field: &'static str,
     pub problem: &'static str,
 }
@@ -202,12 +205,12 @@ impl<'a> Hello<'a> {
         assert!(is_text(host) && is_text(self.fields), "checked at start");
         let mut head = format!("GET {PATH} HTTP/1.1\r\nHost: {host}\r\n");
         self.put(&mut head);
-        put_field(&mut head, FIELDS, cut(self.fields));
+        put_field(&mut head, FIELDS, truncate_for_head(self.fields));
         head.push_str("\r\n");
         head.into_bytes()
     }
 
-    /// Returns the complete 101 head for a request that [`judge`] has accepted. It includes the proof if there is a
+    /// Returns the complete 101 head for a request that [`check_compatible`] has accepted. It includes the proof if there is a
     /// secret.
     ///
     /// # Panics
@@ -220,13 +223,17 @@ impl<'a> Hello<'a> {
         shards: u16,
         secret: Option<&Secret>,
     ) -> Vec<u8> {
-        assert_eq!(self.secret, secret.is_some(), "the hello must match the secret");
+        assert_eq!(
+            self.secret,
+            secret.is_some(),
+            "the hello must match the secret"
+        );
         let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
         self.put(&mut head);
         put_field(&mut head, CORES, cores);
         put_field(&mut head, SHARDS, shards);
         if let Some(secret) = secret {
-            let mac = secret.prove(Role::Answerer, &Ends::of(request, self));
+            let mac = secret.prove(Role::Answerer, &HandshakeContext::of(request, self));
             let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
             put_field(&mut head, PROOF, digits);
         }
@@ -254,15 +261,17 @@ impl<'a> Hello<'a> {
     /// Reads the header fields of a request to [`PATH`].
     pub fn read_request(
         fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<Hello<'a>, Bad> {
-        Fields::collect(fields)?.hello()
+    ) -> Result<Hello<'a>, BadHandshake> {
+        HandshakeFields::collect(fields)?.hello()
     }
 }
 
-impl<'a> Answer<'a> {
+impl<'a> HelloResponse<'a> {
     /// Reads the header fields of a 101.
-    pub fn read(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Answer<'a>, Bad> {
-        let fields = Fields::collect(fields)?;
+    pub fn read(
+        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<HelloResponse<'a>, BadHandshake> {
+        let fields = HandshakeFields::collect(fields)?;
         let hello = fields.hello()?;
         let proof = fields.get(PROOF).map(mac_of).transpose()?;
         match (hello.secret, proof) {
@@ -270,10 +279,10 @@ impl<'a> Answer<'a> {
             (false, Some(_)) => return Err(bad(PROOF, "present, although X-KV-Secret is no")),
             _ => {}
         }
-        Ok(Answer {
+        Ok(HelloResponse {
             hello,
-            cores: count_of(CORES, fields.demand(CORES)?, u16::MAX)?,
-            shards: count_of(SHARDS, fields.demand(SHARDS)?, SHARDS_MAX)?,
+            cores: count_of(CORES, fields.require(CORES)?, u16::MAX)?,
+            shards: count_of(SHARDS, fields.require(SHARDS)?, SHARDS_MAX)?,
             proof,
         })
     }
@@ -285,28 +294,32 @@ impl<'a> Answer<'a> {
         mine: &Hello<'_>,
         secret: Option<&Secret>,
     ) -> Result<Option<Mac>, Refusal> {
-        assert_eq!(mine.secret, secret.is_some(), "the hello must match the secret");
-        judge(mine, &self.hello).map_err(Refusal::Mismatch)?;
+        assert_eq!(
+            mine.secret,
+            secret.is_some(),
+            "the hello must match the secret"
+        );
+        check_compatible(mine, &self.hello).map_err(Refusal::Mismatch)?;
         let Some(secret) = secret else {
             return Ok(None);
         };
-        let ends = Ends::of(mine, &self.hello);
+        let context = HandshakeContext::of(mine, &self.hello);
         let proven = self
             .proof
-            .is_some_and(|mac| secret.verify(Role::Answerer, &ends, &mac));
+            .is_some_and(|mac| secret.verify(Role::Answerer, &context, &mac));
         if !proven {
             return Err(Refusal::Unproven {
                 from: self.hello.from.to_string(),
             });
         }
-        Ok(Some(secret.prove(Role::Dialler, &ends)))
+        Ok(Some(secret.prove(Role::Dialler, &context)))
     }
 }
 
 /// Checks whether two nodes may serve each other. Each node calls this with its own hello and the one that it has
 /// received. In the responder's own hello, `to` is the initiator.
-pub fn judge(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
-    let says = |has: bool| if has { "a secret" } else { "none" }.to_string();
+pub fn check_compatible(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
+    let describe = |has: bool| if has { "a secret" } else { "none" }.to_string();
     let (field, here, there) = if mine.node == theirs.node {
         let node = format!("{:032x}", mine.node);
         (Field::Node, node.clone(), node)
@@ -315,7 +328,11 @@ pub fn judge(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
     } else if theirs.from != mine.to {
         (Field::Reached, mine.to.to_string(), theirs.from.to_string())
     } else if mine.secret != theirs.secret {
-        (Field::Secret, says(mine.secret), says(theirs.secret))
+        (
+            Field::Secret,
+            describe(mine.secret),
+            describe(theirs.secret),
+        )
     } else if mine.topology != theirs.topology {
         topology_difference(mine, theirs)
     } else {
@@ -332,7 +349,7 @@ pub fn judge(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mismatch> {
 /// Returns the first topology field that differs, with both values. If none does, returns the digests: the text was
 /// then truncated, or the two releases compute the ring differently.
 fn topology_difference(mine: &Hello<'_>, theirs: &Hello<'_>) -> (Field, String, String) {
-    let (here, there) = (cut(mine.fields), theirs.fields);
+    let (here, there) = (truncate_for_head(mine.fields), theirs.fields);
     let names: Vec<&str> = parts(here).map(|(name, _)| name).collect();
     // The peer's names are looked up only among the few local ones, so a long text from the peer cannot cause quadratic
     // work.
@@ -342,10 +359,12 @@ fn topology_difference(mine: &Hello<'_>, theirs: &Hello<'_>) -> (Field, String, 
     for name in names.iter().copied().chain(foreign) {
         let (mine, theirs) = (part(here, name), part(there, name));
         if mine != theirs {
-            let field = Field::Topology(shown(name));
-            return match (only(mine, theirs), only(theirs, mine)) {
+            let field = Field::Topology(truncate_for_log(name));
+            return match (items_only_in(mine, theirs), items_only_in(theirs, mine)) {
                 // The lists have the same items in a different order, so show them in full.
-                (here, there) if here == there => (field, shown(mine), shown(theirs)),
+                (here, there) if here == there => {
+                    (field, truncate_for_log(mine), truncate_for_log(theirs))
+                }
                 (here, there) => (field, here, there),
             };
         }
@@ -369,17 +388,17 @@ fn part<'a>(fields: &'a str, name: &str) -> &'a str {
 }
 
 /// Returns the items of the first list that the second lacks.
-fn only(list: &str, other: &str) -> String {
+fn items_only_in(list: &str, other: &str) -> String {
     let others: BTreeSet<&str> = other.split(',').collect();
     let lacking: Vec<&str> = list
         .split(',')
         .filter(|item| !others.contains(item))
         .collect();
-    shown(&lacking.join(","))
+    truncate_for_log(&lacking.join(","))
 }
 
 /// Truncates a text for a log line, however long a text the peer has sent.
-fn shown(text: &str) -> String {
+fn truncate_for_log(text: &str) -> String {
     match text.get(..SHOWN_BYTES_MAX) {
         Some(start) if start.len() < text.len() => format!("{start}.."),
         _ => text.to_string(),
@@ -387,7 +406,7 @@ fn shown(text: &str) -> String {
 }
 
 /// Truncates the topology text to the length that fits into a head. Printable ASCII can be cut at any byte.
-fn cut(fields: &str) -> &str {
+fn truncate_for_head(fields: &str) -> &str {
     fields.get(..TOPOLOGY_BYTES_MAX).unwrap_or(fields)
 }
 
@@ -405,7 +424,7 @@ const CORES: &str = "X-KV-Cores";
 const SHARDS: &str = "X-KV-Shards";
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
-const SPEAKS: &str = "X-KV-Speaks";
+const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";
 const PROOF: &str = "X-KV-Proof";
 
 /// The fields that must not occur more than once.
@@ -415,7 +434,7 @@ const SINGLE: [&str; 11] = [
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// The header fields that the handshake uses.
-struct Fields<'a> {
+struct HandshakeFields<'a> {
     values: [Option<&'a str>; SINGLE.len()],
     /// Whether `Connection` names the upgrade. Like `Upgrade`, it is a list that may be split over several fields (RFC
     /// 9110 5.3).
@@ -423,53 +442,55 @@ struct Fields<'a> {
     upgrade: bool,
 }
 
-impl<'a> Fields<'a> {
-    fn collect(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Fields<'a>, Bad> {
-        let mut found = Fields {
+impl<'a> HandshakeFields<'a> {
+    fn collect(
+        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<HandshakeFields<'a>, BadHandshake> {
+        let mut found = HandshakeFields {
             values: [None; SINGLE.len()],
             connection: false,
             upgrade: false,
         };
         for (name, value) in fields {
             if name.eq_ignore_ascii_case(CONNECTION) {
-                found.connection |= lists(value, "Upgrade");
+                found.connection |= list_contains(value, "Upgrade");
             } else if name.eq_ignore_ascii_case(UPGRADE) {
-                found.upgrade |= lists(value, PROTOCOL);
+                found.upgrade |= list_contains(value, PROTOCOL);
             } else {
-                found.keep(name, value)?;
+                found.insert(name, value)?;
             }
         }
         Ok(found)
     }
 
-    fn keep(&mut self, name: &str, value: &'a [u8]) -> Result<(), Bad> {
-        let mut places = SINGLE.into_iter().zip(&mut self.values);
-        let Some((name, place)) = places.find(|(known, _)| known.eq_ignore_ascii_case(name)) else {
+    fn insert(&mut self, name: &str, value: &'a [u8]) -> Result<(), BadHandshake> {
+        let mut slots = SINGLE.into_iter().zip(&mut self.values);
+        let Some((name, slot)) = slots.find(|(known, _)| known.eq_ignore_ascii_case(name)) else {
             return Ok(());
         };
         let text = str::from_utf8(value.trim_ascii()).ok();
         let text = text
             .filter(|text| is_text(text))
             .ok_or(bad(name, "not printable ASCII"))?;
-        match place.replace(text) {
+        match slot.replace(text) {
             None => Ok(()),
             Some(_) => Err(bad(name, "occurs twice")),
         }
     }
 
     fn get(&self, name: &str) -> Option<&'a str> {
-        let mut places = SINGLE.iter().zip(self.values);
-        places
+        let mut slots = SINGLE.iter().zip(self.values);
+        slots
             .find(|(known, _)| **known == name)
             .and_then(|(_, value)| value)
     }
 
-    fn demand(&self, name: &'static str) -> Result<&'a str, Bad> {
+    fn require(&self, name: &'static str) -> Result<&'a str, BadHandshake> {
         self.get(name).ok_or(bad(name, "missing"))
     }
 
     /// Reads the fields that requests and responses have in common.
-    fn hello(&self) -> Result<Hello<'a>, Bad> {
+    fn hello(&self) -> Result<Hello<'a>, BadHandshake> {
         if !self.connection {
             return Err(bad(CONNECTION, "does not say Upgrade"));
         }
@@ -481,14 +502,14 @@ impl<'a> Fields<'a> {
             return Err(bad(FIELDS, "too long"));
         }
         Ok(Hello {
-            from: name_of(FROM, self.demand(FROM)?)?,
-            to: name_of(TO, self.demand(TO)?)?,
-            node: hex_of(NODE, self.demand(NODE)?, 32)?,
-            core: number_of(CORE, self.demand(CORE)?)?,
-            topology: hex_of(TOPOLOGY, self.demand(TOPOLOGY)?, 16)? as u64,
+            from: name_of(FROM, self.require(FROM)?)?,
+            to: name_of(TO, self.require(TO)?)?,
+            node: hex_of(NODE, self.require(NODE)?, 32)?,
+            core: number_of(CORE, self.require(CORE)?)?,
+            topology: hex_of(TOPOLOGY, self.require(TOPOLOGY)?, 16)? as u64,
             fields,
-            nonce: hex_of(NONCE, self.demand(NONCE)?, 16)? as u64,
-            secret: match self.demand(SECRET)? {
+            nonce: hex_of(NONCE, self.require(NONCE)?, 16)? as u64,
+            secret: match self.require(SECRET)? {
                 "yes" => true,
                 "no" => false,
                 _ => return Err(bad(SECRET, "neither yes nor no")),
@@ -498,7 +519,7 @@ impl<'a> Fields<'a> {
 }
 
 /// True if a comma-separated list contains the word, ignoring case.
-fn lists(value: &[u8], word: &str) -> bool {
+fn list_contains(value: &[u8], word: &str) -> bool {
     value
         .split(|&byte| byte == b',')
         .any(|item| item.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))
@@ -509,18 +530,18 @@ fn is_text(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
-fn bad(field: &'static str, problem: &'static str) -> Bad {
-    Bad { field, problem }
+fn bad(field: &'static str, problem: &'static str) -> BadHandshake {
+    BadHandshake { field, problem }
 }
 
-fn name_of<'a>(field: &'static str, text: &'a str) -> Result<&'a str, Bad> {
+fn name_of<'a>(field: &'static str, text: &'a str) -> Result<&'a str, BadHandshake> {
     let problem = bad(field, "not a ring name");
     is_ring_name(text).then_some(text).ok_or(problem)
 }
 
 /// Parses a fixed number of lower-case hex digits, which is how nodes write them. `from_str_radix` alone would accept
 /// more, such as a sign.
-fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, Bad> {
+fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, BadHandshake> {
     if text.len() != digits {
         return Err(bad(field, "wrong number of hex digits"));
     }
@@ -534,7 +555,7 @@ fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, Bad> {
     u128::from_str_radix(text, 16).map_err(|_| problem)
 }
 
-fn number_of(field: &'static str, text: &str) -> Result<u16, Bad> {
+fn number_of(field: &'static str, text: &str) -> Result<u16, BadHandshake> {
     let problem = bad(field, "not a number below 65536");
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(problem);
@@ -542,21 +563,21 @@ fn number_of(field: &'static str, text: &str) -> Result<u16, Bad> {
     text.parse().map_err(|_| problem)
 }
 
-fn count_of(field: &'static str, text: &str, max: u16) -> Result<u16, Bad> {
+fn count_of(field: &'static str, text: &str, max: u16) -> Result<u16, BadHandshake> {
     let count = number_of(field, text)?;
     let problem = bad(field, "out of range");
     (1..=max).contains(&count).then_some(count).ok_or(problem)
 }
 
 /// Parses a proof of 64 hex digits, as two big-endian halves.
-fn mac_of(text: &str) -> Result<Mac, Bad> {
+fn mac_of(text: &str) -> Result<Mac, BadHandshake> {
     let (first, second) = text
         .split_at_checked(32)
         .ok_or(bad(PROOF, "wrong number of hex digits"))?;
     let mut mac = Mac::default();
     let halves = [hex_of(PROOF, first, 32)?, hex_of(PROOF, second, 32)?];
-    for (place, half) in mac.as_chunks_mut::<16>().0.iter_mut().zip(halves) {
-        *place = half.to_be_bytes();
+    for (slot, half) in mac.as_chunks_mut::<16>().0.iter_mut().zip(halves) {
+        *slot = half.to_be_bytes();
     }
     Ok(mac)
 }
@@ -565,7 +586,7 @@ fn put_field(head: &mut String, name: &str, value: impl Display) {
     write!(head, "{name}: {value}\r\n").expect("writing to a string cannot fail");
 }
 
-impl Display for Bad {
+impl Display for BadHandshake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.field, self.problem)
     }
@@ -589,7 +610,7 @@ impl Display for Mismatch {
             Field::Secret => write!(f, "cluster secret: {me} has {mine}, {peer} has {theirs}"),
             Field::Topology(name) => write!(
                 f,
-                "{DIFFERS} {name}: {me} has {}, {peer} has {}",
+                "{TOPOLOGY_MISMATCH_PREFIX} {name}: {me} has {}, {peer} has {}",
                 or_nothing(mine),
                 or_nothing(theirs)
             ),

@@ -29,6 +29,10 @@
 //! needs a new kind of message, which older nodes answer with `Refused`. Bit 7 lets them recognise replies of unknown
 //! kinds, which must not be answered.
 
+use super::anti_entropy;
+use super::anti_entropy::{Compare, KeyVersion};
+use super::paxos::PaxosMessage;
+use super::watch::WatchMessage;
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX,
@@ -37,10 +41,7 @@ use crate::base::limits::{
 use crate::base::record::{Entry, Row, State};
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
-use crate::wire::compare::{self, Compare, Head};
-use crate::wire::epochs::Epochs;
-use crate::wire::observe::Observe;
-use crate::wire::order::Order;
+use crate::wire::epochs::EpochMessage;
 use crate::wire::proof::Mac;
 
 /// A request or a reply. Keys and values are borrowed from the received frame, or from the sender's buffers.
@@ -70,7 +71,7 @@ pub enum Message<'a> {
     /// All rows of the request are on stable storage.
     Written,
     /// The request was not carried out, or its outcome is unknown.
-    Refused { why: Why },
+    Refused { why: RefusalReason },
     /// The row of a key, or `None` if the key was never written or its tombstone has been purged.
     Got { entry: Option<Entry<'a>> },
     /// The version and the checksum ([`sum`]) of the row that `Got` would contain.
@@ -87,16 +88,16 @@ pub enum Message<'a> {
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
     Heads {
-        heads: Vec<Head>,
+        heads: Vec<KeyVersion>,
         resume: Option<&'a [u8]>,
     },
 
     /// A message of compare-and-set or of majority reads and writes.
-    Order(Order<'a>),
+    Order(PaxosMessage<'a>),
     /// A status or change feed message.
-    Observe(Observe<'a>),
+    Observe(WatchMessage<'a>),
     /// A message about membership or rollback detection.
-    Epochs(Epochs<'a>),
+    Epochs(EpochMessage<'a>),
 
     /// A message of a kind that this release does not know. If it is a request, the receiver replies
     /// `Refused { Unsupported }`. If it is a reply, the request has failed.
@@ -122,7 +123,7 @@ pub struct Scan<'a> {
 /// The reason why a request was refused. The codes are sent on the wire, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Why {
+pub enum RefusalReason {
     /// The queues are full. Nothing was done, and the request may be retried soon.
     Busy = 1,
     /// The disk is full; nothing was done.
@@ -143,19 +144,19 @@ pub enum Why {
     Outdated = 9,
 }
 
-impl Why {
+impl RefusalReason {
     /// Decodes a refusal code. A code of a later release becomes `Unknown`, the only reason that guarantees nothing.
-    fn of(code: u8) -> Why {
+    fn from_code(code: u8) -> RefusalReason {
         match code {
-            1 => Why::Busy,
-            2 => Why::Full,
-            3 => Why::Closed,
-            5 => Why::Unreadable,
-            6 => Why::Unsupported,
-            7 => Why::Partial,
-            8 => Why::Contended,
-            9 => Why::Outdated,
-            _ => Why::Unknown,
+            1 => RefusalReason::Busy,
+            2 => RefusalReason::Full,
+            3 => RefusalReason::Closed,
+            5 => RefusalReason::Unreadable,
+            6 => RefusalReason::Unsupported,
+            7 => RefusalReason::Partial,
+            8 => RefusalReason::Contended,
+            9 => RefusalReason::Outdated,
+            _ => RefusalReason::Unknown,
         }
     }
 }
@@ -165,21 +166,21 @@ impl Why {
 pub struct Malformed;
 
 /// The bit that is set in the kind of every reply.
-const ANSWER: u8 = 0x80;
+const REPLY_BIT: u8 = 0x80;
 const PING: u8 = 0x01;
 const WRITE: u8 = 0x02;
 const READ: u8 = 0x03;
 const SCAN: u8 = 0x04;
 const PROOF: u8 = 0x05;
 const COMPARE: u8 = 0x06;
-const PONG: u8 = ANSWER | 0x01;
-const WRITTEN: u8 = ANSWER | 0x02;
-const REFUSED: u8 = ANSWER | 0x03;
-const GOT: u8 = ANSWER | 0x04;
-const DIGEST: u8 = ANSWER | 0x05;
-const PAGE: u8 = ANSWER | 0x06;
-const SAME: u8 = ANSWER | 0x07;
-const HEADS: u8 = ANSWER | 0x08;
+const PONG: u8 = REPLY_BIT | 0x01;
+const WRITTEN: u8 = REPLY_BIT | 0x02;
+const REFUSED: u8 = REPLY_BIT | 0x03;
+const GOT: u8 = REPLY_BIT | 0x04;
+const DIGEST: u8 = REPLY_BIT | 0x05;
+const PAGE: u8 = REPLY_BIT | 0x06;
+const SAME: u8 = REPLY_BIT | 0x07;
+const HEADS: u8 = REPLY_BIT | 0x08;
 
 /// The only flag of `Read` and of `Page`.
 const SET: u8 = 1;
@@ -188,9 +189,9 @@ const AFTER: u8 = 2;
 const TO: u8 = 4;
 const SLICES: u8 = 8;
 
-const OWES: u8 = 1;
-const UNSURE: u8 = 2;
-const LACKS: u8 = 4;
+const ROWS_PENDING: u8 = 1;
+const PENDING_UNKNOWN: u8 = 2;
+const INCOMPLETE: u8 = 4;
 
 const DELETED: u8 = 0;
 const LIVE: u8 = 1;
@@ -212,19 +213,19 @@ const _: () = assert!(MESSAGE_ROWS_MAX < 1 << 21 && SCAN_BOUND_BYTES_MAX < 1 << 
 impl<'a> Message<'a> {
     /// True if the message is a reply. This also works for unknown kinds.
     #[must_use]
-    pub fn is_answer(&self) -> bool {
-        self.kind() & ANSWER != 0
+    pub fn is_reply(&self) -> bool {
+        self.kind() & REPLY_BIT != 0
     }
 
     /// True if the message is of a kind that releases before 0.5.0 know, but contains a row with metadata, which they
     /// would misread.
     #[must_use]
-    pub fn has_fields(&self) -> bool {
+    pub fn has_row_meta(&self) -> bool {
         match self {
             Message::Write { rows } | Message::Page { rows, .. } => {
-                rows.iter().any(|row| row.entry.version.has_fields())
+                rows.iter().any(|row| row.entry.version.has_meta())
             }
-            Message::Got { entry } => entry.is_some_and(|entry| entry.version.has_fields()),
+            Message::Got { entry } => entry.is_some_and(|entry| entry.version.has_meta()),
             _ => false,
         }
     }
@@ -269,8 +270,8 @@ impl<'a> Message<'a> {
                 lacks,
             } => {
                 out.extend_from_slice(&wall_ms.to_le_bytes());
-                let owes = owes.map_or(UNSURE, |owes| if owes { OWES } else { 0 });
-                out.push(owes | if lacks.is_some() { LACKS } else { 0 });
+                let owes = owes.map_or(PENDING_UNKNOWN, |owes| if owes { ROWS_PENDING } else { 0 });
+                out.push(owes | if lacks.is_some() { INCOMPLETE } else { 0 });
                 if let Some(lacks) = lacks {
                     out.extend_from_slice(&lacks.to_bytes());
                 }
@@ -287,7 +288,7 @@ impl<'a> Message<'a> {
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
             Message::Compare(compare) => compare.put(out),
-            Message::Heads { heads, resume } => compare::put_heads(out, heads, *resume),
+            Message::Heads { heads, resume } => anti_entropy::put_key_versions(out, heads, *resume),
             Message::Refused { why } => out.push(*why as u8),
             Message::Got { entry: None } => out.push(ABSENT),
             Message::Got { entry: Some(entry) } => put_entry(out, entry),
@@ -326,11 +327,11 @@ impl<'a> Message<'a> {
             COMPARE => Message::Compare(Compare::read(cursor)?),
             SAME => Message::Same,
             HEADS => {
-                let (heads, resume) = compare::read_heads(cursor)?;
+                let (heads, resume) = anti_entropy::read_key_versions(cursor)?;
                 Message::Heads { heads, resume }
             }
             REFUSED => Message::Refused {
-                why: Why::of(cursor.u8()?),
+                why: RefusalReason::from_code(cursor.u8()?),
             },
             GOT => Message::Got {
                 entry: read_entry(cursor)?,
@@ -346,15 +347,15 @@ impl<'a> Message<'a> {
                     rows: read_rows(cursor)?,
                 }
             }
-            0x18..=0x1f | 0x98..=0x9f => match Observe::read(kind, cursor)? {
+            0x18..=0x1f | 0x98..=0x9f => match WatchMessage::read(kind, cursor)? {
                 Some(observe) => Message::Observe(observe),
                 None => return Ok(Message::Unknown(kind)),
             },
-            0x20..=0x27 | 0xa0..=0xa7 => match Epochs::read(kind, cursor)? {
+            0x20..=0x27 | 0xa0..=0xa7 => match EpochMessage::read(kind, cursor)? {
                 Some(it) => Message::Epochs(it),
                 None => return Ok(Message::Unknown(kind)),
             },
-            _ => match Order::read(kind, cursor)? {
+            _ => match PaxosMessage::read(kind, cursor)? {
                 Some(order) => Message::Order(order),
                 None => return Ok(Message::Unknown(kind)),
             },
@@ -413,16 +414,16 @@ impl<'a> Scan<'a> {
 
 fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
     let wall_ms = cursor.u64()?;
-    let flags = read_flags(cursor, OWES | UNSURE | LACKS)?;
+    let flags = read_flags(cursor, ROWS_PENDING | PENDING_UNKNOWN | INCOMPLETE)?;
     Ok(Message::Pong {
         wall_ms,
-        owes: match flags & (OWES | UNSURE) {
+        owes: match flags & (ROWS_PENDING | PENDING_UNKNOWN) {
             0 => Some(false),
-            OWES => Some(true),
-            UNSURE => None,
+            ROWS_PENDING => Some(true),
+            PENDING_UNKNOWN => None,
             _ => return Err(Malformed),
         },
-        lacks: read_slices(cursor, flags & LACKS != 0)?,
+        lacks: read_slices(cursor, flags & INCOMPLETE != 0)?,
     })
 }
 
@@ -496,7 +497,7 @@ pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>
         return Ok(None);
     }
     let version = read_version(cursor)?;
-    let bytes_max = match version.has_fields() {
+    let bytes_max = match version.has_meta() {
         true => STORED_VALUE_BYTES_MAX,
         false => VALUE_BYTES_MAX,
     };
@@ -565,6 +566,9 @@ impl From<Short> for Malformed {
 /// One sample of each shape of message, matching tests/golden/wire/frame.py.
 #[cfg(test)]
 pub(super) mod samples;
+
+#[doc(hidden)]
+pub use crate::wire::released::in_message::*;
 
 #[cfg(test)]
 mod tests;

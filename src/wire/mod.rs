@@ -6,14 +6,14 @@
 //!
 //! ```text
 //!  initiator                                                   responder
-//!    | GET /internal/peer, Upgrade: kvpeer/1, identity ----------> |  `Hello::read_request`, `hello::judge`
+//!    | GET /internal/peer, Upgrade: kvpeer/1, identity ----------> |  `Hello::read_request`, `hello::check_compatible`
 //!    | <--------- 101, identity, proof (or 4xx and a reason)       |  `Hello::answer_head`
 //!    | [Proof] --------------------------------------------------> |  only with a cluster secret; `proof::Secret`
 //!    | Ping Write Read Scan Compare, each with an id ------------> |  `frame::next`
 //!    | <---- Pong Written Got Digest Page Same .., in any order    |  `frame::put`
 //! ```
 //!
-//! Start reading at [`message`], which defines the messages; [`compare`], [`order`], [`observe`] and [`epochs`] add
+//! Start reading at [`message`], which defines the messages; [`anti_entropy`], [`paxos`], [`watch`] and [`epochs`] add
 //! further groups of them. [`frame`] wraps a message for transport, and [`hello`] and [`proof`] are the handshake and
 //! its authentication.
 //!
@@ -24,19 +24,23 @@
 //! - Decoding borrows from the input. Its allocations are bounded by the bytes received, never by a count or length
 //!   that those bytes claim.
 //! - A request of an unknown kind is answered with `Refused`, and the connection stays open, because nodes of two
-//!   releases serve together during an upgrade. Any other unexpected input is a `Broken` error.
+//!   releases serve together during an upgrade. Any other unexpected input is a `FrameError` error.
 //!
 //! This module has no sockets, timeouts, table of requests in flight, HTTP parser or encryption (see `rt::tls`).
 //! Without TLS, anyone who can alter bytes in transit can alter frames, because a checksum is not a signature.
 
-pub mod compare;
+pub mod anti_entropy;
 pub mod epochs;
 pub mod frame;
 pub mod hello;
 pub mod message;
-pub mod observe;
-pub mod order;
+pub mod paxos;
 pub mod proof;
+mod released;
+pub mod watch;
+
+#[doc(hidden)]
+pub use self::released::*;
 
 /// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]

@@ -26,6 +26,9 @@ use sha2::Sha256;
 
 use super::hello::Hello;
 
+#[doc(hidden)]
+pub use crate::wire::released::in_proof::*;
+
 /// The minimum length of the cluster secret. A node with a shorter secret does not start.
 pub const SECRET_BYTES_MIN: usize = 16;
 
@@ -54,21 +57,21 @@ pub enum Role {
 /// The nonces and node identities of one handshake, which distinguish its connection from all others. The responder
 /// keeps them until the initiator's proof arrives, possibly on another core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ends {
-    dialler_nonce: u64,
-    answerer_nonce: u64,
-    dialler_node: u128,
-    answerer_node: u128,
+pub struct HandshakeContext {
+    initiator_nonce: u64,
+    responder_nonce: u64,
+    initiator_node: u128,
+    responder_node: u128,
 }
 
-impl Ends {
+impl HandshakeContext {
     #[must_use]
-    pub fn of(dialler: &Hello<'_>, answerer: &Hello<'_>) -> Ends {
-        Ends {
-            dialler_nonce: dialler.nonce,
-            answerer_nonce: answerer.nonce,
-            dialler_node: dialler.node,
-            answerer_node: answerer.node,
+    pub fn of(initiator: &Hello<'_>, responder: &Hello<'_>) -> HandshakeContext {
+        HandshakeContext {
+            initiator_nonce: initiator.nonce,
+            responder_nonce: responder.nonce,
+            initiator_node: initiator.node,
+            responder_node: responder.node,
         }
     }
 }
@@ -84,14 +87,14 @@ impl Secret {
 
     /// Returns the proof that the node in `role` knows the secret.
     #[must_use]
-    pub fn prove(&self, role: Role, ends: &Ends) -> Mac {
-        self.mac(role, ends).finalize().into_bytes().into()
+    pub fn prove(&self, role: Role, context: &HandshakeContext) -> Mac {
+        self.mac(role, context).finalize().into_bytes().into()
     }
 
     /// True if `mac` proves that the node in `role` knows the secret. The comparison takes constant time.
     #[must_use]
-    pub fn verify(&self, role: Role, ends: &Ends, mac: &Mac) -> bool {
-        self.mac(role, ends).verify_slice(mac).is_ok()
+    pub fn verify(&self, role: Role, context: &HandshakeContext, mac: &Mac) -> bool {
+        self.mac(role, context).verify_slice(mac).is_ok()
     }
 
     /// Derives a secret whose proofs are valid only on the TLS connection with this channel binding.
@@ -107,16 +110,16 @@ impl Secret {
             .chain_update([purpose])
     }
 
-    fn mac(&self, role: Role, ends: &Ends) -> Hmac<Sha256> {
+    fn mac(&self, role: Role, context: &HandshakeContext) -> Hmac<Sha256> {
         let role = match role {
             Role::Dialler => 1,
             Role::Answerer => 2,
         };
         self.begin(role)
-            .chain_update(ends.dialler_nonce.to_le_bytes())
-            .chain_update(ends.answerer_nonce.to_le_bytes())
-            .chain_update(ends.dialler_node.to_le_bytes())
-            .chain_update(ends.answerer_node.to_le_bytes())
+            .chain_update(context.initiator_nonce.to_le_bytes())
+            .chain_update(context.responder_nonce.to_le_bytes())
+            .chain_update(context.initiator_node.to_le_bytes())
+            .chain_update(context.responder_node.to_le_bytes())
     }
 }
 
@@ -134,60 +137,60 @@ mod tests {
         Secret::new(b"correct horse battery").unwrap()
     }
 
-    fn ends() -> Ends {
-        Ends {
-            dialler_nonce: 1,
-            answerer_nonce: 2,
-            dialler_node: 3,
-            answerer_node: 4,
+    fn context() -> HandshakeContext {
+        HandshakeContext {
+            initiator_nonce: 1,
+            responder_nonce: 2,
+            initiator_node: 3,
+            responder_node: 4,
         }
     }
 
     #[test]
-    fn each_part_of_a_connection_is_proven() {
-        let mac = secret().prove(Role::Dialler, &ends());
-        assert!(secret().verify(Role::Dialler, &ends(), &mac));
-        let changes: [fn(&mut Ends); 4] = [
-            |ends| ends.dialler_nonce ^= 1 << 63,
-            |ends| ends.answerer_nonce ^= 1,
-            |ends| ends.dialler_node ^= 1 << 127,
-            |ends| ends.answerer_node ^= 1,
+    fn a_proof_covers_every_part_of_the_handshake() {
+        let mac = secret().prove(Role::Dialler, &context());
+        assert!(secret().verify(Role::Dialler, &context(), &mac));
+        let changes: [fn(&mut HandshakeContext); 4] = [
+            |context| context.initiator_nonce ^= 1 << 63,
+            |context| context.responder_nonce ^= 1,
+            |context| context.initiator_node ^= 1 << 127,
+            |context| context.responder_node ^= 1,
         ];
         for (at, change) in changes.iter().enumerate() {
-            let mut other = ends();
+            let mut other = context();
             change(&mut other);
             assert!(!secret().verify(Role::Dialler, &other, &mac), "part {at}");
         }
         let other = Secret::new(b"correct horse batterz").unwrap();
-        assert!(!other.verify(Role::Dialler, &ends(), &mac));
+        assert!(!other.verify(Role::Dialler, &context(), &mac));
         for bit in 0..256 {
             let mut flipped = mac;
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(
-                !secret().verify(Role::Dialler, &ends(), &flipped),
+                !secret().verify(Role::Dialler, &context(), &flipped),
                 "bit {bit}"
             );
         }
     }
 
     #[test]
-    fn a_proof_cannot_be_handed_back() {
-        let from_answerer = secret().prove(Role::Answerer, &ends());
-        assert!(!secret().verify(Role::Dialler, &ends(), &from_answerer));
+    fn a_proof_cannot_be_reflected() {
+        let from_responder = secret().prove(Role::Answerer, &context());
+        assert!(!secret().verify(Role::Dialler, &context(), &from_responder));
         // The proof also fails for a connection between the same two nodes in the opposite direction.
-        let exchanged = Ends {
-            dialler_nonce: 2,
-            answerer_nonce: 1,
-            dialler_node: 4,
-            answerer_node: 3,
+        let exchanged = HandshakeContext {
+            initiator_nonce: 2,
+            responder_nonce: 1,
+            initiator_node: 4,
+            responder_node: 3,
         };
         for role in [Role::Dialler, Role::Answerer] {
-            assert!(!secret().verify(role, &exchanged, &from_answerer));
+            assert!(!secret().verify(role, &exchanged, &from_responder));
         }
     }
 
     #[test]
-    fn weak_secrets_are_refused_and_none_is_printed() {
+    fn short_secrets_are_rejected_and_secrets_are_never_printed() {
         assert_eq!(Secret::new(&[b'x'; 15]).unwrap_err(), TooShort);
         assert_eq!(Secret::new(b"").unwrap_err(), TooShort);
         assert_eq!(

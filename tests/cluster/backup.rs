@@ -8,7 +8,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::process::{Node, command, scratch};
-use crate::trio::{Trio, get, is, list, member, ports, put, until};
+use crate::three_nodes::{
+    ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
+};
 
 /// Runs a command that must succeed, with the file `all` as its input if there is one.
 fn run(dir: &Path, line: &str) -> String {
@@ -26,22 +28,22 @@ fn run(dir: &Path, line: &str) -> String {
 }
 
 /// Stops a node and replaces its data directory with a copy.
-fn replace(trio: &mut Trio, at: usize, copy: &Path) {
-    let data = trio.node(at).cwd.join("data");
-    trio.kill(at);
+fn replace_data_dir(cluster: &mut ThreeNodes, at: usize, copy: &Path) {
+    let data = cluster.node(at).cwd.join("data");
+    cluster.kill(at);
     fs::remove_dir_all(&data).expect("it is ours");
     fs::rename(copy, data).expect("one file system");
 }
 
 /// Makes the backups `0`, `1` and `2` in `dir` while keys are written. Returns the number of writes that were
 /// acknowledged before the backups.
-fn back_up(trio: &Trio, dir: &Path) -> usize {
+fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
     let written = AtomicUsize::new(0);
-    let nodes = list(&[0, 1, 2].map(|at| trio.port(at)));
+    let nodes = peer_list(&[0, 1, 2].map(|at| cluster.port(at)));
     let before = std::thread::scope(|scope| {
         let backup = scope.spawn(|| {
             let count = || written.load(Ordering::SeqCst);
-            until("under load", || {
+            wait_until("under load", || {
                 (count() > 50).then_some(()).ok_or_else(String::new)
             });
             let before = count();
@@ -49,14 +51,14 @@ fn back_up(trio: &Trio, dir: &Path) -> usize {
             before
         });
         for n in (0..).take_while(|_| !backup.is_finished()) {
-            trio.put(n % 3, &format!("load{n}"), "v");
+            cluster.put(n % 3, &format!("load{n}"), "v");
             written.store(n + 1, Ordering::SeqCst);
         }
         backup.join().expect("it is made")
     });
     for at in 0..3 {
         fs::rename(
-            trio.node(at).cwd.join("data/backups/b"),
+            cluster.node(at).cwd.join("data/backups/b"),
             dir.join(at.to_string()),
         )
         .expect("it is there");
@@ -65,25 +67,25 @@ fn back_up(trio: &Trio, dir: &Path) -> usize {
 }
 
 #[test]
-fn backups_become_the_same_cluster_again_or_one_of_another_size() {
+fn backups_restore_the_same_cluster_or_one_of_another_size() {
     // No node has all keys.
-    let (mut trio, scratch) = (
-        Trio::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]),
+    let (mut cluster, scratch) = (
+        ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]),
         scratch(),
     );
-    let (dir, first) = (scratch.path(), list(&[trio.port(0)]));
+    let (dir, first) = (scratch.path(), peer_list(&[cluster.port(0)]));
     let rows: String = (0..3000)
         .map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n"))
         .collect();
     fs::write(dir.join("all"), &rows).expect("a scratch file");
     run(dir, &format!("import -partial {first}"));
-    let before = back_up(&trio, dir);
+    let before = back_up(&cluster, dir);
     let all = run(dir, "export -dir 0 -dir 1 -dir 2");
     assert!((0..before).all(|n| all.contains(&format!("\"load{n}\""))));
     run(dir, &format!("del -prefix k -url {first}"));
-    (0..3).for_each(|at| replace(&mut trio, at, &dir.join(at.to_string())));
-    (0..3).for_each(|at| trio.begin(at));
-    trio.is_whole();
+    (0..3).for_each(|at| replace_data_dir(&mut cluster, at, &dir.join(at.to_string())));
+    (0..3).for_each(|at| cluster.start_node(at));
+    cluster.wait_until_healthy();
     assert!(run(dir, &format!("export {first}")) == all);
     let want = run(dir, &format!("scan -r 2 -url {first}"));
     assert!(want.starts_with(&rows));
@@ -92,14 +94,14 @@ fn backups_become_the_same_cluster_again_or_one_of_another_size() {
             .lines()
             .eq(want.lines().rev())
     );
-    let several = get(trio.node(1), "/mget?key=load0&key=none&key=load1&r=2").1;
+    let several = get(cluster.node(1), "/mget?key=load0&key=none&key=load1&r=2").1;
     assert_eq!(several, "{\"load0\":\"v\",\"load1\":\"v\"}\n");
-    drop(trio);
+    drop(cluster);
     fs::write(dir.join("all"), all).expect("a scratch file");
     for ports in [&ports::<1>()[..], &ports::<5>()] {
-        let peers = list(ports);
+        let peers = peer_list(ports);
         let start = |port: &u16| {
-            member(
+            start_member(
                 dir,
                 &port.to_string(),
                 *port,
@@ -108,22 +110,24 @@ fn backups_become_the_same_cluster_again_or_one_of_another_size() {
             )
         };
         let nodes: Vec<Node> = ports.iter().map(start).collect();
-        nodes.iter().for_each(|node| is(node, 200, "ok"));
+        nodes
+            .iter()
+            .for_each(|node| wait_for_health(node, 200, "ok"));
         run(dir, &format!("import {peers}"));
         assert!(run(dir, &format!("scan -r {} -url {peers}", ports.len().min(2))) == want);
     }
 }
 
 #[test]
-fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_to_date() {
-    let (mut trio, scratch) = (Trio::start(&[]), scratch());
-    let (dir, third) = (scratch.path(), list(&[trio.port(2)]));
-    back_up(&trio, dir);
-    put(trio.node(0), "/put?w=3", "load0", "new");
+fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
+    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let (dir, third) = (scratch.path(), peer_list(&[cluster.port(2)]));
+    back_up(&cluster, dir);
+    put(cluster.node(0), "/put?w=3", "load0", "new");
     run(dir, &format!("del -w 3 load1 -url {third}"));
     run(dir, &format!("backup later {third}"));
     fs::rename(
-        trio.node(2).cwd.join("data/backups/later"),
+        cluster.node(2).cwd.join("data/backups/later"),
         dir.join("later"),
     )
     .expect("it is there");
@@ -132,16 +136,16 @@ fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_
         merged.contains("\"new\"") && !merged.contains("load1"),
         "{merged}"
     );
-    replace(&mut trio, 2, &dir.join("2"));
-    trio.begin(2);
-    is(trio.node(0), 503, "mismatch");
-    assert_eq!(trio.get(2, "load0").0, 503);
+    replace_data_dir(&mut cluster, 2, &dir.join("2"));
+    cluster.start_node(2);
+    wait_for_health(cluster.node(0), 503, "mismatch");
+    assert_eq!(cluster.get(2, "load0").0, 503);
     for at in 0..2 {
-        trio.stop(at);
-        trio.begin_with(at, &["-accept-member", &third]);
+        cluster.stop(at);
+        cluster.start_node_with(at, &["-accept-member", &third]);
     }
-    until("up to date", || {
-        let found = get(trio.node(2), "/scan?end=load1&r=1").1;
+    wait_until("up to date", || {
+        let found = get(cluster.node(2), "/scan?end=load1&r=1").1;
         (found == "{\"load0\":\"new\"}\n")
             .then_some(())
             .ok_or(found)
@@ -151,11 +155,11 @@ fn one_member_on_its_backup_is_refused_until_it_is_accepted_and_then_brought_up_
 /// Replicas log a Paxos promise for each conditional write. A promise is not a row, and must not hide one from an
 /// export.
 #[test]
-fn a_promise_takes_no_row_from_the_export_of_directories() {
-    let (mut trio, scratch) = (Trio::start(&[]), scratch());
-    put(trio.node(0), "/put?w=3&if=absent", "k", "v");
-    let data = trio.node(0).cwd.join("data");
-    trio.kill(0);
+fn paxos_promises_hide_no_row_from_an_offline_export() {
+    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    put(cluster.node(0), "/put?w=3&if=absent", "k", "v");
+    let data = cluster.node(0).cwd.join("data");
+    cluster.kill(0);
     fs::rename(data, scratch.path().join("data")).expect("one file system");
     assert!(run(scratch.path(), "export -dir data").starts_with(r#"{"key":"k","value":"v","#));
 }

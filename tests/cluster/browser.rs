@@ -8,11 +8,11 @@ use std::sync::mpsc::{Receiver, channel};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::process::{PATIENCE, scratch};
-use crate::trio::until;
+use crate::process::{WAIT_TIMEOUT, scratch};
+use crate::three_nodes::wait_until;
 
 /// The protocol's pipes are descriptors 3 and 4.
-const START: &str = "exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --user-data-dir=profile \
+const START_COMMAND: &str = "exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --user-data-dir=profile \
     --disable-background-networking --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE localhost' \
     --remote-debugging-pipe --no-startup-window 3<&0 4>&1 </dev/null >printed 2>&1";
 
@@ -37,7 +37,7 @@ impl Browser {
             return None;
         }
         let (dir, mut shell) = (scratch(), Command::new("sh"));
-        shell.current_dir(dir.path()).args(["-c", START]);
+        shell.current_dir(dir.path()).args(["-c", START_COMMAND]);
         let started = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = started.expect("there is a shell");
         let said = BufReader::new(child.stdout.take().expect("a pipe"));
@@ -74,7 +74,7 @@ impl Browser {
         // If it has ended, the next lines say why.
         write!(pipe, "{call}\0").unwrap_or_default();
         loop {
-            let Ok(mut message) = self.messages.recv_timeout(PATIENCE) else {
+            let Ok(mut message) = self.messages.recv_timeout(WAIT_TIMEOUT) else {
                 let printed = std::fs::read_to_string(self.dir.path().join("printed"));
                 panic!("no answer to {method}: {printed:?}");
             };
@@ -101,8 +101,8 @@ impl Browser {
     }
 
     /// Waits until the value of a script contains these words, with any white space between them.
-    pub(crate) fn gives(&mut self, script: &str, words: &str) {
-        until(words, || {
+    pub(crate) fn wait_for_text(&mut self, script: &str, words: &str) {
+        wait_until(words, || {
             let value = self.run(script);
             let text = value.as_str().unwrap_or_default().split_whitespace();
             let text = text.collect::<Vec<_>>().join(" ");

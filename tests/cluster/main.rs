@@ -9,8 +9,6 @@
     reason = "tests of the outside stand outside"
 )]
 
-#[path = "../node/authority.rs"]
-mod authority;
 #[path = "../node/client.rs"]
 #[expect(
     dead_code,
@@ -20,30 +18,32 @@ mod client;
 #[path = "../node/process.rs"]
 #[expect(dead_code, reason = "starts that fail and stops: tests/node looks at")]
 mod process;
+#[path = "../node/test_ca.rs"]
+mod test_ca;
 
 mod alerts;
 mod backup;
 mod browser;
-mod census;
-mod damage;
-mod fleet;
+mod cluster_status;
+mod corruption;
 mod load;
 mod members;
 mod namespaces;
 mod networks;
-mod ordeal;
-mod order;
 mod page;
+mod peer_auth;
 mod proxies;
 mod purge;
 mod quorum;
 mod recipes;
+mod reconfig_faults;
 mod relisted;
 mod reshard;
 mod retries;
-mod strangers;
+mod six_nodes;
+mod startup;
+mod three_nodes;
 mod tls;
-mod together;
-mod trio;
 mod verify;
 mod watch;
+mod write_order;

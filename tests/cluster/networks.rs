@@ -15,11 +15,11 @@ use std::os::fd::AsRawFd;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kvstore::judge::live;
+use kvstore::checker::live;
 use tempfile::TempDir;
 
 use crate::process::{Node, scratch};
-use crate::trio::{LOOKS, until};
+use crate::three_nodes::{HEALTH_POLLS, wait_until};
 
 const PORT: u16 = 8081;
 /// All rules of the bridge are in one table, so that deleting it heals the network.
@@ -42,7 +42,7 @@ impl Networks {
     }
 
     fn new(count: usize) -> Result<Networks, String> {
-        static MADE: AtomicUsize = AtomicUsize::new(0);
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
         for (tool, ask) in [("ip", "-V"), ("nft", "-v"), ("curl", "-V")] {
             let found = Command::new(tool).arg(ask).output();
             found.map_err(|error| format!("{tool}: {error}"))?;
@@ -51,7 +51,7 @@ impl Networks {
             prefix: format!(
                 "kvt-{}.{}",
                 std::process::id(),
-                MADE.fetch_add(1, Ordering::Relaxed)
+                CREATED.fetch_add(1, Ordering::Relaxed)
             ),
             count,
             nodes: BTreeMap::new(),
@@ -90,7 +90,7 @@ impl Networks {
     }
 
     /// Returns a command that will run in the namespace of a node.
-    fn inside(&self, at: usize, program: &str) -> Command {
+    fn command_in(&self, at: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name(&at.to_string()), program]);
         command
@@ -114,14 +114,14 @@ impl Networks {
 
     /// Starts the initial members.
     pub(crate) fn start(&mut self) {
-        (1..=3).for_each(|at| self.begin(at, &[]));
-        (1..=3).for_each(|at| self.is(at, "ok", &[]));
+        (1..=3).for_each(|at| self.start_node(at, &[]));
+        (1..=3).for_each(|at| self.wait_for_health(at, "ok", &[]));
     }
 
-    pub(crate) fn begin(&mut self, at: usize, settings: &[(&str, &str)]) {
+    pub(crate) fn start_node(&mut self, at: usize, settings: &[(&str, &str)]) {
         let cwd = self.dir.path().join(format!("node{at}"));
         std::fs::create_dir_all(&cwd).expect("scratch is writable");
-        let mut program = self.inside(at, env!("CARGO_BIN_EXE_kvstore"));
+        let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
         program
             .current_dir(&cwd)
             .env_clear()
@@ -155,7 +155,7 @@ impl Networks {
     }
 
     /// Kills a node and deletes its data.
-    pub(crate) fn lose(&mut self, at: usize) {
+    pub(crate) fn kill_and_wipe(&mut self, at: usize) {
         self.kill(at);
         std::fs::remove_dir_all(self.dir.path().join(format!("node{at}"))).expect("it had data");
     }
@@ -165,7 +165,7 @@ impl Networks {
         let words = (1..=self.count).fold(words.to_owned(), |words, at| {
             words.replace(&format!("@{at}"), &name_of(at))
         });
-        let mut program = self.inside(at, env!("CARGO_BIN_EXE_kvstore"));
+        let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
         program.args(words.split(' ')).current_dir(self.dir.path());
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         program.spawn().expect("ip runs")
@@ -196,19 +196,19 @@ impl Networks {
         }
     }
 
-    pub(crate) fn mend(&self) {
+    pub(crate) fn remove_partition(&self) {
         self.nft(&format!("delete table bridge {TABLE}"));
     }
 
     /// Removes the partition, and waits until the initial members have noticed.
     pub(crate) fn heal(&self) {
-        self.mend();
-        (1..=3).for_each(|at| self.is(at, "ok", &[]));
+        self.remove_partition();
+        (1..=3).for_each(|at| self.wait_for_health(at, "ok", &[]));
     }
 
     /// Sends a request from within the node's namespace, and returns status and body.
-    pub(crate) fn ask(&self, at: usize, target: &str, body: Option<&str>) -> (u16, String) {
-        let mut curl = self.inside(at, "curl");
+    pub(crate) fn request(&self, at: usize, target: &str, body: Option<&str>) -> (u16, String) {
+        let mut curl = self.command_in(at, "curl");
         curl.args(["-s", "--max-time", "20", "-w", "\n%{http_code}"]);
         if let Some(body) = body {
             curl.args(["-X", "POST", "-d", body]);
@@ -222,20 +222,20 @@ impl Networks {
 
     pub(crate) fn put(&self, at: usize, target: &str, key: &str, value: &str) -> (u16, String) {
         let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
-        self.ask(at, target, Some(&body))
+        self.request(at, target, Some(&body))
     }
 
     /// Waits until all cores of a node report this health status, and exactly these peers as down.
-    pub(crate) fn is(&self, at: usize, status: &str, down: &[usize]) {
+    pub(crate) fn wait_for_health(&self, at: usize, status: &str, down: &[usize]) {
         let mut wanted = vec![format!("\"status\":\"{status}\"")];
         for other in (1..=3).filter(|other| *other != at) {
             let state = if down.contains(&other) { "down" } else { "up" };
             let name = name_of(other);
             wanted.push(format!("{{\"name\":\"{name}\",\"state\":\"{state}\"}}"));
         }
-        until(&format!("{status}: node {at}"), || {
-            for _ in 0..LOOKS {
-                let (_, text) = self.ask(at, "/health", None);
+        wait_until(&format!("{status}: node {at}"), || {
+            for _ in 0..HEALTH_POLLS {
+                let (_, text) = self.request(at, "/health", None);
                 if !wanted.iter().all(|words| text.contains(words)) {
                     return Err(text);
                 }
@@ -245,10 +245,10 @@ impl Networks {
     }
 
     /// Waits until each node gives this response from its local replica.
-    pub(crate) fn all_have(&self, key: &str, want: (u16, &str)) {
+    pub(crate) fn wait_for_all_replicas(&self, key: &str, want: (u16, &str)) {
         for at in 1..=3 {
-            until(&format!("{want:?}: {key} on node {at}"), || {
-                let found = self.ask(at, &format!("/get?key={key}&r=1"), None);
+            wait_until(&format!("{want:?}: {key} on node {at}"), || {
+                let found = self.request(at, &format!("/get?key={key}&r=1"), None);
                 let so = (found.0, found.1.as_str()) == want;
                 so.then_some(()).ok_or(format!("{found:?}"))
             });
@@ -274,7 +274,7 @@ fn name_of(at: usize) -> String {
 }
 
 /// Waits for a command to exit, and returns all its output.
-pub(crate) fn said_by(running: Child) -> String {
+pub(crate) fn wait_for_output(running: Child) -> String {
     let ended = running.wait_with_output().expect("it ends");
     String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
 }

@@ -4,22 +4,22 @@
 use serde_json::{Value, json};
 
 use crate::browser::Browser;
-use crate::fleet::Fleet;
 use crate::process::{Node, scratch};
-use crate::trio::{list, member, ports, put};
+use crate::six_nodes::SixNodes;
+use crate::three_nodes::{peer_list, ports, put, start_member};
 
 const TOKEN: &str = "a-token-that-may-write";
 const READ_TOKEN: &str = "a-token-that-only-reads";
 /// A script that makes the page poll at once, as it does when a user returns to its tab.
-const ASK: &str = "document.dispatchEvent(new Event('visibilitychange'))";
+const POLL_NOW: &str = "document.dispatchEvent(new Event('visibilitychange'))";
 
-fn shows(browser: &mut Browser, selector: &str, words: &str) {
+fn wait_for_element_text(browser: &mut Browser, selector: &str, words: &str) {
     let script = format!("document.querySelector('{selector}')?.innerText");
-    browser.gives(&script, words);
+    browser.wait_for_text(&script, words);
 }
 
 /// Asserts that nothing overflows the page, at the width of a phone and of a desktop.
-fn fits(browser: &mut Browser) {
+fn assert_no_overflow(browser: &mut Browser) {
     for width in [360, 1280] {
         let screen =
             json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
@@ -30,7 +30,7 @@ fn fits(browser: &mut Browser) {
 }
 
 #[test]
-fn the_files_need_no_token_and_may_load_nothing_foreign() {
+fn static_files_need_no_token_and_may_load_nothing_from_other_origins() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);
     let get = |path| node.connect().get(path).expect("an answer");
@@ -55,7 +55,7 @@ fn the_files_need_no_token_and_may_load_nothing_foreign() {
 }
 
 #[test]
-fn a_node_with_tokens_is_shown_to_who_enters_one() {
+fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
@@ -63,18 +63,18 @@ fn a_node_with_tokens_is_shown_to_who_enters_one() {
     let tokens = [("CLIENT_TOKEN", TOKEN), ("CLIENT_READ_TOKEN", READ_TOKEN)];
     let node = Node::start(dir.path(), &tokens, &["-cores", "1"]);
     browser.open(node.port, "/");
-    shows(browser, "#sentence", "This node needs a token");
+    wait_for_element_text(browser, "#sentence", "This node needs a token");
     for (token, words) in [
         ("a-token-that-is-wrong", "The node does not know this token"),
         (READ_TOKEN, "The node is up, and nothing needs doing."),
     ] {
-        fits(browser);
+        assert_no_overflow(browser);
         browser.call("Input.insertText", json!({"text": token}));
         browser.run("document.querySelector('button').click()");
-        shows(browser, "#sentence", words);
+        wait_for_element_text(browser, "#sentence", words);
     }
-    shows(browser, "tbody", &format!("localhost:{}", node.port));
-    fits(browser);
+    wait_for_element_text(browser, "tbody", &format!("localhost:{}", node.port));
+    assert_no_overflow(browser);
     let kept = "[location.pathname + location.search, document.cookie, localStorage.length + sessionStorage.length, token.value]";
     assert_eq!(browser.run(kept), json!(["/ui", "", 0, ""]));
     // The browser notes each refusal.
@@ -83,9 +83,9 @@ fn a_node_with_tokens_is_shown_to_who_enters_one() {
         .retain(|it| !it.contains("status of 401"));
     assert_eq!(browser.complaints, [""; 0]);
     node.kill();
-    browser.run(ASK);
-    shows(browser, "#sentence", "does not answer: start it");
-    shows(browser, ".stale", "no TLS");
+    browser.run(POLL_NOW);
+    wait_for_element_text(browser, "#sentence", "does not answer: start it");
+    wait_for_element_text(browser, ".stale", "no TLS");
 }
 
 #[test]
@@ -95,64 +95,64 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     };
     let (dir, ports, browser) = (scratch(), ports::<3>(), &mut browser);
     let [a, b, c] = ports.map(|port| format!("localhost:{port}"));
-    let (peers, zones) = (list(&ports), format!("{a}=east,{b}=east,{c}=<u>a</u>"));
+    let (peers, zones) = (peer_list(&ports), format!("{a}=east,{b}=east,{c}=<u>a</u>"));
     let start = |port: u16, secret| {
         let settings = [("CLUSTER_ZONES", &*zones), ("CLUSTER_SECRET", secret)];
         let flags = ["-peers", &peers, "-cores", "1"];
-        member(dir.path(), &port.to_string(), port, &settings, &flags)
+        start_member(dir.path(), &port.to_string(), port, &settings, &flags)
     };
     let [first, _second, third] = ports.map(|port| start(port, "the secret of these members"));
     browser.open(first.port, "/ui/");
-    shows(browser, "#sentence", "All 3 members are up");
-    shows(browser, "#ring", "<u>a</u> 33 % east 67 %");
-    shows(browser, "tbody", &format!("{c} zone <u>a</u>"));
-    fits(browser);
+    wait_for_element_text(browser, "#sentence", "All 3 members are up");
+    wait_for_element_text(browser, "#ring", "<u>a</u> 33 % east 67 %");
+    wait_for_element_text(browser, "tbody", &format!("{c} zone <u>a</u>"));
+    assert_no_overflow(browser);
     third.kill();
     put(&first, "/put", "a", "1");
-    shows(browser, ".charts", "p50 ");
-    shows(browser, "#sentence", &format!("{c} is down: start it"));
-    shows(browser, ".silent", "down Connection refused");
-    shows(browser, "tbody", "B of hints");
+    wait_for_element_text(browser, ".charts", "p50 ");
+    wait_for_element_text(browser, "#sentence", &format!("{c} is down: start it"));
+    wait_for_element_text(browser, ".silent", "down Connection refused");
+    wait_for_element_text(browser, "tbody", "B of hints");
     let _third = start(ports[2], "a secret that nobody else has");
-    shows(
+    wait_for_element_text(
         browser,
         "#sentence",
         "give all members the same CLUSTER_SECRET.",
     );
-    fits(browser);
+    assert_no_overflow(browser);
     assert_eq!(browser.complaints, [""; 0]);
 }
 
 /// Turns the response of a single node into that of three members.
-fn three_of(node: &Node) -> Value {
+fn as_three_members(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
     let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
-    let one = changed(&all["members"][0], &json!({"status": "ok"}));
+    let one = with_fields(&all["members"][0], &json!({"status": "ok"}));
     all["members"] = ["a:1", "b:1", "c:1"]
-        .map(|name| changed(&one, &json!({"name": name})))
+        .map(|name| with_fields(&one, &json!({"name": name})))
         .into();
-    changed(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
+    with_fields(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
 }
 
-fn changed(object: &Value, fields: &Value) -> Value {
+fn with_fields(object: &Value, fields: &Value) -> Value {
     let mut all = object.as_object().expect("an object").clone();
     all.extend(fields.as_object().expect("an object").clone());
     all.into()
 }
 
 /// Mocks the page's response with `all`, with the fields of `last` set in the last member.
-fn answer(browser: &mut Browser, all: &Value, last: &Value) {
+fn mock_response(browser: &mut Browser, all: &Value, last: &Value) {
     let mut all = all.clone();
-    all["members"][2] = changed(&all["members"][2], last);
+    all["members"][2] = with_fields(&all["members"][2], last);
     // Once `json` has resolved, the page draws before the next task.
     browser.run(&format!(
-        "new Promise(done => {{ fetch = async () => ({{ok: true, json: async () => (setTimeout(done), {all})}}); {ASK} }})"
+        "new Promise(done => {{ fetch = async () => ({{ok: true, json: async () => (setTimeout(done), {all})}}); {POLL_NOW} }})"
     ));
 }
 
 /// Status fields of the last member, and the sentence that the page shows for them.
 #[rustfmt::skip]
-const TROUBLES: &[(&str, &str)] = &[
+const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"state":"suspect"}"#, "c:1 is slow to answer"),
     (r#"{"state":"down","why":"failed to lookup address"}"#, "c:1 is not found by its name: check -peers"),
     (r#"{"state":"down","why":"the certificate has expired"}"#, "by an authority in TLS_CA_FILE."),
@@ -181,55 +181,55 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
             json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});
         json!({"name": "d:1", "uptime_ms": seconds * 1000, "requests": requests, "errors": errors, "write_times": times})
     };
-    answer(browser, all, &told(100, 5000, 7, [900, 0]));
-    answer(browser, all, &told(104, 9800, 9, [990, 10]));
-    shows(
+    mock_response(browser, all, &told(100, 5000, 7, [900, 0]));
+    mock_response(browser, all, &told(104, 9800, 9, [990, 10]));
+    wait_for_element_text(
         browser,
         "tbody tr:last-child",
         "1,200 0.5 ≤ 2.5 ms p50 ≤ 500 µs",
     );
-    shows(browser, ".charts", "Requests per second 1,200");
-    shows(
+    wait_for_element_text(browser, ".charts", "Requests per second 1,200");
+    wait_for_element_text(
         browser,
         "#sentence",
         "d:1 answers some requests with errors",
     );
     let failed = json!({"writes_failed": 12, "reads_failed": 4});
-    let later = changed(&told(108, 9900, 25, [990, 10]), &failed);
-    answer(browser, all, &later);
+    let later = with_fields(&told(108, 9900, 25, [990, 10]), &failed);
+    mock_response(browser, all, &later);
     for part in [".charts", "tbody tr:last-child"] {
-        shows(browser, part, "3 failed writes, 1 failed read");
+        wait_for_element_text(browser, part, "3 failed writes, 1 failed read");
     }
     // It was started again.
-    answer(browser, all, &told(1, 10, 0, [0, 0]));
-    shows(browser, "tbody tr:last-child", "up – – –");
+    mock_response(browser, all, &told(1, 10, 0, [0, 0]));
+    wait_for_element_text(browser, "tbody tr:last-child", "up – – –");
 }
 
 fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
     let change =
         json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
-    let mut all = changed(all, &json!({"epoch": 5, "change": change}));
+    let mut all = with_fields(all, &json!({"epoch": 5, "change": change}));
     let name = "kvstore-3.kvstore-peers.a-long-namespace.svc.cluster.local:8081";
-    answer(browser, &all, &json!({"role": "joining", "name": name}));
-    shows(browser, "#sentence", "The members are changing (add c:1)");
-    shows(browser, "#change", "61 %");
-    shows(
+    mock_response(browser, &all, &json!({"role": "joining", "name": name}));
+    wait_for_element_text(browser, "#sentence", "The members are changing (add c:1)");
+    wait_for_element_text(browser, "#change", "61 %");
+    wait_for_element_text(
         browser,
         "#change",
         "1,200 of 3,102 slices left Still handing over: b:1",
     );
-    shows(browser, "tbody tr:last-child", "joining");
-    shows(browser, "header", "epoch 5");
-    fits(browser);
+    wait_for_element_text(browser, "tbody tr:last-child", "joining");
+    wait_for_element_text(browser, "header", "epoch 5");
+    assert_no_overflow(browser);
     all["members"][1]["state"] = "down".into();
-    answer(browser, &all, &json!({"role": "joining"}));
-    shows(
+    mock_response(browser, &all, &json!({"role": "joining"}));
+    wait_for_element_text(
         browser,
         "#sentence",
         "b:1 is down, and the change of members waits",
     );
-    answer(browser, &all, &json!({"role": "leaving", "state": "down"}));
-    shows(browser, "#sentence", "b:1 and c:1 are down, so writes fail");
+    mock_response(browser, &all, &json!({"role": "leaving", "state": "down"}));
+    wait_for_element_text(browser, "#sentence", "b:1 and c:1 are down, so writes fail");
 }
 
 #[test]
@@ -237,40 +237,40 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (mut fleet, browser) = (Fleet::start(&[("MOVE_RATE", "1KB")]), &mut browser);
-    fleet.begin(3);
+    let (mut fleet, browser) = (SixNodes::start(&[("MOVE_RATE", "1KB")]), &mut browser);
+    fleet.start_node(3);
     browser.open(fleet.node(3).port, "/ui");
-    shows(
+    wait_for_element_text(
         browser,
         "#sentence",
         "waits to be taken in: kvstore cluster add",
     );
-    fleet.says(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    fleet.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
     browser.open(fleet.node(1).port, "/ui");
-    shows(browser, "#sentence", "The members are changing (replace ");
-    shows(
+    wait_for_element_text(browser, "#sentence", "The members are changing (replace ");
+    wait_for_element_text(
         browser,
         "#change",
         &format!("Still handing over: {}", fleet.name(2)),
     );
-    fits(browser);
+    assert_no_overflow(browser);
 }
 
 #[test]
-fn each_trouble_has_its_sentence_and_counters_become_rates() {
+fn each_problem_has_its_message_and_counters_become_rates() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
     let (dir, browser) = (scratch(), &mut browser);
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     browser.open(node.port, "/ui");
-    shows(browser, "#sentence", "The node is up");
-    fits(browser);
-    let all = three_of(&node);
+    wait_for_element_text(browser, "#sentence", "The node is up");
+    assert_no_overflow(browser);
+    let all = as_three_members(&node);
     rates_are_made_of_counters(browser, &all);
-    for (fields, words) in TROUBLES {
-        answer(browser, &all, &serde_json::from_str(fields).expect(fields));
-        shows(browser, "#sentence", words);
+    for (fields, words) in PROBLEMS {
+        mock_response(browser, &all, &serde_json::from_str(fields).expect(fields));
+        wait_for_element_text(browser, "#sentence", words);
     }
     a_change_of_members_is_shown(browser, &all);
     assert_eq!(browser.complaints, [""; 0]);

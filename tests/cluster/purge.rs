@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
-use crate::fleet::Fleet;
 use crate::process::{Node, command, output};
-use crate::trio::{get, is, put, tells, until};
+use crate::six_nodes::SixNodes;
+use crate::three_nodes::{get, put, wait_for_health, wait_for_log, wait_until};
 
 const GRACE: Duration = Duration::from_secs(1);
 const SETTINGS: [(&str, &str); 5] = [
@@ -24,12 +24,12 @@ fn json(node: &Node, target: &str) -> Value {
     serde_json::from_str(&get(node, target).1).expect("JSON")
 }
 
-fn start() -> Fleet {
-    let fleet = Fleet::start(&SETTINGS);
+fn start() -> SixNodes {
+    let six_members = SixNodes::start(&SETTINGS);
     for key in KEYS {
-        put(fleet.node(0), "/put?w=3", key, "old");
+        put(six_members.node(0), "/put?w=3", key, "old");
     }
-    fleet
+    six_members
 }
 
 fn remove_keys(node: &Node) {
@@ -47,9 +47,9 @@ fn compact(node: &Node) {
 }
 
 /// Compacts until the tombstones have been old enough for purging for a while.
-fn outlast_grace(node: &Node) {
+fn compact_past_grace(node: &Node) {
     let end = SystemTime::now() + 4 * GRACE;
-    until("past the grace", || {
+    wait_until("past the grace", || {
         compact(node);
         let left = end.duration_since(SystemTime::now());
         left.map_or(Ok(()), |left| Err(format!("{left:?} left")))
@@ -67,9 +67,9 @@ fn has_purged(node: &Node) -> bool {
 }
 
 /// Waits until the members have agreed to purge all present tombstones.
-fn until_agreed(node: &Node) {
+fn wait_for_purge_limit(node: &Node) {
     let now = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970");
-    until("agreed", || {
+    wait_until("agreed", || {
         let cluster = json(node, "/cluster");
         let mut members = cluster["members"].as_array().into_iter().flatten();
         let has_agreed = |member: &Value| {
@@ -81,9 +81,9 @@ fn until_agreed(node: &Node) {
     });
 }
 
-fn until_purged(node: &Node) {
-    until_agreed(node);
-    until("purged", || {
+fn wait_until_purged(node: &Node) {
+    wait_for_purge_limit(node);
+    wait_until("purged", || {
         compact(node);
         let metrics = get(node, "/metrics").1;
         has_purged(node).then_some(()).ok_or(metrics)
@@ -92,40 +92,40 @@ fn until_purged(node: &Node) {
 
 #[test]
 fn keys_stay_deleted_when_a_member_returns_after_the_grace_and_after_members_have_changed() {
-    let mut fleet = start();
-    fleet.begin(3);
-    fleet.says(0, "add @3", 0, "done after ");
-    fleet.says(0, "set n=4", 0, "done after ");
-    fleet.kill(2);
-    remove_keys(fleet.node(0));
-    outlast_grace(fleet.node(0));
-    fleet.begin(4);
-    fleet.says(0, "replace @3 @4", 0, "done after ");
-    outlast_grace(fleet.node(4));
-    fleet.begin(2);
-    fleet.is_whole(&[0, 1, 2, 4]);
-    until_purged(fleet.node(0));
-    fleet.has_all(&[0, 1, 2, 4]);
+    let mut six_members = start();
+    six_members.start_node(3);
+    six_members.assert_command(0, "add @3", 0, "done after ");
+    six_members.assert_command(0, "set n=4", 0, "done after ");
+    six_members.kill(2);
+    remove_keys(six_members.node(0));
+    compact_past_grace(six_members.node(0));
+    six_members.start_node(4);
+    six_members.assert_command(0, "replace @3 @4", 0, "done after ");
+    compact_past_grace(six_members.node(4));
+    six_members.start_node(2);
+    six_members.wait_until_healthy(&[0, 1, 2, 4]);
+    wait_until_purged(six_members.node(0));
+    six_members.assert_all_keys(&[0, 1, 2, 4]);
 }
 
 #[test]
 fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
-    let mut fleet = start();
-    fleet.kill(2);
-    remove_keys(fleet.node(0));
-    outlast_grace(fleet.node(0));
-    let (node, lost) = (fleet.node(0), fleet.name(2));
+    let mut six_members = start();
+    six_members.kill(2);
+    remove_keys(six_members.node(0));
+    compact_past_grace(six_members.node(0));
+    let (node, lost) = (six_members.node(0), six_members.name(2));
     let warning = &json(node, "/health")["purge_warning"];
     assert_eq!(warning["members"][0], lost, "{warning}");
-    let status = output(command(&node.cwd).args(["status", &fleet.name(0)]));
+    let status = output(command(&node.cwd).args(["status", &six_members.name(0)]));
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(text.contains("held up since 20"), "{text}");
     assert!(text.contains(&format!("remove -lost {lost}\n")), "{text}");
     let series = format!("\nkvstore_purge_held_seconds{{member=\"{lost}\",");
     assert!(get(node, "/metrics?format=prometheus").1.contains(&series));
-    fleet.says(0, "remove -lost @2", 0, "done after ");
-    until_purged(node);
-    until("without a warning", || {
+    six_members.assert_command(0, "remove -lost @2", 0, "done after ");
+    wait_until_purged(node);
+    wait_until("without a warning", || {
         let warning = &json(node, "/health")["purge_warning"];
         warning.is_null().then_some(()).ok_or(warning.to_string())
     });
@@ -133,28 +133,28 @@ fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
 
 #[test]
 fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
-    let mut fleet = start();
-    until_agreed(fleet.node(0));
-    fleet.back_up(2);
-    assert!(fleet.data(2).join("backups/b/PURGE").exists());
-    remove_keys(fleet.node(0));
-    until_purged(fleet.node(0));
-    fleet.restore(2);
-    fleet.begin(2);
-    let name = fleet.name(2);
+    let mut six_members = start();
+    wait_for_purge_limit(six_members.node(0));
+    six_members.back_up(2);
+    assert!(six_members.data(2).join("backups/b/PURGE").exists());
+    remove_keys(six_members.node(0));
+    wait_until_purged(six_members.node(0));
+    six_members.restore(2);
+    six_members.start_node(2);
+    let name = six_members.name(2);
     for at in 0..2 {
-        fleet.kill(at);
-        fleet.begin_with(at, &[("KVSTORE_ACCEPT_MEMBER", &name)]);
+        six_members.kill(at);
+        six_members.start_node_with(at, &[("KVSTORE_ACCEPT_MEMBER", &name)]);
     }
-    tells(fleet.node(2), "neither serves nor sends its rows");
-    is(fleet.node(2), 503, "not_member");
-    let (status, text) = get(fleet.node(2), "/kv/m:deleted?r=1");
+    wait_for_log(six_members.node(2), "neither serves nor sends its rows");
+    wait_for_health(six_members.node(2), 503, "not_member");
+    let (status, text) = get(six_members.node(2), "/kv/m:deleted?r=1");
     assert!(status == 503 && text.contains("empty -dir"), "{text}");
-    fleet.lose(2);
-    fleet.begin(2);
-    fleet.has_all(&[0, 1, 2]);
-    until("refilled", || {
-        has_purged(fleet.node(2))
+    six_members.kill_and_wipe(2);
+    six_members.start_node(2);
+    six_members.assert_all_keys(&[0, 1, 2]);
+    wait_until("refilled", || {
+        has_purged(six_members.node(2))
             .then_some(())
             .ok_or_else(String::new)
     });
@@ -162,14 +162,15 @@ fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
 
 #[test]
 fn salvage_keeps_the_record_of_received_tombstones() {
-    let mut fleet = start();
-    let record = fleet.data(2).join("PURGE");
-    until("recorded", || {
+    let mut six_members = start();
+    let record = six_members.data(2).join("PURGE");
+    wait_until("recorded", || {
         record.exists().then_some(()).ok_or_else(String::new)
     });
-    fleet.kill(2);
-    let salvaged = output(command(&fleet.data(2).join("..")).args(["salvage", "data", "new"]));
+    six_members.kill(2);
+    let salvaged =
+        output(command(&six_members.data(2).join("..")).args(["salvage", "data", "new"]));
     assert_eq!(salvaged.status.code(), Some(0), "{salvaged:?}");
-    let copy = fleet.data(2).with_file_name("new").join("PURGE");
+    let copy = six_members.data(2).with_file_name("new").join("PURGE");
     assert_eq!(std::fs::read(copy).ok(), std::fs::read(record).ok());
 }

@@ -2,33 +2,35 @@
 //! requests, hinted handoff and read repair.
 
 use crate::process::{Node, has_io_uring, scratch};
-use crate::trio::{LOOKS, Trio, get, is, list, member, ports, put, until};
+use crate::three_nodes::{
+    HEALTH_POLLS, ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
+};
 
 /// Data Consistency tests 1 to 4 of the original README, request by request, at its defaults (N=3, W=1, R=1). W=1
 /// guarantees one replica at once, not necessarily on the coordinator, and the others soon after. So where the original
 /// reads once, this test polls until the value is there.
 #[test]
-fn the_originals_consistency_tests() {
-    let mut trio = Trio::start(&[]);
+fn consistency_tests_of_the_original_readme_pass() {
+    let mut cluster = ThreeNodes::start(&[]);
     // 1. Cross-node read consistency.
-    trio.put(0, "consistency:test", "v1");
-    comes(&trio, "consistency:test", "v1");
+    cluster.put(0, "consistency:test", "v1");
+    wait_for_value(&cluster, "consistency:test", "v1");
     // 2. Write-read from different nodes.
-    trio.put(1, "cross:node", "data-from-n2");
-    comes(&trio, "cross:node", "data-from-n2");
+    cluster.put(1, "cross:node", "data-from-n2");
+    wait_for_value(&cluster, "cross:node", "data-from-n2");
     // 3. Timestamp consistency.
-    trio.put(0, "versioned:key", "v1");
-    trio.put(0, "versioned:key", "v2");
-    comes(&trio, "versioned:key", "v2");
+    cluster.put(0, "versioned:key", "v1");
+    cluster.put(0, "versioned:key", "v2");
+    wait_for_value(&cluster, "versioned:key", "v2");
     // 4. Quorum behaviour: one node dies after the write, the others can read it, and it can after its return.
-    for node in trio.running() {
+    for node in cluster.running() {
         assert_eq!(get(node, "/metrics").0, 200);
     }
-    trio.put(0, "quorum:test", "data");
-    trio.kill(2);
-    comes(&trio, "quorum:test", "data");
-    trio.begin(2);
-    comes(&trio, "quorum:test", "data");
+    cluster.put(0, "quorum:test", "data");
+    cluster.kill(2);
+    wait_for_value(&cluster, "quorum:test", "data");
+    cluster.start_node(2);
+    wait_for_value(&cluster, "quorum:test", "data");
 }
 
 #[test]
@@ -37,9 +39,9 @@ fn members_on_different_backends_form_one_cluster() {
         return println!("skipped: io_uring cannot be used here");
     }
     let (dir, ports) = (scratch(), ports::<3>());
-    let flags = ["-peers", &list(&ports), "-cores", "1"];
+    let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let start = |(port, backend): (u16, &str)| {
-        member(
+        start_member(
             dir.path(),
             &port.to_string(),
             port,
@@ -49,7 +51,9 @@ fn members_on_different_backends_form_one_cluster() {
     };
     let backends = ["io_uring", "epoll", "epoll"];
     let nodes: Vec<Node> = ports.into_iter().zip(backends).map(start).collect();
-    nodes.iter().for_each(|node| is(node, 200, "ok"));
+    nodes
+        .iter()
+        .for_each(|node| wait_for_health(node, 200, "ok"));
     for writer in &nodes {
         let value = writer.port.to_string();
         put(writer, "/put?w=3&if=any", "k", &value);
@@ -60,9 +64,9 @@ fn members_on_different_backends_form_one_cluster() {
 }
 
 /// Waits until the local replica of each running node has the value.
-fn comes(trio: &Trio, key: &str, value: &str) {
-    for node in trio.running() {
-        until(&format!("{value} on port {}", node.port), || {
+fn wait_for_value(cluster: &ThreeNodes, key: &str, value: &str) {
+    for node in cluster.running() {
+        wait_until(&format!("{value} on port {}", node.port), || {
             let found = get(node, &format!("/get?key={key}&r=1"));
             let so = found == (200, value.to_owned());
             so.then_some(()).ok_or(format!("{found:?}"))
@@ -73,7 +77,7 @@ fn comes(trio: &Trio, key: &str, value: &str) {
 /// A consistency test of the original README as curl sends it: with a form's content type, no `charset`, and a host
 /// name instead of an address.
 #[test]
-fn the_original_by_curl() {
+fn a_consistency_test_of_the_original_readme_passes_with_curl() {
     if std::process::Command::new("curl")
         .arg("-V")
         .output()
@@ -82,7 +86,7 @@ fn the_original_by_curl() {
         println!("skipped: curl is not installed");
         return;
     }
-    let trio = Trio::start(&[]);
+    let cluster = ThreeNodes::start(&[]);
     let curl = |args: &[&str]| {
         let output = std::process::Command::new("curl")
             .arg("-s")
@@ -90,10 +94,10 @@ fn the_original_by_curl() {
             .output();
         String::from_utf8(output.expect("curl runs").stdout).expect("text")
     };
-    let at = |node: usize, target: &str| format!("http://localhost:{}{target}", trio.port(node));
+    let at = |node: usize, target: &str| format!("http://localhost:{}{target}", cluster.port(node));
     let body = r#"{"key":"consistency:test","value":"v1"}"#;
     assert_eq!(curl(&["-X", "POST", &at(0, "/put"), "-d", body]), "OK");
-    comes(&trio, "consistency:test", "v1");
+    wait_for_value(&cluster, "consistency:test", "v1");
     for node in 0..3 {
         assert_eq!(curl(&[&at(node, "/get?key=consistency:test")]), "v1");
     }
@@ -102,10 +106,11 @@ fn the_original_by_curl() {
 /// A write that too few replicas can take is refused at once and never appears on any node.
 #[test]
 fn w_3_with_one_node_down_writes_nothing_anywhere() {
-    let mut trio = Trio::start(&[("CLUSTER_WRITE_QUORUM", "3"), ("CLUSTER_READ_QUORUM", "2")]);
-    trio.put(0, "before", "v");
-    trio.kill(1);
-    trio.knows_of_the_dead();
+    let mut cluster =
+        ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "3"), ("CLUSTER_READ_QUORUM", "2")]);
+    cluster.put(0, "before", "v");
+    cluster.kill(1);
+    cluster.wait_until_failure_detected();
     for (at, target, body) in [
         (0, "/put", r#"{"key":"never1","value":"v"}"#),
         (2, "/put?consistency=all", r#"{"key":"never2","value":"v"}"#),
@@ -116,25 +121,25 @@ fn w_3_with_one_node_down_writes_nothing_anywhere() {
         ),
         (2, "/delete?key=before", ""),
     ] {
-        let answer = trio.connect(at).post(target, body.as_bytes());
+        let answer = cluster.connect(at).post(target, body.as_bytes());
         let answer = answer.expect("an answer");
         let text = answer.text();
         assert_eq!(answer.status, 503, "{target}: {text}");
         assert!(text.contains("outcome: not_applied"), "{target}: {text}");
     }
     // A request that asks for W=2 is served.
-    put(trio.node(0), "/put?w=2", "two", "v");
-    let metrics = get(trio.node(0), "/metrics").1;
+    put(cluster.node(0), "/put?w=2", "two", "v");
+    let metrics = get(cluster.node(0), "/metrics").1;
     assert!(metrics.contains("\"hints_kept\":1,"), "{metrics}");
-    trio.begin(1);
-    trio.is_whole();
-    comes(&trio, "two", "v");
+    cluster.start_node(1);
+    cluster.wait_until_healthy();
+    wait_for_value(&cluster, "two", "v");
     for at in 0..3 {
-        assert_eq!(trio.get(at, "before"), (200, "v".to_owned()));
+        assert_eq!(cluster.get(at, "before"), (200, "v".to_owned()));
         for n in 1..=4 {
-            assert_eq!(trio.get(at, &format!("never{n}")).0, 404, "node {at}");
+            assert_eq!(cluster.get(at, &format!("never{n}")).0, 404, "node {at}");
         }
-        let scan = get(trio.node(at), "/scan?consistency=all");
+        let scan = get(cluster.node(at), "/scan?consistency=all");
         assert_eq!(scan, (200, "{\"before\":\"v\",\"two\":\"v\"}\n".to_owned()));
     }
 }
@@ -142,21 +147,21 @@ fn w_3_with_one_node_down_writes_nothing_anywhere() {
 /// With two of three nodes down, the third serves requests that need one replica, refuses the rest at once, and later
 /// delivers the writes that the others missed.
 #[test]
-fn both_peers_gone_and_back() {
-    let mut trio = Trio::start(&[]);
-    put(trio.node(0), "/put?w=3", "kept", "v");
-    put(trio.node(0), "/put?w=3", "dropped", "v");
-    put(trio.node(0), "/put?w=3", "changed", "old");
-    trio.kill(1);
-    trio.kill(2);
-    trio.knows_of_the_dead();
-    let mut client = trio.connect(0);
-    assert_eq!(trio.get(0, "kept"), (200, "v".to_owned()));
-    trio.put(0, "changed", "new");
+fn a_node_serves_w_1_while_both_peers_are_down_and_updates_them_later() {
+    let mut cluster = ThreeNodes::start(&[]);
+    put(cluster.node(0), "/put?w=3", "kept", "v");
+    put(cluster.node(0), "/put?w=3", "dropped", "v");
+    put(cluster.node(0), "/put?w=3", "changed", "old");
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.wait_until_failure_detected();
+    let mut client = cluster.connect(0);
+    assert_eq!(cluster.get(0, "kept"), (200, "v".to_owned()));
+    cluster.put(0, "changed", "new");
     let deleted = client.post("/delete?key=dropped", b"").expect("an answer");
     assert_eq!(deleted.text(), "Deleted");
     for n in 0..200 {
-        trio.put(0, &format!("missed{n}"), &n.to_string());
+        cluster.put(0, &format!("missed{n}"), &n.to_string());
     }
     for target in ["/get?key=kept&r=2", "/scan?r=2", "/scan?consistency=all"] {
         let refused = client.get(target).expect("an answer");
@@ -172,44 +177,45 @@ fn both_peers_gone_and_back() {
     );
 
     // The hints are on disk: the node that owes them may stop too.
-    trio.stop(0);
-    trio.begin(0);
-    until("owing what it owed", || {
-        let metrics = get(trio.node(0), "/metrics").1;
+    cluster.stop(0);
+    cluster.start_node(0);
+    wait_until("owing what it owed", || {
+        let metrics = get(cluster.node(0), "/metrics").1;
         let owes = !metrics.contains("\"hint_bytes\":0,");
         owes.then_some(()).ok_or(metrics)
     });
-    trio.begin(1);
-    trio.begin(2);
-    comes(&trio, "changed", "new");
+    cluster.start_node(1);
+    cluster.start_node(2);
+    wait_for_value(&cluster, "changed", "new");
     for n in 0..200 {
-        comes(&trio, &format!("missed{n}"), &n.to_string());
+        wait_for_value(&cluster, &format!("missed{n}"), &n.to_string());
     }
     for at in 0..3 {
-        until("deleted everywhere", || {
-            let found = trio.get(at, "dropped");
+        wait_until("deleted everywhere", || {
+            let found = cluster.get(at, "dropped");
             (found.0 == 404).then_some(()).ok_or(format!("{found:?}"))
         });
-        assert_eq!(trio.get(at, "never").0, 404);
+        assert_eq!(cluster.get(at, "never").0, 404);
     }
-    until("without hints to hand over", || {
-        let metrics = get(trio.node(0), "/metrics").1;
+    wait_until("without hints to hand over", || {
+        let metrics = get(cluster.node(0), "/metrics").1;
         let empty = metrics.contains("\"hint_bytes\":0,");
         empty.then_some(()).ok_or(metrics)
     });
-    let metrics = get(trio.node(0), "/metrics").1;
+    let metrics = get(cluster.node(0), "/metrics").1;
     assert!(!metrics.contains("\"hints_replayed\":0,"), "{metrics}");
 }
 
 /// A stale replica whose hints are lost is repaired by any read with R = 2, including its missed deletions.
 #[test]
-fn a_quorum_read_mends_what_it_finds_stale() {
+fn a_quorum_read_repairs_stale_replicas() {
     let dir = scratch();
     let [a, b, nobody] = ports();
-    let peers = list(&[a, b, nobody]);
-    let start = |name: &str, port: u16| member(dir.path(), name, port, &[], &["-peers", &peers]);
+    let peers = peer_list(&[a, b, nobody]);
+    let start =
+        |name: &str, port: u16| start_member(dir.path(), name, port, &[], &["-peers", &peers]);
     let (first, second) = (start("node1", a), start("node2", b));
-    sees(&first, b);
+    wait_for_peer_up(&first, b);
     put(&first, "/put?w=2", "k", "old");
     put(&first, "/put?w=2", "d", "old");
     second.kill();
@@ -224,7 +230,7 @@ fn a_quorum_read_mends_what_it_finds_stale() {
 
     let (first, second) = (start("node1", a), start("node2", b));
     for node in [&first, &second] {
-        sees(node, if node.port == a { b } else { a });
+        wait_for_peer_up(node, if node.port == a { b } else { a });
     }
     assert_eq!(get(&second, "/get?key=k&r=2"), (200, "new".to_owned()));
     assert_eq!(get(&second, "/get?key=d&r=2").0, 404);
@@ -234,10 +240,10 @@ fn a_quorum_read_mends_what_it_finds_stale() {
 }
 
 /// Waits until all cores of a node report the peer on `port` as up.
-fn sees(node: &Node, port: u16) {
+fn wait_for_peer_up(node: &Node, port: u16) {
     let up = format!("{{\"name\":\"localhost:{port}\",\"state\":\"up\"}}");
-    until("up", || {
-        let answers = (0..LOOKS).map(|_| get(node, "/health").1);
+    wait_until("up", || {
+        let answers = (0..HEALTH_POLLS).map(|_| get(node, "/health").1);
         let blind = answers.into_iter().find(|health| !health.contains(&up));
         blind.map_or(Ok(()), Err)
     });

@@ -1,7 +1,7 @@
 //! Members that `-peers` lists again, while they are down, after a start without them.
 
 use crate::process::{Node, scratch};
-use crate::trio::{is, list, member, ports, until};
+use crate::three_nodes::{peer_list, ports, start_member, wait_for_health, wait_until};
 
 fn post(node: &Node, target: &str, body: &str) -> (u16, String) {
     let answer = node.connect().post(target, body.as_bytes());
@@ -14,19 +14,21 @@ fn post(node: &Node, target: &str, body: &str) -> (u16, String) {
 fn restart_with_the_old_peers(kept: usize) -> String {
     let (dir, ports) = (scratch(), ports::<4>());
     let start = |at: usize, listed: usize, more: &[&str]| {
-        let peers = list(&ports[..listed]);
+        let peers = peer_list(&ports[..listed]);
         let flags = [&["-cores", "1", "-peers", &peers], more].concat();
-        member(dir.path(), &at.to_string(), ports[at], &[], &flags)
+        start_member(dir.path(), &at.to_string(), ports[at], &[], &flags)
     };
     let nodes = [0, 1, 2, 3].map(|at| start(at, 4, &[]));
     let wait_for_file = |is_complete: &dyn Fn(&str) -> bool| {
-        until("recorded", || {
+        wait_until("recorded", || {
             let text = std::fs::read_to_string(dir.path().join("0/data/MEMBERS"));
             let text = text.map_err(|error| error.to_string())?;
             is_complete(&text).then_some(()).ok_or(text)
         });
     };
-    nodes.iter().for_each(|node| is(node, 200, "ok"));
+    nodes
+        .iter()
+        .for_each(|node| wait_for_health(node, 200, "ok"));
     let identity = |port| format!("\"localhost:{port}\":\"");
     wait_for_file(&|text| ports[1..].iter().all(|it| text.contains(&identity(it))));
     nodes.into_iter().for_each(Node::kill);

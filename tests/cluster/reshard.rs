@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::process::{Node, command, output};
-use crate::trio::{Trio, get, tells, until};
+use crate::three_nodes::{ThreeNodes, get, wait_for_log, wait_until};
 
 /// Anti-entropy is off, so only hints deliver the writes that a member has missed.
 const SETTINGS: [(&str, &str); 5] = [
@@ -27,9 +27,9 @@ fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
 
 /// Stops a member, and replaces its directory with a copy that has `shards` shards. The previous directory becomes
 /// `old`.
-fn reshard(trio: &mut Trio, at: usize, shards: u16) -> String {
-    let cwd = trio.node(at).cwd.clone();
-    trio.stop(at);
+fn reshard(cluster: &mut ThreeNodes, at: usize, shards: u16) -> String {
+    let cwd = cluster.node(at).cwd.clone();
+    cluster.stop(at);
     let (code, text) = run(&cwd, &format!("reshard -shards {shards} data new"));
     assert_eq!(code, Some(0), "{text}");
     fs::rename(cwd.join("data"), cwd.join("old")).expect("our folder");
@@ -38,11 +38,11 @@ fn reshard(trio: &mut Trio, at: usize, shards: u16) -> String {
 }
 
 /// Writes the keys of a round, and replaces the version of `counter` that the last round wrote. Returns the new one.
-fn write_round(trio: &Trio, through: usize, round: usize, version: &str) -> String {
+fn write_round(cluster: &ThreeNodes, through: usize, round: usize, version: &str) -> String {
     for n in 0..KEYS {
-        trio.put(through, &format!("r{round}k{n}"), "v");
+        cluster.put(through, &format!("r{round}k{n}"), "v");
     }
-    let node = trio.node(through);
+    let node = cluster.node(through);
     let url = format!("http://127.0.0.1:{}", node.port);
     let words = format!("put -url {url} -version -if {version} counter {round}");
     let (code, written) = run(&node.cwd, &words);
@@ -56,8 +56,8 @@ fn write_round(trio: &Trio, through: usize, round: usize, version: &str) -> Stri
 }
 
 /// Waits until a scan of the member's own replica, which repairs nothing, shows the keys of so many rounds.
-fn holds(node: &Node, rounds: usize) {
-    until("complete", || {
+fn wait_for_rounds(node: &Node, rounds: usize) {
+    wait_until("complete", || {
         let (_, text) = get(node, "/scan?r=1");
         let is_complete = text.matches("\"v\"").count() == rounds * KEYS;
         is_complete.then_some(()).ok_or(text)
@@ -65,7 +65,7 @@ fn holds(node: &Node, rounds: usize) {
 }
 
 /// The counter of the rollback guard in a data directory.
-fn beat(dir: &Path) -> u64 {
+fn generation(dir: &Path) -> u64 {
     let text = fs::read_to_string(dir.join("CLOCK")).expect("a member has the file");
     let line: serde_json::Value =
         serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
@@ -73,42 +73,42 @@ fn beat(dir: &Path) -> u64 {
 }
 
 #[test]
-fn hints_and_conditions_hold_and_an_old_directory_is_detected() {
-    let mut trio = Trio::start(&SETTINGS);
-    let mut version = write_round(&trio, 0, 0, "absent");
+fn resharding_preserves_hints_cas_and_rollback_detection() {
+    let mut cluster = ThreeNodes::start(&SETTINGS);
+    let mut version = write_round(&cluster, 0, 0, "absent");
 
     // Member 0 is resharded while it keeps hints for member 2.
-    trio.stop(2);
-    version = write_round(&trio, 0, 1, &version);
-    let said = reshard(&mut trio, 0, 5);
+    cluster.stop(2);
+    version = write_round(&cluster, 0, 1, &version);
+    let said = reshard(&mut cluster, 0, 5);
     assert!(!said.contains(" 0 hints"), "{said}");
-    trio.begin(0);
-    trio.begin(2);
-    trio.is_whole();
-    holds(trio.node(2), 2);
+    cluster.start_node(0);
+    cluster.start_node(2);
+    cluster.wait_until_healthy();
+    wait_for_rounds(cluster.node(2), 2);
 
     for (at, shards) in [(1, 3), (2, 2)] {
-        reshard(&mut trio, at, shards);
-        version = write_round(&trio, 0, at + 1, &version);
-        trio.begin(at);
-        trio.is_whole();
-        holds(trio.node(at), at + 2);
+        reshard(&mut cluster, at, shards);
+        version = write_round(&cluster, 0, at + 1, &version);
+        cluster.start_node(at);
+        cluster.wait_until_healthy();
+        wait_for_rounds(cluster.node(at), at + 2);
     }
-    write_round(&trio, 2, 4, &version);
-    trio.running().for_each(|node| holds(node, 5));
+    write_round(&cluster, 2, 4, &version);
+    cluster.running().for_each(|node| wait_for_rounds(node, 5));
 
     // An operator removes the marker, although the copy has served.
-    let cwd = trio.node(2).cwd.clone();
-    until("ahead of the old directory", || {
-        let (old, new) = (beat(&cwd.join("old")), beat(&cwd.join("data")));
+    let cwd = cluster.node(2).cwd.clone();
+    wait_until("ahead of the old directory", || {
+        let (old, new) = (generation(&cwd.join("old")), generation(&cwd.join("data")));
         (new > old + 3)
             .then_some(())
             .ok_or(format!("{old} and {new}"))
     });
-    trio.stop(2);
+    cluster.stop(2);
     fs::remove_dir_all(cwd.join("data")).expect("our folder");
     fs::rename(cwd.join("old"), cwd.join("data")).expect("our folder");
     fs::remove_file(cwd.join("data/RESHARDED")).expect("the marker");
-    trio.begin(2);
-    tells(trio.node(2), "this is an old copy");
+    cluster.start_node(2);
+    wait_for_log(cluster.node(2), "this is an old copy");
 }

@@ -1,10 +1,10 @@
 //! Retried writes and lists in `If-Match`, sent through different members.
 
 use crate::client::Answer;
-use crate::trio::Trio;
+use crate::three_nodes::ThreeNodes;
 
-fn put(trio: &Trio, at: usize, target: &str, field: &str) -> Answer {
-    let mut client = trio.connect(at);
+fn put(cluster: &ThreeNodes, at: usize, target: &str, field: &str) -> Answer {
+    let mut client = cluster.connect(at);
     let head =
         format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{field}\r\nContent-Length: 1");
     let sent = client.send(format!("{head}\r\n\r\nv").as_bytes());
@@ -18,25 +18,26 @@ fn tag(answer: &Answer) -> String {
 
 #[test]
 fn an_idempotency_key_alone_counts_only_with_a_majority() {
-    let mut trio = Trio::start(&[("NETWORK_TIMEOUT", "30s")]);
-    let write = |trio: &Trio, at, target| tag(&put(trio, at, target, "Idempotency-Key: one"));
-    let first = write(&trio, 0, "k?w=2");
-    assert_eq!([1, 2].map(|at| write(&trio, at, "k?w=2")), [&*first; 2]);
+    let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let write =
+        |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));
+    let first = write(&cluster, 0, "k?w=2");
+    assert_eq!([1, 2].map(|at| write(&cluster, at, "k?w=2")), [&*first; 2]);
     // A write with W = 1 must not come to need a majority.
-    trio.stop(1);
-    trio.stop(2);
-    assert_ne!(write(&trio, 0, "other"), write(&trio, 0, "other"));
+    cluster.stop(1);
+    cluster.stop(2);
+    assert_ne!(write(&cluster, 0, "other"), write(&cluster, 0, "other"));
 }
 
 #[test]
-fn of_clients_that_send_the_same_list_of_tags_exactly_one_writes() {
-    let trio = Trio::start(&[("NETWORK_TIMEOUT", "30s")]);
+fn exactly_one_of_the_clients_with_the_same_etag_list_writes() {
+    let cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
     for key in 0..10 {
-        let current = tag(&put(&trio, 0, &key.to_string(), "If-None-Match: *"));
+        let current = tag(&put(&cluster, 0, &key.to_string(), "If-None-Match: *"));
         let field = format!("If-Match: \"other\", {current}, \"7fffffffffffffff.00000001\"");
-        let (trio, field) = (&trio, &field);
+        let (cluster, field) = (&cluster, &field);
         let mut statuses = std::thread::scope(|scope| {
-            let write = |at| scope.spawn(move || put(trio, at, &key.to_string(), field).status);
+            let write = |at| scope.spawn(move || put(cluster, at, &key.to_string(), field).status);
             let clients = [0, 0, 1, 1, 2, 2].map(write);
             clients.map(|client| client.join().expect("the client ends"))
         });

@@ -9,9 +9,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::authority::{Authority, settings};
 use crate::process::{Node, command, output, scratch};
-use crate::trio::{is, list, member, ports, tells, until};
+use crate::test_ca::{Authority, settings};
+use crate::three_nodes::{
+    peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until,
+};
 
 /// Starts a member with a certificate of `authority`.
 fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str]) -> Node {
@@ -19,7 +21,7 @@ fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str
     authority.issue(&dir.join(&name), "localhost", 4000);
     let mut settings = settings(mode);
     settings.push(("CLUSTER_SECRET", "the secret of these members"));
-    member(dir, &name, port, &settings, flags)
+    start_member(dir, &name, port, &settings, flags)
 }
 
 fn run(node: &Node, line: &str) -> Result<(), String> {
@@ -40,7 +42,7 @@ fn a_cluster_is_switched_over_node_by_node() {
             &authority,
             mode,
             port,
-            &["-peers", &list(&ports)],
+            &["-peers", &peer_list(&ports)],
         )
     };
     let mut nodes = Vec::from(ports.map(|port| start("off", port)));
@@ -53,7 +55,7 @@ fn a_cluster_is_switched_over_node_by_node() {
                     "put -w 2 -url {scheme}://localhost:{} {port} {mode}",
                     node.port
                 );
-                until("written to all", || run(node, &put));
+                wait_until("written to all", || run(node, &put));
             }
         }
     }
@@ -67,41 +69,41 @@ fn a_cluster_is_switched_over_node_by_node() {
 }
 
 #[test]
-fn who_requires_tls_does_not_go_without() {
+fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
     let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
-    let flags = ["-peers", &list(&ports)];
+    let flags = ["-peers", &peer_list(&ports)];
     let strict = start(dir.path(), &authority, "require", ports[0], &flags);
     let plain = start(dir.path(), &authority, "off", ports[1], &flags);
-    tells(&strict, "it speaks plain HTTP, not TLS");
-    tells(&plain, "this port speaks TLS");
+    wait_for_log(&strict, "it speaks plain HTTP, not TLS");
+    wait_for_log(&plain, "this port speaks TLS");
 }
 
 #[test]
-fn a_member_of_another_authority_is_refused_until_its_files_are_replaced() {
+fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
     let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
-    let flags = ["-peers", &list(&ports)];
+    let flags = ["-peers", &peer_list(&ports)];
     let one = start(dir.path(), &authority, "offer", ports[0], &flags);
     let other = start(dir.path(), &Authority::new(), "offer", ports[1], &flags);
-    tells(
+    wait_for_log(
         &one,
         "the certificate is not signed by an authority in TLS_CA_FILE",
     );
     assert!(run(&one, &format!("put -w 2 -url {} a b", one.port)).is_err());
     authority.issue(&other.cwd, "localhost", 4000);
-    is(&one, 200, "ok");
-    is(&other, 200, "ok");
+    wait_for_health(&one, 200, "ok");
+    wait_for_health(&other, 200, "ok");
 }
 
 #[test]
 fn members_and_commands_that_know_only_the_root_accept_a_chain() {
     let (dir, root, ports) = (scratch(), Authority::new(), ports::<2>());
     let nodes = ports.map(|port| {
-        let (name, flags) = (port.to_string(), ["-peers", &list(&ports)]);
+        let (name, flags) = (port.to_string(), ["-peers", &peer_list(&ports)]);
         root.issue_chain(&dir.path().join(&name));
-        member(dir.path(), &name, port, &settings("require"), &flags)
+        start_member(dir.path(), &name, port, &settings("require"), &flags)
     });
     let put = format!("put -w 2 -url https://localhost:{} a b", ports[0]);
-    until("written to both", || run(&nodes[1], &put));
+    wait_until("written to both", || run(&nodes[1], &put));
 }
 
 #[test]
@@ -111,13 +113,13 @@ fn members_listed_by_a_loopback_address_use_certificates_for_that_address() {
     let nodes = [(ports[0], "127.0.0.1"), (ports[1], "::1")].map(|(port, address)| {
         let (name, flags) = (port.to_string(), ["-peers", &peers]);
         authority.issue(&dir.path().join(&name), address, 4000);
-        member(dir.path(), &name, port, &settings("require"), &flags)
+        start_member(dir.path(), &name, port, &settings("require"), &flags)
     });
     let put = format!("put -w 2 -url https://127.0.0.1:{} a b", ports[0]);
-    until("written to both", || run(&nodes[0], &put));
+    wait_until("written to both", || run(&nodes[0], &put));
 }
 
-fn pass_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
+fn forward_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -129,10 +131,10 @@ fn pass_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()> {
 
 /// A proxy that terminates TLS has a valid certificate, and forwards the handshake unchanged.
 #[test]
-fn a_proof_does_not_pass_from_one_tls_connection_to_another() {
+fn a_proof_of_the_secret_is_bound_to_its_tls_connection() {
     let (dir, authority, [near, between, far]) = (scratch(), Authority::new(), ports());
-    let peers = list(&[near, between]);
-    let flags = ["-peers", &peers, "-advertise", &list(&[between])];
+    let peers = peer_list(&[near, between]);
+    let flags = ["-peers", &peers, "-advertise", &peer_list(&[between])];
     let behind = start(dir.path(), &authority, "require", far, &flags);
     let chain = CertificateDer::from_pem_file(behind.cwd.join("node.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(behind.cwd.join("node.key")).unwrap();
@@ -146,13 +148,13 @@ fn a_proof_does_not_pass_from_one_tls_connection_to_another() {
     let dialler = start(dir.path(), &authority, "require", near, &flags[..2]);
     let proxy = TcpListener::bind(("127.0.0.1", between)).unwrap();
     proxy.set_nonblocking(true).unwrap();
-    until("refused", || {
+    wait_until("refused", || {
         let passed = proxy.accept().and_then(|(socket, _)| {
             let mut front =
                 StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
             let mut back = authority.connect(far);
-            pass_head(&mut front, &mut back)?;
-            pass_head(&mut back, &mut front)
+            forward_head(&mut front, &mut back)?;
+            forward_head(&mut back, &mut front)
         });
         let is_refused = dialler
             .printed()

@@ -4,14 +4,14 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use crate::process::{Node, command, output, scratch};
-use crate::trio::{Trio, get, is, list, member, ports};
+use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health};
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
 #[test]
-fn verify_watches_a_node_die_and_come_back() {
-    let mut trio = Trio::start(&[]);
+fn verify_runs_through_the_crash_and_restart_of_a_node() {
+    let mut cluster = ThreeNodes::start(&[]);
     let dir = scratch();
-    let urls = [0, 1, 2].map(|at| format!("http://localhost:{}", trio.port(at)));
+    let urls = [0, 1, 2].map(|at| format!("http://localhost:{}", cluster.port(at)));
     let mut child = command(dir.path())
         .args(["verify", "-duration", "3s", "-seed", "7", "-conditions"])
         .args(&urls)
@@ -25,23 +25,23 @@ fn verify_watches_a_node_die_and_come_back() {
         text.starts_with("3 nodes, N=3 W=2 R=2, 8 clients, 24 keys at a time, 3s, seed 7, "),
         "{text}"
     );
-    trio.kill(1);
-    trio.knows_of_the_dead();
-    trio.begin(1);
+    cluster.kill(1);
+    cluster.wait_until_failure_detected();
+    cluster.start_node(1);
     told.read_to_string(&mut text).expect("text");
     let ended = child.wait().expect("it ends");
     assert_eq!(ended.code(), Some(0), "{text}");
     assert!(text.ends_with("all promises kept\n"), "{text}");
     println!("{text}");
     // `verify` leaves no keys behind.
-    trio.is_whole();
-    for node in trio.running() {
+    cluster.wait_until_healthy();
+    for node in cluster.running() {
         assert_eq!(get(node, "/scan?r=3"), (200, "{}\n".to_owned()));
     }
 }
 
 #[test]
-fn verify_needs_somebody_to_ask_and_quorums_that_can_be_met() {
+fn verify_needs_a_reachable_node_and_quorums_that_can_be_met() {
     let dir = scratch();
     let [nobody] = ports();
     let url = format!("localhost:{nobody}");
@@ -50,8 +50,8 @@ fn verify_needs_somebody_to_ask_and_quorums_that_can_be_met() {
     assert_eq!(found.status.code(), Some(3), "{text}");
     assert!(text.contains("no answer from"), "{text}");
 
-    let trio = Trio::start(&[]);
-    let url = format!("localhost:{}", trio.port(0));
+    let cluster = ThreeNodes::start(&[]);
+    let url = format!("localhost:{}", cluster.port(0));
     let found = output(command(dir.path()).args(["verify", "-w", "4", &url]));
     let text = String::from_utf8_lossy(&found.stderr).into_owned();
     assert_eq!(found.status.code(), Some(2), "{text}");
@@ -70,7 +70,7 @@ fn verify_needs_somebody_to_ask_and_quorums_that_can_be_met() {
 }
 
 #[test]
-fn nodes_of_two_clusters_are_told_at_once() {
+fn nodes_of_two_clusters_are_reported_at_once() {
     let (one, other) = (scratch(), scratch());
     let nodes = [&one, &other].map(|dir| Node::start(dir.path(), &[], &["-cores", "1"]));
     let urls = nodes
@@ -89,10 +89,10 @@ fn nodes_of_two_clusters_are_told_at_once() {
 
 /// Members need no token among themselves, because they authenticate with the cluster secret.
 #[test]
-fn verify_shows_the_token_of_a_cluster() {
+fn verify_authenticates_with_the_token_of_a_cluster() {
     let dir = scratch();
     let ports: [u16; 2] = ports();
-    let peers = list(&ports);
+    let peers = peer_list(&ports);
     let settings = [
         ("CLIENT_TOKEN", "a token of these clients".replace(' ', "-")),
         ("CLUSTER_SECRET", "the secret of these members".to_owned()),
@@ -102,10 +102,10 @@ fn verify_shows_the_token_of_a_cluster() {
         .map(|(name, value)| (*name, value.as_str()));
     let nodes = ports.map(|port| {
         let flags = ["-peers", &peers, "-cores", "1"];
-        member(dir.path(), &port.to_string(), port, &settings, &flags)
+        start_member(dir.path(), &port.to_string(), port, &settings, &flags)
     });
     for node in &nodes {
-        is(node, 200, "ok");
+        wait_for_health(node, 200, "ok");
         assert_eq!(get(node, "/get?key=a").0, 401);
     }
     let urls = ports.map(|port| format!("localhost:{port}"));

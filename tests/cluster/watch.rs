@@ -6,22 +6,22 @@ use std::process::{Child, Command};
 
 use crate::browser::Browser;
 use crate::process::{command, scratch};
-use crate::trio::{Trio, list, member, ports, put, until};
+use crate::three_nodes::{ThreeNodes, peer_list, ports, put, start_member, wait_until};
 
 /// A program that runs until it is dropped, and prints into a file.
-struct Printing(Child, PathBuf);
+struct BackgroundProcess(Child, PathBuf);
 
-impl Printing {
-    fn start(command: &mut Command, path: PathBuf) -> Option<Printing> {
+impl BackgroundProcess {
+    fn start(command: &mut Command, path: PathBuf) -> Option<BackgroundProcess> {
         let file = File::create(&path).expect("scratch is writable");
         command
             .stderr(file.try_clone().expect("a descriptor"))
             .stdout(file);
-        Some(Printing(command.spawn().ok()?, path))
+        Some(BackgroundProcess(command.spawn().ok()?, path))
     }
 
-    fn prints(&self, text: &str, times: usize) {
-        until(text, || {
+    fn wait_for_output(&self, text: &str, times: usize) {
+        wait_until(text, || {
             let all = std::fs::read_to_string(&self.1).expect("it was created");
             (all.matches(text).count() >= times)
                 .then_some(())
@@ -30,23 +30,23 @@ impl Printing {
     }
 }
 
-impl Drop for Printing {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         self.0.kill().and(self.0.wait()).expect("it is our child");
     }
 }
 
 #[test]
-fn the_command_goes_on_at_another_node_and_curl_sees_each_line_at_once() {
-    let (mut trio, dir) = (Trio::start(&[]), scratch());
-    let nodes = list(&[trio.port(0), trio.port(1)]);
-    let ours = Printing::start(
+fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
+    let (mut cluster, dir) = (ThreeNodes::start(&[]), scratch());
+    let nodes = peer_list(&[cluster.port(0), cluster.port(1)]);
+    let ours = BackgroundProcess::start(
         command(dir.path()).args(["watch", "-state=no", "-url", &nodes, "p/"]),
         dir.path().join("ours"),
     )
     .expect("it was built");
-    let url = format!("localhost:{}/watch?key=p/a", trio.port(2));
-    let curl = Printing::start(
+    let url = format!("localhost:{}/watch?key=p/a", cluster.port(2));
+    let curl = BackgroundProcess::start(
         Command::new("curl").args([
             "-sN",
             "--noproxy",
@@ -57,19 +57,19 @@ fn the_command_goes_on_at_another_node_and_curl_sees_each_line_at_once() {
         ]),
         dir.path().join("curl"),
     );
-    ours.prints("{\"next\":", 1);
-    trio.put(2, "p/a", "1");
-    ours.prints("{\"key\":\"p/a\",\"value\":\"1\"", 1);
-    trio.kill(0);
-    trio.put(2, "p/a", "2");
-    ours.prints("\"value\":\"2\"", 1);
-    ours.prints("{\"state\":\"end\"", 1);
-    trio.stop(1);
-    ours.prints("warning: the stream has ended: the node is stopping", 1);
-    trio.begin(0);
-    ours.prints("\"value\":\"2\"", 2);
+    ours.wait_for_output("{\"next\":", 1);
+    cluster.put(2, "p/a", "1");
+    ours.wait_for_output("{\"key\":\"p/a\",\"value\":\"1\"", 1);
+    cluster.kill(0);
+    cluster.put(2, "p/a", "2");
+    ours.wait_for_output("\"value\":\"2\"", 1);
+    ours.wait_for_output("{\"state\":\"end\"", 1);
+    cluster.stop(1);
+    ours.wait_for_output("warning: the stream has ended: the node is stopping", 1);
+    cluster.start_node(0);
+    ours.wait_for_output("\"value\":\"2\"", 2);
     match curl {
-        Some(curl) => curl.prints("\n\ndata: {\"key\":\"p/a\",\"value\":\"2\"", 1),
+        Some(curl) => curl.wait_for_output("\n\ndata: {\"key\":\"p/a\",\"value\":\"2\"", 1),
         None => eprintln!("skipped: curl is not installed"),
     }
 }
@@ -80,11 +80,11 @@ fn an_event_source_resumes_by_itself_after_a_restart() {
         return;
     };
     let (dir, [port]) = (scratch(), ports());
-    let start = || member(dir.path(), "node", port, &[], &["-cores", "1"]);
+    let start = || start_member(dir.path(), "node", port, &[], &["-cores", "1"]);
     let node = start();
     put(&node, "/put", "p/a", "1");
     browser.open(port, "/health");
-    browser.gives("document.body.innerText", "\"status\"");
+    browser.wait_for_text("document.body.innerText", "\"status\"");
     browser.run(
         "lines = []; new EventSource('/watch?prefix=p/&state=no').onmessage = (event) => {
             const line = JSON.parse(event.data);
@@ -92,13 +92,13 @@ fn an_event_source_resumes_by_itself_after_a_restart() {
         }",
     );
     let lines = "lines.filter((it, at) => it !== 'id' || at === 0).join(' ')";
-    browser.gives(lines, "id");
+    browser.wait_for_text(lines, "id");
     put(&node, "/put", "p/b", "2");
-    browser.gives(lines, "id p/b=2");
+    browser.wait_for_text(lines, "id p/b=2");
     node.kill();
     let _node = start();
     // Only its `Last-Event-ID` tells the node that this stream has missed something.
-    browser.gives(lines, "id p/b=2 begin");
-    browser.gives(lines, "p/a=1");
-    browser.gives(lines, "end");
+    browser.wait_for_text(lines, "id p/b=2 begin");
+    browser.wait_for_text(lines, "p/a=1");
+    browser.wait_for_text(lines, "end");
 }

@@ -9,18 +9,18 @@
     reason = "tests of the outside stand outside"
 )]
 
-#[path = "../node/authority.rs"]
-#[expect(dead_code, reason = "tests/node has clients of its own, and chains")]
-mod authority;
 #[path = "../node/client.rs"]
 #[expect(dead_code, reason = "tests/node looks at raw bytes, and puts JSON")]
 mod client;
 #[path = "../node/process.rs"]
 #[expect(dead_code, reason = "starts that fail and stops: tests/node looks at")]
 mod process;
-#[path = "../cluster/trio.rs"]
+#[path = "../node/test_ca.rs"]
+#[expect(dead_code, reason = "tests/node has clients of its own, and chains")]
+mod test_ca;
+#[path = "../cluster/three_nodes.rs"]
 #[expect(dead_code, reason = "tests/cluster has more to ask of three nodes")]
-mod trio;
+mod three_nodes;
 
 mod rolling;
 mod stored;

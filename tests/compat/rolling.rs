@@ -9,22 +9,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use kvstore::load::clients;
-use kvstore::load::verify::summary;
-use kvstore::rt::plain::Clock;
+use kvstore::checker::live;
+use kvstore::checker::live::summary;
 use kvstore::rt::stop::Stop;
+use kvstore::rt::threaded::Clock;
 use tempfile::TempDir;
 
-use crate::authority::{Authority, settings};
 use crate::process::{Node, command, has_io_uring, scratch};
-use crate::trio::{get, is, list, member, plan, ports, put, until};
+use crate::test_ca::{Authority, settings};
+use crate::three_nodes::{
+    get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until,
+};
 
 /// Commits whose programs may still be members of a cluster, oldest first.
 const RELEASED: [&str; 2] = ["7357970", "83fb99f"];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
 const REQUESTS_PER_STEP: u64 = 200;
 /// The number of keys that are written at the start and never changed.
-const LASTING: usize = 40;
+const PRELOADED_KEYS: usize = 40;
 
 /// Returns the program of a released commit, or why it cannot be run.
 pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
@@ -52,15 +54,15 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
 }
 
 /// Three members, each of which may run a different binary.
-struct Mixed {
+struct MixedCluster {
     dir: TempDir,
     ports: [u16; 3],
     nodes: Vec<Node>,
 }
 
-impl Mixed {
-    fn start(program: &Path) -> Mixed {
-        let mut mixed = Mixed {
+impl MixedCluster {
+    fn start(program: &Path) -> MixedCluster {
+        let mut mixed = MixedCluster {
             dir: scratch(),
             ports: ports(),
             nodes: Vec::new(),
@@ -69,7 +71,7 @@ impl Mixed {
             let node = mixed.member(at, Some(program));
             mixed.nodes.push(node);
         }
-        mixed.is_whole();
+        mixed.wait_until_healthy();
         mixed
     }
 
@@ -91,7 +93,7 @@ impl Mixed {
             }
         };
         run.envs([
-            ("KVSTORE_PEERS", list(&self.ports).as_str()),
+            ("KVSTORE_PEERS", peer_list(&self.ports).as_str()),
             ("CLUSTER_WRITE_QUORUM", "2"),
             ("CLUSTER_READ_QUORUM", "2"),
             // Tables and comparisons are part of every step.
@@ -101,9 +103,9 @@ impl Mixed {
         Node::try_run(run, &cwd, self.ports[at], &["-cores", "1"])
     }
 
-    fn is_whole(&self) {
+    fn wait_until_healthy(&self) {
         for node in &self.nodes {
-            is(node, 200, "ok");
+            wait_for_health(node, 200, "ok");
         }
     }
 
@@ -112,7 +114,7 @@ impl Mixed {
         assert_eq!(old.stop().code(), Some(0));
         let new = self.member(at, program);
         self.nodes.insert(at, new);
-        self.is_whole();
+        self.wait_until_healthy();
     }
 
     /// Replaces the binary of one node as an operator does, and waits until no replica is missing any write.
@@ -120,30 +122,30 @@ impl Mixed {
         self.restart(at, program);
         for node in &self.nodes {
             let owed = || metric(node, &["hint_bytes"]);
-            until("without hints", || match owed() {
+            wait_until("without hints", || match owed() {
                 0 => Ok(()),
                 bytes => Err(format!("{bytes} bytes")),
             });
             let asked = || metric(node, &["reads", "writes"]);
             let enough = asked() + REQUESTS_PER_STEP;
-            until("at work", || match enough.saturating_sub(asked()) {
+            wait_until("at work", || match enough.saturating_sub(asked()) {
                 0 => Ok(()),
                 missing => Err(format!("{missing} requests too few")),
             });
-            self.has_all_that_lasts(node);
+            self.assert_preloaded_keys(node);
         }
     }
 
     /// Reads all replicas through one node: the local replica directly, and the others through peer messages.
-    fn has_all_that_lasts(&self, node: &Node) {
-        for at in 0..LASTING {
+    fn assert_preloaded_keys(&self, node: &Node) {
+        for at in 0..PRELOADED_KEYS {
             let found = get(node, &format!("/get?key=lasting:{at}&r=3"));
             assert_eq!(found, (200, value(at)), "port {}", node.port);
         }
         let (status, text) = get(node, "/scan?prefix=lasting:&r=3");
         let rows: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{status}: {error}"));
-        assert_eq!(rows.len(), LASTING);
+        assert_eq!(rows.len(), PRELOADED_KEYS);
         assert!(rows.values().all(|it| it.is_string()));
     }
 }
@@ -162,13 +164,13 @@ fn metric(node: &Node, names: &[&str]) -> u64 {
 }
 
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
-fn upgrade_and_go_back(released: &Path) {
-    let mut mixed = Mixed::start(released);
-    for at in 0..LASTING {
+fn upgrade_and_downgrade(released: &Path) {
+    let mut mixed = MixedCluster::start(released);
+    for at in 0..PRELOADED_KEYS {
         let key = format!("lasting:{at}");
         put(&mixed.nodes[at % 3], "/put?w=3", &key, &value(at));
     }
-    let servers = mixed.ports.map(|port| clients::Node {
+    let servers = mixed.ports.map(|port| live::Node {
         host: format!("localhost:{port}"),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
     });
@@ -176,7 +178,7 @@ fn upgrade_and_go_back(released: &Path) {
     let at_work = {
         let (plan, servers, over) = (plan.clone(), servers.clone(), over.clone());
         // Not in a scope: a failed assertion would wait for the clients.
-        std::thread::spawn(move || clients::work(&plan, &servers, clock, &over))
+        std::thread::spawn(move || live::work(&plan, &servers, clock, &over))
     };
     for program in [None, Some(released)] {
         for at in 0..3 {
@@ -186,12 +188,12 @@ fn upgrade_and_go_back(released: &Path) {
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
     let (stop, patience) = (Stop::default(), Duration::from_secs(60));
-    let settled = clients::settle(&plan, &servers, clock, &stop, patience, &mut watched);
+    let settled = live::settle(&plan, &servers, clock, &stop, patience, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
     assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
-    if let Err(broken) = plan.judge(&watched.history) {
+    if let Err(broken) = plan.check_history(&watched.history) {
         panic!("key {}: {}", broken.key, broken.text);
     }
 }
@@ -200,7 +202,7 @@ fn upgrade_and_go_back(released: &Path) {
 fn a_released_cluster_is_upgraded_node_by_node_and_back() {
     for commit in RELEASED {
         match released(commit) {
-            Ok(program) => upgrade_and_go_back(&program),
+            Ok(program) => upgrade_and_downgrade(&program),
             Err(why) => println!("skipped: {why}"),
         }
     }
@@ -216,9 +218,9 @@ fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded
                 continue;
             }
         };
-        let mut mixed = Mixed::start(&program);
+        let mut mixed = MixedCluster::start(&program);
         let until_warning = |node: &Node, wanted: &str| {
-            until(wanted, || {
+            wait_until(wanted, || {
                 let health = get(node, "/health").1;
                 let json: serde_json::Value = serde_json::from_str(&health).expect("JSON");
                 let members = json["purge_warning"]["members"].to_string();
@@ -237,12 +239,12 @@ fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded
 }
 
 #[test]
-fn members_change_from_the_last_upgrade_on_and_that_ends_the_way_back() {
+fn membership_changes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     let program = match released(RELEASED[0]) {
         Ok(program) => program,
         Err(why) => return println!("skipped: {why}"),
     };
-    let mut mixed = Mixed::start(&program);
+    let mut mixed = MixedCluster::start(&program);
     put(&mixed.nodes[0], "/put?w=3", "k", "v");
     let order = |node: &Node| {
         let answer = node.connect().post("/cluster", br#"{"set":{"n":2}}"#);
@@ -258,7 +260,7 @@ fn members_change_from_the_last_upgrade_on_and_that_ends_the_way_back() {
     mixed.restart(0, None);
     assert_eq!(order(&mixed.nodes[2]).0, 202);
     for node in &mixed.nodes {
-        until("calm", || {
+        wait_until("calm", || {
             (metric(node, &["epoch"]) == 2)
                 .then_some(())
                 .ok_or(get(node, "/cluster").1)
@@ -272,12 +274,12 @@ fn members_change_from_the_last_upgrade_on_and_that_ends_the_way_back() {
 }
 
 #[test]
-fn conditions_begin_with_the_last_upgrade_and_end_the_way_back() {
+fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     let program = match released(RELEASED[0]) {
         Ok(program) => program,
         Err(why) => return println!("skipped: {why}"),
     };
-    let mut mixed = Mixed::start(&program);
+    let mut mixed = MixedCluster::start(&program);
     let targets = ["/put?if=any&w=3", "/put?ttl=1h", "/batch?ttl=1h"];
     let ask = |node: &Node, target| {
         let body = br#"{"key":"k","value":"v","items":[{"key":"k","value":"v"}]}"#;
@@ -299,7 +301,7 @@ fn conditions_begin_with_the_last_upgrade_and_end_the_way_back() {
     }
     mixed.restart(0, None);
     for (node, target) in mixed.nodes.iter().zip(targets) {
-        until("upgraded", || {
+        wait_until("upgraded", || {
             let answer = ask(node, target);
             (answer.status == 200).then_some(()).ok_or(answer.text())
         });
@@ -323,7 +325,7 @@ fn members_that_offer_tls_work_beside_a_released_one() {
         Err(why) => return println!("skipped: {why}"),
     };
     let (dir, authority, ports) = (scratch(), Authority::new(), ports::<3>());
-    let flags = ["-peers", &list(&ports), "-cores", "1"];
+    let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let secret = ("CLUSTER_SECRET", "the secret of these members");
     let mut old = Command::new(program);
     old.current_dir(dir.path()).env_clear().envs([secret]);
@@ -333,9 +335,11 @@ fn members_that_offer_tls_work_beside_a_released_one() {
     for port in &ports[1..] {
         let name = port.to_string();
         authority.issue(&dir.path().join(&name), "localhost", 4000);
-        nodes.push(member(dir.path(), &name, *port, &offering, &flags));
+        nodes.push(start_member(dir.path(), &name, *port, &offering, &flags));
     }
-    nodes.iter().for_each(|node| is(node, 200, "ok"));
+    nodes
+        .iter()
+        .for_each(|node| wait_for_health(node, 200, "ok"));
     for (at, node) in nodes.iter().enumerate() {
         put(node, "/put?w=3", "k", &value(at));
         assert_eq!(get(&nodes[(at + 1) % 3], "/kv/k?r=3"), (200, value(at)));

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::client::{Answer, Connection};
 use crate::process::{Node, command, output, scratch};
-use crate::trio::{get, is, list, until};
+use crate::three_nodes::{get, peer_list, wait_for_health, wait_until};
 
 mod reshard;
 
@@ -20,9 +20,9 @@ mod reshard;
 const PORTS: [u16; 3] = [7351, 7352, 7353];
 /// A port that serves as a lock: only the process that listens on it may use [`PORTS`]. The same test in another
 /// checkout on this host waits.
-const TURN: u16 = 7350;
+const LOCK_PORT: u16 = 7350;
 /// How long to wait for the port lock. Several tests may be queued, and each holds the lock for some seconds.
-const TURN_PATIENCE: Duration = Duration::from_secs(600);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Hints older than `GC_GRACE` are not sent one by one, and these grow old.
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
 
@@ -145,14 +145,14 @@ fn compare(node: &Node, query: &str, rows: &[Row]) -> Result<(), String> {
     }
 }
 
-fn agrees(node: &Node, query: &str, rows: &[Row]) {
+fn assert_matches_listing(node: &Node, query: &str, rows: &[Row]) {
     if let Err(why) = compare(node, query, rows) {
         panic!("{why}");
     }
 }
 
 /// Overwrites, deletes and adds keys, and notes that in the listing.
-fn write_on(node: &Node, query: &str, rows: &mut Vec<Row>) {
+fn write_more(node: &Node, query: &str, rows: &mut Vec<Row>) {
     let mut client = node.connect();
     for (at, row) in rows.iter_mut().enumerate().step_by(9) {
         match at % 2 {
@@ -192,47 +192,47 @@ fn put(client: &mut Connection, query: &str, row: &mut Row) {
     row.value = Some(written);
 }
 
-fn a_lone_node_opens(name: &str) {
+fn check_single_node(name: &str) {
     for_each_format(name, |dir, mut rows| {
         let cwd = dir.join("1");
         let node = Node::start(&cwd, &SETTINGS, &[]);
-        agrees(&node, "", &rows);
-        write_on(&node, "", &mut rows);
+        assert_matches_listing(&node, "", &rows);
+        write_more(&node, "", &mut rows);
         assert_eq!(node.stop().code(), Some(0));
-        agrees(&Node::start(&cwd, &SETTINGS, &[]), "", &rows);
+        assert_matches_listing(&Node::start(&cwd, &SETTINGS, &[]), "", &rows);
     });
 }
 
 #[test]
 fn a_node_that_was_stopped() {
-    a_lone_node_opens("one-stopped");
+    check_single_node("one-stopped");
 }
 
 /// The manifest lists a gap.
 #[test]
 fn a_node_with_a_damaged_table() {
-    a_lone_node_opens("one-damaged");
+    check_single_node("one-damaged");
 }
 
 /// The lower levels are compressed, and compression is off in the current settings.
 #[test]
 fn a_node_with_compressed_tables() {
-    a_lone_node_opens("one-compressed");
+    check_single_node("one-compressed");
 }
 
 /// The fixture has rows of conditional writes, and expired values.
 #[test]
-fn a_node_with_fields() {
-    a_lone_node_opens("one-fields");
+fn a_node_with_row_metadata() {
+    check_single_node("one-fields");
 }
 
 #[test]
 fn a_node_that_was_killed_in_the_middle_of_writes() {
-    a_lone_node_opens("one-killed");
+    check_single_node("one-killed");
 }
 
 /// Checks the data of a node, and copies it to `new`.
-fn copy(cwd: &Path) {
+fn check_and_copy(cwd: &Path) {
     for words in [&["check", "data"][..], &["salvage", "data", "new/data"]] {
         let ended = output(command(cwd).args(words));
         let text = String::from_utf8_lossy(&ended.stdout);
@@ -241,37 +241,37 @@ fn copy(cwd: &Path) {
 }
 
 #[test]
-fn files_are_whole_and_a_copy_of_them_has_the_same_versions() {
+fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
     for name in ["one-stopped", "one-compressed", "one-fields", "one-killed"] {
         for_each_format(name, |dir, rows| {
-            copy(&dir.join("1"));
-            agrees(&Node::start(&dir.join("1/new"), &SETTINGS, &[]), "", &rows);
+            check_and_copy(&dir.join("1"));
+            assert_matches_listing(&Node::start(&dir.join("1/new"), &SETTINGS, &[]), "", &rows);
         });
     }
     for_each_format("three-hints", |dir, _| {
         ["1", "2", "3"]
             .iter()
-            .for_each(|node| copy(&dir.join(node)));
+            .for_each(|node| check_and_copy(&dir.join(node)));
     });
 }
 
 /// Waits until no other process on this host uses [`PORTS`]. Dropping the listener releases them.
-fn turn() -> TcpListener {
+fn lock_ports() -> TcpListener {
     let since = Instant::now();
     loop {
-        match TcpListener::bind(("127.0.0.1", TURN)) {
+        match TcpListener::bind(("127.0.0.1", LOCK_PORT)) {
             Ok(turn) => return turn,
-            Err(error) => assert!(since.elapsed() < TURN_PATIENCE, "port {TURN}: {error}"),
+            Err(error) => assert!(since.elapsed() < LOCK_TIMEOUT, "port {LOCK_PORT}: {error}"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn members(dir: &Path, copies: &str) -> [Node; 3] {
-    let peers = list(&PORTS);
+fn members(dir: &Path, replication_factor: &str) -> [Node; 3] {
+    let peers = peer_list(&PORTS);
     let own = [
         ("KVSTORE_PEERS", peers.as_str()),
-        ("CLUSTER_REPLICATION_FACTOR", copies),
+        ("CLUSTER_REPLICATION_FACTOR", replication_factor),
     ];
     let settings = [&SETTINGS[..], &own].concat();
     let nodes = [0, 1, 2].map(|at| {
@@ -282,7 +282,7 @@ fn members(dir: &Path, copies: &str) -> [Node; 3] {
         }
     });
     for node in &nodes {
-        is(node, 200, "ok");
+        wait_for_health(node, 200, "ok");
     }
     nodes
 }
@@ -291,17 +291,17 @@ fn members(dir: &Path, copies: &str) -> [Node; 3] {
 #[test]
 fn three_nodes_that_were_stopped() {
     for_each_format("three-stopped", |dir, mut rows| {
-        let _turn = turn();
+        let _turn = lock_ports();
         let nodes = members(dir, "2");
         for node in &nodes {
-            agrees(node, "?r=1", &rows);
+            assert_matches_listing(node, "?r=1", &rows);
         }
-        write_on(&nodes[1], "?w=2", &mut rows);
+        write_more(&nodes[1], "?w=2", &mut rows);
         for node in nodes {
             assert_eq!(node.stop().code(), Some(0));
         }
         for node in &members(dir, "2") {
-            agrees(node, "?r=2", &rows);
+            assert_matches_listing(node, "?r=2", &rows);
         }
     });
 }
@@ -310,11 +310,11 @@ fn three_nodes_that_were_stopped() {
 #[test]
 fn three_nodes_that_have_purged_tombstones() {
     for_each_format("three-purging", |dir, mut rows| {
-        let _turn = turn();
+        let _turn = lock_ports();
         let nodes = members(dir, "3");
-        agrees(&nodes[0], "?r=3", &rows);
-        write_on(&nodes[1], "?w=3", &mut rows);
-        agrees(&nodes[2], "?r=1", &rows);
+        assert_matches_listing(&nodes[0], "?r=3", &rows);
+        write_more(&nodes[1], "?w=3", &mut rows);
+        assert_matches_listing(&nodes[2], "?r=1", &rows);
     });
 }
 
@@ -322,29 +322,29 @@ fn three_nodes_that_have_purged_tombstones() {
 #[test]
 fn three_nodes_that_were_restored() {
     for_each_format("three-restored", |dir, rows| {
-        let _turn = turn();
+        let _turn = lock_ports();
         for node in &members(dir, "3") {
             assert!(get(node, "/cluster").1.contains("\"n\":2,"));
-            agrees(node, "?r=1", &rows);
+            assert_matches_listing(node, "?r=1", &rows);
         }
     });
 }
 
 /// All three nodes were killed while rows were being streamed to each as the third replica.
 #[test]
-fn three_nodes_in_the_middle_of_a_move() {
+fn three_nodes_in_the_middle_of_a_membership_change() {
     for_each_format("three-moving", |dir, mut rows| {
-        let _turn = turn();
+        let _turn = lock_ports();
         let nodes = members(dir, "2");
         for node in &nodes {
-            until("calm", || {
+            wait_until("calm", || {
                 let (_, text) = get(node, "/metrics");
                 text.contains("\"epoch\":4").then_some(()).ok_or(text)
             });
-            agrees(node, "?r=3", &rows);
+            assert_matches_listing(node, "?r=3", &rows);
         }
-        write_on(&nodes[0], "?w=3", &mut rows);
-        agrees(&nodes[2], "?r=1", &rows);
+        write_more(&nodes[0], "?w=3", &mut rows);
+        assert_matches_listing(&nodes[2], "?r=1", &rows);
     });
 }
 
@@ -352,11 +352,11 @@ fn three_nodes_in_the_middle_of_a_move() {
 #[test]
 fn three_nodes_with_hints_for_one_that_was_down() {
     for_each_format("three-hints", |dir, mut rows| {
-        let _turn = turn();
+        let _turn = lock_ports();
         let nodes = members(dir, "3");
-        agrees(&nodes[0], "?r=1", &rows);
-        agrees(&nodes[1], "?r=1", &rows);
-        until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
+        assert_matches_listing(&nodes[0], "?r=1", &rows);
+        assert_matches_listing(&nodes[1], "?r=1", &rows);
+        wait_until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
         let count = |name: &str| -> u64 {
             let metrics = nodes.iter().map(|node| get(node, "/metrics").1);
             let metrics = metrics.map(|it| serde_json::from_str(&it).expect("JSON"));
@@ -367,12 +367,12 @@ fn three_nodes_with_hints_for_one_that_was_down() {
         assert!(count("hints_replayed") > 0);
         assert_eq!(count("hints_dropped"), 0);
         // Through a node that knows the newest version: the clock of this machine may be behind that of the fixture.
-        write_on(&nodes[0], "?w=3", &mut rows);
+        write_more(&nodes[0], "?w=3", &mut rows);
         for node in nodes {
             assert_eq!(node.stop().code(), Some(0));
         }
         for node in &members(dir, "3") {
-            agrees(node, "?r=1", &rows);
+            assert_matches_listing(node, "?r=1", &rows);
         }
     });
 }

@@ -8,14 +8,16 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::process::{Node, PATIENCE, command, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, command, scratch};
 use crate::rolling::released;
-use crate::trio::{is, list, ports, put};
+use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 
 /// The lines of a stream, once its first line has arrived.
 fn watch(node: &Node, query: &str) -> impl Iterator<Item = Value> + use<> {
     let mut socket = TcpStream::connect(("127.0.0.1", node.port)).expect("it runs");
-    socket.set_read_timeout(Some(PATIENCE)).expect("it is open");
+    socket
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("it is open");
     write!(socket, "GET /watch?{query} HTTP/1.0\r\n\r\n").expect("it is open");
     let lines = BufReader::new(socket).lines();
     let mut lines = lines.filter_map(|line| serde_json::from_str(&line.expect("a line")).ok());
@@ -35,10 +37,16 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
         let cwd = dir.path().join(port.to_string());
         std::fs::create_dir(&cwd).unwrap();
         run.current_dir(&cwd).env("CLUSTER_REPLICATION_FACTOR", "1");
-        Node::try_run(run, &cwd, port, &["-cores", "1", "-peers", &list(&ports)]).unwrap()
+        Node::try_run(
+            run,
+            &cwd,
+            port,
+            &["-cores", "1", "-peers", &peer_list(&ports)],
+        )
+        .unwrap()
     });
-    is(&new, 200, "ok");
-    is(&old, 200, "ok");
+    wait_for_health(&new, 200, "ok");
+    wait_for_health(&old, 200, "ok");
     let keys: BTreeSet<_> = (0..20).map(|key| key.to_string()).collect();
     let from_start = [watch(&new, ""), watch(&old, "")];
     for key in &keys {
@@ -47,7 +55,7 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
     for stream in from_start.into_iter().chain([watch(&new, "state=no")]) {
         let mut left = keys.clone();
         let since = Instant::now();
-        for line in stream.take_while(|_| since.elapsed() < PATIENCE) {
+        for line in stream.take_while(|_| since.elapsed() < WAIT_TIMEOUT) {
             if let Some(key) = line["key"].as_str() {
                 assert!(keys.contains(key), "{line}");
                 left.retain(|it| it != key || line["deleted"] != true);

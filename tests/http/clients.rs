@@ -1,14 +1,16 @@
 //! Requests as real programs and people send them, and the responses that they get.
 
-use crate::server::{End, GET, Reply, Server, get_request, put_request};
+use crate::server::{ConnectionEnd, GET, Reply, Server, get_request, put_request};
 
 /// Sends one request whose response must leave the connection open.
-fn ask(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Reply {
+fn expect_exchange(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Reply {
     let length = body.len();
     let head = format!("{head}\r\nContent-Length: {length}\r\n\r\n");
     let request = [head.as_bytes(), body].concat();
     let want = [(GET, status)];
-    server.exchange(what, &request, &want, End::Kept).remove(0)
+    server
+        .exchange(what, &request, &want, ConnectionEnd::Kept)
+        .remove(0)
 }
 
 fn text(reply: &Reply) -> String {
@@ -20,7 +22,7 @@ fn a_compressed_body_is_refused_and_nothing_is_stored() {
     let server = Server::start();
     for (method, target) in [("PUT", "/kv/f"), ("POST", "/put"), ("POST", "/batch")] {
         let head = format!("{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Encoding: gzip");
-        let reply = ask(&server, target, &head, b"\x1f\x8b\x08", 415);
+        let reply = expect_exchange(&server, target, &head, b"\x1f\x8b\x08", 415);
         assert_eq!(reply.field("Accept-Encoding"), Some("identity"));
         assert!(text(&reply).contains("nothing was stored"), "{reply:?}");
     }
@@ -28,17 +30,17 @@ fn a_compressed_body_is_refused_and_nothing_is_stored() {
         "gone",
         get_request("/kv/f").as_bytes(),
         &[(GET, 404)],
-        End::Kept,
+        ConnectionEnd::Kept,
     );
     let plain = "PUT /kv/f HTTP/1.1\r\nHost: h\r\nContent-Encoding: identity";
-    ask(&server, "identity", plain, b"x", 200);
+    expect_exchange(&server, "identity", plain, b"x", 200);
 }
 
 #[test]
-fn a_body_saved_by_an_editor_on_windows_is_read_or_named() {
+fn a_body_saved_by_a_windows_editor_is_accepted_or_explained() {
     let server = Server::start();
     let post = "POST /put HTTP/1.1\r\nHost: h";
-    ask(
+    expect_exchange(
         &server,
         "BOM",
         post,
@@ -50,16 +52,16 @@ fn a_body_saved_by_an_editor_on_windows_is_read_or_named() {
         .flat_map(u16::to_le_bytes)
         .collect();
     for body in [&utf16[..], &utf16[2..]] {
-        let reply = ask(&server, "UTF-16", post, body, 400);
+        let reply = expect_exchange(&server, "UTF-16", post, body, 400);
         assert!(text(&reply).contains("save it as UTF-8"), "{reply:?}");
     }
 }
 
 #[test]
-fn a_form_in_place_of_json_is_named_with_an_example() {
+fn a_form_instead_of_json_is_refused_with_an_example() {
     let server = Server::start();
     let head = "POST /put HTTP/1.1\r\nHost: h\r\nContent-Type: application/x-www-form-urlencoded";
-    let reply = ask(
+    let reply = expect_exchange(
         &server,
         "curl -d key=a&value=b",
         head,
@@ -70,12 +72,12 @@ fn a_form_in_place_of_json_is_named_with_an_example() {
     assert_eq!(text(&reply), want);
     let parts = b"--x\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\na\r\n--x--\r\n";
     let head = "POST /put HTTP/1.1\r\nHost: h\r\nContent-Type: multipart/form-data; boundary=x";
-    let reply = ask(&server, "curl -F key=a", head, parts, 400);
+    let reply = expect_exchange(&server, "curl -F key=a", head, parts, 400);
     assert_eq!(text(&reply), want);
 }
 
 #[test]
-fn what_a_body_says_about_consistency_counts() {
+fn a_consistency_level_in_the_body_is_honoured() {
     let server = Server::start();
     for (target, body, status, said) in [
         ("/put", r#"{"key":"a","value":"x","w":1}"#, 200, "OK"),
@@ -141,7 +143,7 @@ fn what_a_body_says_about_consistency_counts() {
         ),
     ] {
         let head = format!("POST {target} HTTP/1.1\r\nHost: h");
-        let reply = ask(&server, body, &head, body.as_bytes(), status);
+        let reply = expect_exchange(&server, body, &head, body.as_bytes(), status);
         assert!(text(&reply).contains(said), "{body}: {reply:?}");
     }
 }
@@ -150,49 +152,49 @@ fn what_a_body_says_about_consistency_counts() {
 fn a_deletion_may_name_its_key_in_the_body() {
     let server = Server::start();
     let put = put_request("a\\u00e9", "x");
-    server.exchange("put", put.as_bytes(), &[(GET, 200)], End::Kept);
+    server.exchange("put", put.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
     let post = "POST /delete HTTP/1.1\r\nHost: h";
-    ask(&server, "delete", post, "{\"key\":\"aé\"}".as_bytes(), 200);
+    expect_exchange(&server, "delete", post, "{\"key\":\"aé\"}".as_bytes(), 200);
     server.exchange(
         "gone",
         get_request("/get?key=a%C3%A9").as_bytes(),
         &[(GET, 404)],
-        End::Kept,
+        ConnectionEnd::Kept,
     );
-    let reply = ask(&server, "no key", post, b"", 400);
+    let reply = expect_exchange(&server, "no key", post, b"", 400);
     assert_eq!(text(&reply), "missing query parameter: key\n");
-    ask(&server, "a null key", post, b"{\"key\":null}", 400);
+    expect_exchange(&server, "a null key", post, b"{\"key\":null}", 400);
 }
 
 /// `urllib` and `curl -H 'Expect;'` send an empty list.
 #[test]
-fn who_expects_nothing_is_served() {
+fn an_empty_expect_header_is_accepted() {
     let server = Server::start();
     for (expect, status) in [("", 200), (" , ", 200), ("200-ok", 417)] {
         let request = format!("GET /ready HTTP/1.1\r\nHost: h\r\nExpect:{expect}\r\n\r\n");
         let end = if status == 200 {
-            End::Kept
+            ConnectionEnd::Kept
         } else {
-            End::Closed
+            ConnectionEnd::Closed
         };
         server.exchange(expect, request.as_bytes(), &[(GET, status)], end);
     }
 }
 
 #[test]
-fn conditions_of_a_read_hold() {
+fn conditional_reads_are_honoured() {
     let server = Server::start();
     server.exchange(
         "put",
         put_request("a", "x").as_bytes(),
         &[(GET, 200)],
-        End::Kept,
+        ConnectionEnd::Kept,
     );
     let get = |target: &str, condition: &str, status: u16| {
         let request = format!("GET {target} HTTP/1.1\r\nHost: h\r\n{condition}\r\n\r\n");
         let want = [(GET, status)];
         server
-            .exchange(condition, request.as_bytes(), &want, End::Kept)
+            .exchange(condition, request.as_bytes(), &want, ConnectionEnd::Kept)
             .remove(0)
     };
     let tag = get("/kv/a", "Accept: */*", 200)
@@ -212,7 +214,7 @@ fn conditions_of_a_read_hold() {
 }
 
 #[test]
-fn a_cache_on_the_way_asks_again() {
+fn intermediate_caches_must_revalidate() {
     let server = Server::start();
     for (target, status) in [
         ("/get?key=none", 404),
@@ -221,7 +223,12 @@ fn a_cache_on_the_way_asks_again() {
         ("/", 200),
     ] {
         let want = [(GET, status)];
-        let replies = server.exchange(target, get_request(target).as_bytes(), &want, End::Kept);
+        let replies = server.exchange(
+            target,
+            get_request(target).as_bytes(),
+            &want,
+            ConnectionEnd::Kept,
+        );
         assert_eq!(
             replies[0].field("Cache-Control"),
             Some("no-cache"),
@@ -232,29 +239,29 @@ fn a_cache_on_the_way_asks_again() {
 
 /// haproxy's `option httpchk` sends `OPTIONS /`; people type the address.
 #[test]
-fn the_front_door_answers() {
+fn the_root_path_is_served() {
     let server = Server::start();
-    let front = server.ask(&get_request("/"));
+    let front = server.request(&get_request("/"));
     let text = text(&front);
     assert!(
         text.starts_with("kvstore ") && text.contains(": ok\n"),
         "{text}"
     );
     assert!(text.contains("GET  /scan"), "{text}");
-    assert_eq!(server.ask("OPTIONS / HTTP/1.0\r\n\r\n").status, 204);
+    assert_eq!(server.request("OPTIONS / HTTP/1.0\r\n\r\n").status, 204);
 }
 
 #[test]
-fn whoever_has_no_token_sees_the_state_alone() {
+fn a_client_without_a_token_sees_only_the_health_state() {
     let shell = "CLIENT_TOKEN=0123456789abcdef exec \"$0\" \"$@\"";
     let server = Server::start_with(shell);
-    let bare = text(&server.ask(&get_request("/")));
+    let bare = text(&server.request(&get_request("/")));
     assert!(bare.contains(": ok\n") && !bare.contains("/scan"), "{bare}");
     let head = "GET /kv/a HTTP/1.1\r\nHost: kvstore\r\nAuthorization: Bearer ";
     // A proxy on this machine names us as it likes; the token shows that no page of a browser is behind it.
-    let reply = server.ask(&format!("{head}0123456789abcdef\r\n\r\n"));
+    let reply = server.request(&format!("{head}0123456789abcdef\r\n\r\n"));
     assert_eq!(reply.status, 404, "{reply:?}");
-    assert_eq!(server.ask(&format!("{head}wrong\r\n\r\n")).status, 421);
+    assert_eq!(server.request(&format!("{head}wrong\r\n\r\n")).status, 421);
     for (token, challenge) in [
         ("", "Bearer realm=\"kvstore\""),
         (
@@ -262,7 +269,7 @@ fn whoever_has_no_token_sees_the_state_alone() {
             "Bearer realm=\"kvstore\", error=\"invalid_token\"",
         ),
     ] {
-        let reply = server.ask(&format!("GET /kv/a HTTP/1.1\r\nHost: h\r\n{token}\r\n"));
+        let reply = server.request(&format!("GET /kv/a HTTP/1.1\r\nHost: h\r\n{token}\r\n"));
         assert_eq!(
             (reply.status, reply.field("WWW-Authenticate")),
             (401, Some(challenge))
@@ -279,23 +286,23 @@ fn a_link_on_another_site_may_be_followed_but_not_fetched() {
             "GET /metrics HTTP/1.1\r\nHost: h\r\nSec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: {mode}\r\nSec-Fetch-Dest: {dest}\r\n\r\n"
         )
     };
-    assert_eq!(server.ask(&with("navigate", "document")).status, 200);
+    assert_eq!(server.request(&with("navigate", "document")).status, 200);
     for (mode, dest) in [
         ("no-cors", "empty"),
         ("navigate", "iframe"),
         ("cors", "document"),
     ] {
-        let reply = server.ask(&with(mode, dest));
+        let reply = server.request(&with(mode, dest));
         assert_eq!(reply.status, 403, "{mode} {dest}");
         assert!(text(&reply).contains("-cors-origins"), "{reply:?}");
     }
 }
 
 #[test]
-fn a_page_of_a_listed_site_reads_every_answer() {
+fn a_page_of_an_allowed_origin_can_read_every_response() {
     let server = Server::start_with("exec \"$0\" \"$@\" -cors-origins https://app.example");
     let from = |origin: &str, request: &str| {
-        server.ask(&request.replace("Host: h", &format!("Host: h\r\nOrigin: {origin}")))
+        server.request(&request.replace("Host: h", &format!("Host: h\r\nOrigin: {origin}")))
     };
     let listed = "https://app.example";
     let allowed = |reply: &Reply| {
@@ -331,7 +338,7 @@ fn a_page_of_a_listed_site_reads_every_answer() {
         reply.field("Access-Control-Allow-Headers"),
         Some("x-requested-with, if-match")
     );
-    let reply = server.ask(&get_request("/get?key=a"));
+    let reply = server.request(&get_request("/get?key=a"));
     assert_eq!(
         (allowed(&reply), reply.field("Vary")),
         (None, Some("Origin"))

@@ -1,6 +1,6 @@
 //! Conditional writes and TTLs in the HTTP API.
 
-use crate::routes::one;
+use crate::routes::expect_response;
 use crate::server::Server;
 
 /// `head`: method, target and header fields, with ` | ` before each field.
@@ -15,10 +15,10 @@ pub(crate) fn request(head: &str, body: &str) -> String {
 }
 
 #[test]
-pub(crate) fn conditions_hold_and_a_repetition_gets_the_first_answer() {
+pub(crate) fn conditions_hold_and_a_retry_gets_the_first_response() {
     let server = Server::start();
     let ask = |head: &str, body, status| {
-        let reply = one(&server, head, &request(head, body), status);
+        let reply = expect_response(&server, head, &request(head, body), status);
         reply.field("X-KV-Version").unwrap_or_default().to_owned()
     };
     assert_eq!(ask("PUT /kv/k | If-Match: *", "a", 412), "");
@@ -35,7 +35,7 @@ pub(crate) fn conditions_hold_and_a_repetition_gets_the_first_answer() {
     assert_eq!(ask(&delete, "", 200), grave);
     assert_eq!(ask("GET /kv/k", "", 404), grave);
     assert_eq!(
-        one(&server, "scan", &request("GET /scan", ""), 200).body,
+        expect_response(&server, "scan", &request("GET /scan", ""), 200).body,
         b"{}\n"
     );
     assert_eq!(
@@ -48,9 +48,9 @@ pub(crate) fn conditions_hold_and_a_repetition_gets_the_first_answer() {
 }
 
 #[test]
-fn a_value_says_how_long_it_lives() {
+fn a_value_reports_its_expiry() {
     let server = Server::start();
-    let ask = |head: &str, body: &str| one(&server, head, &request(head, body), 200);
+    let ask = |head: &str, body: &str| expect_response(&server, head, &request(head, body), 200);
     let longest = "x".repeat(8 << 20);
     for (head, body, value, hours) in [
         (
@@ -98,7 +98,7 @@ fn a_value_says_how_long_it_lives() {
 }
 
 #[test]
-fn what_cannot_be_heeded_is_named_and_nothing_is_written() {
+fn unsupported_write_options_are_reported_and_nothing_is_written() {
     let server = Server::start();
     #[rustfmt::skip]
     let refused = [
@@ -118,11 +118,11 @@ fn what_cannot_be_heeded_is_named_and_nothing_is_written() {
         ("PUT /kv/k?if=any | Idempotency-Key: ü", "v", "printable"),
     ];
     for (head, body, text) in refused {
-        let reply = one(&server, head, &request(head, body), 400);
+        let reply = expect_response(&server, head, &request(head, body), 400);
         assert!(
             String::from_utf8_lossy(&reply.body).contains(text),
             "{head} {body}"
         );
     }
-    one(&server, "nothing", &request("GET /kv/k", ""), 404);
+    expect_response(&server, "nothing", &request("GET /kv/k", ""), 404);
 }

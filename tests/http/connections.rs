@@ -5,7 +5,9 @@ use std::io::{Read, Write};
 
 use kvstore::http::request::Method;
 
-use crate::server::{End, GET, Heard, Reply, Server, Talk, get_request, put_request};
+use crate::server::{
+    ConnectionEnd, GET, Received, Reply, Server, TestConnection, get_request, put_request,
+};
 
 #[test]
 pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
@@ -15,7 +17,7 @@ pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
             name,
             requests.as_bytes(),
             &vec![(GET, status); n],
-            End::Kept,
+            ConnectionEnd::Kept,
         )
     };
     let health = get_request("/health");
@@ -39,7 +41,7 @@ pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
 
 /// Scans from memory are answered at once but one at a time; other connections on the core are served in between.
 #[test]
-fn a_pipeline_of_scans_holds_up_nobody() {
+fn a_pipeline_of_scans_does_not_block_other_connections() {
     const SCANS: usize = 1500;
     let server = Server::start_with("exec \"$0\" \"$@\" -cores 1");
     let item = |n| format!("{{\"key\":\"k{n:03}\",\"value\":\"v\"}}");
@@ -48,16 +50,16 @@ fn a_pipeline_of_scans_holds_up_nobody() {
     let length = body.len();
     let batch =
         format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n{body}");
-    assert_eq!(server.ask(&batch).status, 200);
+    assert_eq!(server.request(&batch).status, 200);
 
     let (mut greedy, mut other) = (server.connect(), server.connect());
-    assert!(greedy.is_kept() && other.is_kept());
+    assert!(greedy.is_kept_alive() && other.is_kept_alive());
     greedy.send(
         "HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n"
             .repeat(SCANS)
             .as_bytes(),
     );
-    assert!(other.is_kept());
+    assert!(other.is_kept_alive());
     greedy.socket.set_nonblocking(true).unwrap();
     let mut answers = Vec::new();
     // Reads what has arrived so far, up to `WouldBlock`.
@@ -70,7 +72,7 @@ fn a_pipeline_of_scans_holds_up_nobody() {
 }
 
 #[test]
-pub(crate) fn nothing_behind_the_end_is_carried_out() {
+pub(crate) fn requests_after_a_closing_request_are_not_executed() {
     let server = Server::start();
     let (first, last) = (put_request("p", "1"), put_request("p", "2"));
     let get = get_request("/get?key=p");
@@ -79,55 +81,70 @@ pub(crate) fn nothing_behind_the_end_is_carried_out() {
         "102",
         bad.as_bytes(),
         &[(GET, 200), (GET, 400)],
-        End::Closed,
+        ConnectionEnd::Closed,
     );
     assert_eq!(
-        server.ask(&get).body,
+        server.request(&get).body,
         b"1",
         "102: the third was carried out"
     );
 
     let close = "GET /health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
-    server.exchange("104", close.as_bytes(), &[(GET, 200)], End::Closed);
+    server.exchange(
+        "104",
+        close.as_bytes(),
+        &[(GET, 200)],
+        ConnectionEnd::Closed,
+    );
     let after = format!("{close}{last}");
-    server.exchange("104", after.as_bytes(), &[(GET, 200)], End::Closed);
+    server.exchange(
+        "104",
+        after.as_bytes(),
+        &[(GET, 200)],
+        ConnectionEnd::Closed,
+    );
     assert_eq!(
-        server.ask(&get).body,
+        server.request(&get).body,
         b"1",
         "104: what follows was carried out"
     );
 
     let half = &last[..last.len() - 1];
-    server.exchange("115", half.as_bytes(), &[], End::HalfClosed);
+    server.exchange("115", half.as_bytes(), &[], ConnectionEnd::HalfClosed);
     let body = r#"{"key":"p","value":"3"}"#;
     let head = "POST /put HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked";
     let chunked = format!("{head}\r\n\r\n17\r\n{body}\r\n");
-    server.exchange("93", chunked.as_bytes(), &[], End::HalfClosed);
+    server.exchange("93", chunked.as_bytes(), &[], ConnectionEnd::HalfClosed);
     assert_eq!(
-        server.ask(&get).body,
+        server.request(&get).body,
         b"1",
         "93, 115: half a request was carried out"
     );
     let whole = format!("{chunked}0\r\n\r\n");
-    server.exchange("84", whole.as_bytes(), &[(GET, 200)], End::HalfClosed);
-    assert_eq!(server.ask(&get).body, b"3");
+    server.exchange(
+        "84",
+        whole.as_bytes(),
+        &[(GET, 200)],
+        ConnectionEnd::HalfClosed,
+    );
+    assert_eq!(server.request(&get).body, b"3");
 }
 
 #[test]
-pub(crate) fn versions_heads_and_half_closes() {
+pub(crate) fn http_versions_head_requests_and_half_closes() {
     let server = Server::start();
     let old = "GET /health HTTP/1.0\r\n";
     let once = format!("{old}\r\n");
-    server.exchange("105", once.as_bytes(), &[(GET, 200)], End::Closed);
+    server.exchange("105", once.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
     let kept = format!("{old}Connection: keep-alive\r\n\r\n");
-    let replies = server.exchange("105", kept.as_bytes(), &[(GET, 200)], End::Kept);
+    let replies = server.exchange("105", kept.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
     assert_eq!(replies[0].field("Connection"), Some("keep-alive"));
 
-    server.ask(&put_request("p", "1"));
+    server.request(&put_request("p", "1"));
     let get = get_request("/get?key=p");
     let both = format!("{}{get}", get.replace("GET", "HEAD"));
     let want = [(Method::Head, 200), (GET, 200)];
-    let replies = server.exchange("107", both.as_bytes(), &want, End::Kept);
+    let replies = server.exchange("107", both.as_bytes(), &want, ConnectionEnd::Kept);
     assert_eq!(replies[0].field("Content-Length"), Some("1"));
     assert_eq!(
         (replies[0].body.len(), replies[1].body.as_slice()),
@@ -135,45 +152,76 @@ pub(crate) fn versions_heads_and_half_closes() {
     );
 
     let health = get_request("/health").repeat(3);
-    server.exchange("113", health.as_bytes(), &[(GET, 200); 3], End::HalfClosed);
+    server.exchange(
+        "113",
+        health.as_bytes(),
+        &[(GET, 200); 3],
+        ConnectionEnd::HalfClosed,
+    );
     let put = put_request("q", "1");
-    server.exchange("113", put.as_bytes(), &[(GET, 200)], End::HalfClosed);
-    server.exchange("114", b"GET /health HTTP/1.1\r\nHo", &[], End::HalfClosed);
+    server.exchange(
+        "113",
+        put.as_bytes(),
+        &[(GET, 200)],
+        ConnectionEnd::HalfClosed,
+    );
+    server.exchange(
+        "114",
+        b"GET /health HTTP/1.1\r\nHo",
+        &[],
+        ConnectionEnd::HalfClosed,
+    );
 
-    let mut talk = server.connect();
+    let mut connection = server.connect();
     for byte in put_request("slow", "1").as_bytes() {
-        talk.send(&[*byte]);
+        connection.send(&[*byte]);
     }
     assert!(
-        matches!(talk.hear(GET), Heard::Answer(Reply { status: 200, .. })),
+        matches!(
+            connection.receive(GET),
+            Received::Answer(Reply { status: 200, .. })
+        ),
         "60"
     );
-    assert!(talk.is_kept(), "60");
+    assert!(connection.is_kept_alive(), "60");
 }
 
 #[test]
-pub(crate) fn large_answers_early_errors_and_clients_that_go() {
+pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     let server = Server::start();
     let value = "v".repeat(8 << 20);
     let put = put_request("big", &value);
-    server.exchange("large", put.as_bytes(), &[(GET, 200)], End::Kept);
+    server.exchange("large", put.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
     let get = get_request("/get?key=big");
     let gets = get.repeat(3);
-    let replies = server.exchange("large", gets.as_bytes(), &[(GET, 200); 3], End::Kept);
+    let replies = server.exchange(
+        "large",
+        gets.as_bytes(),
+        &[(GET, 200); 3],
+        ConnectionEnd::Kept,
+    );
     assert!(replies.iter().all(|reply| reply.body == value.as_bytes()));
 
     // The client is still sending its body when it is refused, and yet sees why.
     let head = "POST /put HTTP/1.1\r\nHost : h\r\nContent-Length: 200000";
     let early = format!("{head}\r\n\r\n{}", "x".repeat(200_000));
-    server.exchange("123", early.as_bytes(), &[(GET, 400)], End::Closed);
+    server.exchange(
+        "123",
+        early.as_bytes(),
+        &[(GET, 400)],
+        ConnectionEnd::Closed,
+    );
 
     // The client disconnects with answers or half a body on their way; unread answers make its close a reset.
     let half = "POST /put HTTP/1.1\r\nHost: h\r\nContent-Length: 50\r\n\r\nhalf";
     let leave = [get.repeat(2), format!("{}{half}", get_request("/health"))];
     for request in leave.iter().cycle().take(40) {
-        let mut talk = server.connect();
-        talk.send(request.as_bytes());
-        assert!(talk.socket.read(&mut [0; 10]).unwrap() > 0, "115, 116");
+        let mut connection = server.connect();
+        connection.send(request.as_bytes());
+        assert!(
+            connection.socket.read(&mut [0; 10]).unwrap() > 0,
+            "115, 116"
+        );
     }
     server.assert_serves("115, 116");
 }
@@ -183,13 +231,13 @@ pub(crate) fn large_answers_early_errors_and_clients_that_go() {
 fn a_client_may_send_all_of_a_body_that_is_refused() {
     let server = Server::start();
     for (path, bytes) in [("/kv/a", 20 << 20), ("/batch", 80 << 20)] {
-        let mut talk = server.connect();
+        let mut connection = server.connect();
         let head = format!("POST {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {bytes}\r\n\r\n");
         let head = head.replace("POST /kv", "PUT /kv");
-        talk.send(head.as_bytes());
-        let sent = talk.socket.write_all(&vec![b'x'; bytes]);
+        connection.send(head.as_bytes());
+        let sent = connection.socket.write_all(&vec![b'x'; bytes]);
         sent.expect("the server reads on");
-        let Heard::Answer(reply) = talk.hear(GET) else {
+        let Received::Answer(reply) = connection.receive(GET) else {
             panic!("{path}: no answer");
         };
         assert_eq!(reply.status, 413, "{path}");
@@ -199,17 +247,17 @@ fn a_client_may_send_all_of_a_body_that_is_refused() {
 #[test]
 fn clients_wait_when_descriptors_run_out() {
     let server = Server::start_with("ulimit -n 100; KVSTORE_CORES=1 exec \"$0\" \"$@\"");
-    server.ask(&put_request("a", "1"));
-    let mut talks: Vec<Talk> = (0..300).map(|_| server.connect()).collect();
-    for talk in &mut talks {
-        talk.send(put_request("b", "1").as_bytes());
+    server.request(&put_request("a", "1"));
+    let mut talks: Vec<TestConnection> = (0..300).map(|_| server.connect()).collect();
+    for connection in &mut talks {
+        connection.send(put_request("b", "1").as_bytes());
     }
     // There is one core, so connections are accepted in order: each one that closes makes room for one that waits.
-    for (n, mut talk) in talks.into_iter().enumerate() {
-        let heard = talk.hear(GET);
+    for (n, mut connection) in talks.into_iter().enumerate() {
+        let received = connection.receive(GET);
         assert!(
-            matches!(heard, Heard::Answer(Reply { status: 200, .. })),
-            "122: {n}: {heard:?}"
+            matches!(received, Received::Answer(Reply { status: 200, .. })),
+            "122: {n}: {received:?}"
         );
     }
     server.assert_serves("122");

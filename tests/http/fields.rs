@@ -6,11 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::conditions::request;
-use crate::routes::one;
+use crate::routes::expect_response;
 use crate::server::{Reply, Server};
 
-fn ask(server: &Server, head: &str, body: &str, status: u16) -> Reply {
-    one(
+fn expect_exchange(server: &Server, head: &str, body: &str, status: u16) -> Reply {
+    expect_response(
         server,
         &format!("{head} {body}"),
         &request(head, body),
@@ -25,7 +25,7 @@ fn in_an_hour_ms() -> u64 {
 
 /// The rows of a scan, without the end line.
 fn rows(server: &Server) -> Vec<Value> {
-    let body = ask(server, "GET /scan?format=ndjson", "", 200).body;
+    let body = expect_exchange(server, "GET /scan?format=ndjson", "", 200).body;
     let lines = serde_json::Deserializer::from_slice(&body).into_iter::<Value>();
     let lines = lines.map(Result::unwrap);
     lines.filter(|line| line["key"].is_string()).collect()
@@ -38,7 +38,7 @@ fn without_versions(mut rows: Vec<Value>) -> Vec<Value> {
 
 /// Every place where `ttl` can stand, with `ends` instead.
 #[rustfmt::skip]
-const WRITES_WITH_ENDS: [(&str, &str); 8] = [
+const WRITES_WITH_EXPIRY: [(&str, &str); 8] = [
     ("PUT /kv/k?ends=MS", "v"),
     ("PUT /kv/k?ends=MS&if=present | Idempotency-Key: MS", "v"),
     ("POST /put?ends=MS", r#"{"key":"k","value":"v"}"#),
@@ -54,11 +54,11 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
     let server = Server::start();
     let items = r#"{"items":[{"key":"a","value":"1","ttl":"3653d"},{"key":"b","base64":"/wA=","ttl":900},
         {"key":"c","value":"3"}]}"#;
-    ask(&server, "POST /batch", items, 200);
+    expect_exchange(&server, "POST /batch", items, 200);
     let original = rows(&server);
     let deletions = ["a", "b", "c"].map(|key| json!({"key": key, "deleted": true, "version": "x"}));
     let delete_as_a_watch_prints_it = || {
-        ask(
+        expect_exchange(
             &server,
             "POST /batch",
             &json!({"items": deletions}).to_string(),
@@ -69,7 +69,7 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
     let expected = without_versions(original.clone());
 
     delete_as_a_watch_prints_it();
-    ask(
+    expect_exchange(
         &server,
         "POST /batch",
         &json!({"items": original}).to_string(),
@@ -79,7 +79,7 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
 
     delete_as_a_watch_prints_it();
     for row in &original {
-        ask(&server, "POST /put", &row.to_string(), 200);
+        expect_exchange(&server, "POST /put", &row.to_string(), 200);
     }
     assert_eq!(without_versions(rows(&server)), expected);
 }
@@ -87,13 +87,13 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
 #[test]
 fn ends_works_wherever_ttl_does_and_a_time_in_the_past_deletes() {
     let server = Server::start();
-    for (head, body) in WRITES_WITH_ENDS {
+    for (head, body) in WRITES_WITH_EXPIRY {
         let write = |ends_ms: u64, status| {
             let with = |text: &str| text.replace("MS", &ends_ms.to_string());
-            ask(&server, &with(head), &with(body), status)
+            expect_exchange(&server, &with(head), &with(body), status)
         };
         let ends_ms = in_an_hour_ms();
-        ask(&server, "PUT /kv/k", "old", 200);
+        expect_exchange(&server, "PUT /kv/k", "old", 200);
         write(ends_ms, 200);
         for (wrong, words) in [
             (ends_ms / 1000, "looks like seconds"),
@@ -107,14 +107,14 @@ fn ends_works_wherever_ttl_does_and_a_time_in_the_past_deletes() {
         }
         assert_eq!(rows(&server)[0]["ends"], ends_ms, "{head} {body}");
         write(ends_ms - 7_200_000, 200);
-        ask(&server, "GET /kv/k", "", 404);
+        expect_exchange(&server, "GET /kv/k", "", 404);
     }
 }
 
 #[test]
 fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
     let server = Server::start();
-    ask(&server, "PUT /kv/k", "old", 200);
+    expect_exchange(&server, "PUT /kv/k", "old", 200);
     #[rustfmt::skip]
     let fields = [
         (r#""expires":60"#, "use ttl"), (r#""expiry":60"#, "use ttl"), (r#""Expire":60"#, "use ttl"),
@@ -143,17 +143,17 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
         ("PUT /kv/k?ends=", "v", "milliseconds"),
     ].map(|(head, body, words)| (head, body.to_owned(), words)));
     for (head, body, words) in refused {
-        let text = ask(&server, head, &body, 400).body;
+        let text = expect_exchange(&server, head, &body, 400).body;
         assert!(
             String::from_utf8_lossy(&text).contains(words),
             "{head} {body}"
         );
     }
-    assert_eq!(ask(&server, "GET /kv/k", "", 200).body, b"old");
+    assert_eq!(expect_exchange(&server, "GET /kv/k", "", 200).body, b"old");
 }
 
 #[test]
-fn fields_that_ask_for_nothing_are_still_ignored() {
+fn fields_that_request_no_guarantee_are_still_ignored() {
     let server = Server::start();
     #[rustfmt::skip]
     let accepted = [
@@ -170,7 +170,7 @@ fn fields_that_ask_for_nothing_are_still_ignored() {
         ("POST /batch", r#"{"items":[{"key":"k","value":"v"}],"ends":0}"#),
     ];
     for (head, body) in accepted {
-        ask(&server, head, body, 200);
+        expect_exchange(&server, head, body, 200);
         let expected = json!({"key": "k", "value": "v", "version": null});
         assert_eq!(without_versions(rows(&server)), [expected], "{body}");
     }
@@ -180,10 +180,10 @@ fn fields_that_ask_for_nothing_are_still_ignored() {
 fn a_condition_in_the_body_counts_when_the_key_of_a_deletion_is_in_the_url() {
     let server = Server::start();
     for head in ["POST /delete?key=k", "DELETE /kv/k"] {
-        ask(&server, "PUT /kv/k", "v", 200);
-        ask(&server, head, r#"{"if":"absent"}"#, 412);
-        ask(&server, head, r#"{"if":"present"}"#, 200);
-        ask(&server, "GET /kv/k", "", 404);
+        expect_exchange(&server, "PUT /kv/k", "v", 200);
+        expect_exchange(&server, head, r#"{"if":"absent"}"#, 412);
+        expect_exchange(&server, head, r#"{"if":"present"}"#, 200);
+        expect_exchange(&server, "GET /kv/k", "", 404);
     }
 }
 
@@ -191,7 +191,7 @@ fn a_condition_in_the_body_counts_when_the_key_of_a_deletion_is_in_the_url() {
 fn a_retry_with_only_an_idempotency_key_gets_the_first_answer() {
     let server = Server::start();
     let version = |head: &str, key: &str, body| {
-        let reply = ask(
+        let reply = expect_exchange(
             &server,
             &format!("{head} | Idempotency-Key: {key}"),
             body,

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::conditions::request;
-use crate::routes::one;
+use crate::routes::expect_response;
 use crate::server::Server;
 
 const SEPARATORS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
@@ -12,7 +12,7 @@ const SEPARATORS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 fn a_reader_that_splits_at_unicode_line_separators_gets_whole_rows() {
     let server = Server::start();
     let ask = |head: &str, body: &str| {
-        String::from_utf8(one(&server, head, &request(head, body), 200).body).unwrap()
+        String::from_utf8(expect_response(&server, head, &request(head, body), 200).body).unwrap()
     };
     // Each separator stands at every offset of the search's chunks, beside escapes and similar characters.
     let texts = (0..70).flat_map(|offset| {

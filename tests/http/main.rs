@@ -7,19 +7,19 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[path = "../node/authority.rs"]
-#[expect(dead_code, reason = "chains: tests/node looks at")]
-mod authority;
 mod clients;
 mod conditions;
 mod connections;
-mod damage;
 mod etags;
 mod fields;
+mod fuzz;
 mod lines;
 mod paging;
 mod routes;
+mod scenarios;
 mod server;
-mod stories;
+#[path = "../node/test_ca.rs"]
+#[expect(dead_code, reason = "chains: tests/node looks at")]
+mod test_ca;
 mod tls;
 mod wire;

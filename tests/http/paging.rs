@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::conditions::request;
-use crate::routes::one;
+use crate::routes::expect_response;
 use crate::server::{Reply, Server};
 
 /// In byte order.
@@ -13,13 +13,13 @@ fn filled() -> Server {
     let server = Server::start_with("exec \"$0\" \"$@\" -cors-origins https://app.example");
     let items = KEYS.map(|key| json!({"key": key, "value": "v"}));
     let batch = request("POST /batch", &json!({"items": items}).to_string());
-    one(&server, "fill", &batch, 200);
+    expect_response(&server, "fill", &batch, 200);
     server
 }
 
 fn scan(server: &Server, query: &str, status: u16) -> Reply {
     let head = format!("GET /scan?keys=true&{query}");
-    one(server, &head, &request(&head, ""), status)
+    expect_response(server, &head, &request(&head, ""), status)
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_damaged_cursor_is_refused_instead_of_skipping_rows() {
 
 #[test]
 fn a_web_page_of_a_listed_origin_may_read_the_cursor() {
-    let page = filled().ask(&request(
+    let page = filled().request(&request(
         "GET /scan?limit=1 | Origin: https://app.example",
         "",
     ));

@@ -1,19 +1,19 @@
 //! The responses of the real binary to well-framed but invalid requests. The case numbers are those of
 //! `golden/http/line.txt`.
 
-use crate::server::{End, GET, Reply, Server, get_request, put_request};
+use crate::server::{ConnectionEnd, GET, Reply, Server, get_request, put_request};
 
-pub(crate) fn one(server: &Server, name: &str, request: &str, status: u16) -> Reply {
+pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Reply {
     let want = [(GET, status)];
     server
-        .exchange(name, request.as_bytes(), &want, End::Kept)
+        .exchange(name, request.as_bytes(), &want, ConnectionEnd::Kept)
         .remove(0)
 }
 
 #[test]
-fn targets_methods_and_strangers() {
+fn unusual_targets_methods_and_foreign_requests() {
     let server = Server::start();
-    let reply = one(&server, "6: known, not allowed", &get_request("/put"), 405);
+    let reply = expect_response(&server, "6: known, not allowed", &get_request("/put"), 405);
     assert_eq!(reply.field("Allow"), Some("POST, PUT, OPTIONS"));
     for (name, target, status) in [
         ("23: broken query", "/get?key=%", 400),
@@ -34,7 +34,7 @@ fn targets_methods_and_strangers() {
         ("126: ranges", "/health", 200),
     ] {
         let request = get_request(target).replace("Host", "Range: bytes=0-0,1-1\r\nHost");
-        one(&server, name, &request, status);
+        expect_response(&server, name, &request, status);
     }
     for (name, request, status) in [
         ("32", "OPTIONS * HTTP/1.1\r\nHost: h", 204),
@@ -60,7 +60,7 @@ fn targets_methods_and_strangers() {
             200,
         ),
     ] {
-        one(&server, name, &format!("{request}\r\n\r\n"), status);
+        expect_response(&server, name, &format!("{request}\r\n\r\n"), status);
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn values_may_be_any_bytes() {
             value.len()
         );
         let bytes = [head.as_bytes(), value].concat();
-        server.exchange(target, &bytes, &[(GET, 200)], End::Kept);
+        server.exchange(target, &bytes, &[(GET, 200)], ConnectionEnd::Kept);
     };
     put("/kv/photos/1%2B1.bin", b"\x00\xff\r\n\r\n");
     put("/kv/note", "é".as_bytes());
@@ -88,30 +88,30 @@ pub(crate) fn values_may_be_any_bytes() {
         ("/kv/note", "é".as_bytes(), "text/plain; charset=utf-8"),
         ("/kv/empty", b"", "text/plain; charset=utf-8"),
     ] {
-        let reply = one(&server, target, &get_request(target), 200);
+        let reply = expect_response(&server, target, &get_request(target), 200);
         assert_eq!(
             (&reply.body[..], reply.field("Content-Type")),
             (value, Some(kind))
         );
     }
-    one(
+    expect_response(
         &server,
         "gone",
         "DELETE /kv/note HTTP/1.1\r\nHost: h\r\n\r\n",
         200,
     );
-    one(&server, "gone", &get_request("/get?key=note"), 404);
+    expect_response(&server, "gone", &get_request("/get?key=note"), 404);
 }
 
 #[test]
-fn a_value_the_client_holds_is_not_sent_again_and_no_condition_is_ignored() {
+fn a_cached_value_is_not_sent_again_and_no_condition_is_ignored() {
     let server = Server::start();
     let ask = |method: &str, condition: &str, value: &str, status: u16| {
         let length = value.len();
         let request = format!(
             "{method} /kv/note HTTP/1.1\r\nHost: h\r\n{condition}Content-Length: {length}\r\n\r\n{value}"
         );
-        one(&server, condition, &request, status)
+        expect_response(&server, condition, &request, status)
     };
     ask("PUT", "", "old", 200);
     let reply = ask("GET", "If-None-Match: \"other\"\r\n", "", 200);
@@ -138,7 +138,7 @@ fn a_value_the_client_holds_is_not_sent_again_and_no_condition_is_ignored() {
 }
 
 #[test]
-fn json_that_is_refused() {
+fn invalid_json_is_refused() {
     let server = Server::start();
     let (open, close) = ("[".repeat(100_000), "]".repeat(100_000));
     for (name, body) in [
@@ -164,9 +164,9 @@ fn json_that_is_refused() {
     ] {
         let length = body.len();
         let head = format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}");
-        one(&server, name, &format!("{head}\r\n\r\n{body}"), 400);
+        expect_response(&server, name, &format!("{head}\r\n\r\n{body}"), 400);
     }
-    one(
+    expect_response(
         &server,
         "nothing of a bad batch is applied",
         &get_request("/get?key=n"),
@@ -187,16 +187,21 @@ pub(crate) fn bodies_too_large_and_keys_with_line_ends() {
         ("109: instead of 100", &expecting),
         ("83: chunked beyond the limit", &chunked),
     ] {
-        server.exchange(name, request.as_bytes(), &[(GET, 413)], End::Closed);
+        server.exchange(
+            name,
+            request.as_bytes(),
+            &[(GET, 413)],
+            ConnectionEnd::Closed,
+        );
     }
 
     let zipped = put_request("z", "x").replace("Host", "Content-Encoding: gzip\r\nHost");
-    one(&server, "125: never inflated", &zipped, 415);
+    expect_response(&server, "125: never inflated", &zipped, 415);
     for (key, value) in [(r"k\r\nSet-Cookie: a", "1"), (r"k\r\nX: b", "2")] {
-        one(&server, "130", &put_request(key, value), 200);
+        expect_response(&server, "130", &put_request(key, value), 200);
     }
     let scan = get_request("/scan?start=k&end=l&limit=1");
-    let reply = one(&server, "130: line ends stay out of the head", &scan, 200);
+    let reply = expect_response(&server, "130: line ends stay out of the head", &scan, 200);
     assert_eq!(reply.field("Set-Cookie"), None);
     assert_eq!(reply.body, b"{\"k\\r\\nSet-Cookie: a\":\"1\"}\n");
 }

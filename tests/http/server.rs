@@ -5,15 +5,15 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kvstore::http::client::{Answers, Got};
+use kvstore::http::client::{ParsedResponse, ResponseParser};
 use kvstore::http::request::Method;
 use rustls::ClientConnection;
 
-use crate::authority::{self, Authority};
+use crate::test_ca::{self, Authority};
 use crate::tls;
 
 /// A timeout that guards against hangs. No assertion depends on it while the server works.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Server {
     child: Child,
@@ -48,17 +48,13 @@ impl Server {
         let free = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = free.local_addr().unwrap().port();
         drop(free);
-        let authority = tls::IS_ON.get().then(Authority::new);
+        let authority = tls::USE_TLS.get().then(Authority::new);
         let authority = authority.inspect(|it| it.issue(dir.path(), "localhost", 4000));
         let child = Command::new("sh")
             .args(["-c", shell, env!("CARGO_BIN_EXE_kvstore"), "-dir", "data"])
             .args(["-port", &port.to_string(), "-listen", "127.0.0.1"])
             .args(["-host-names", "h,other,a-b_c.example.org"])
-            .envs(
-                authority
-                    .iter()
-                    .flat_map(|_| authority::settings("require")),
-            )
+            .envs(authority.iter().flat_map(|_| test_ca::settings("require")))
             .current_dir(dir.path())
             .stdout(Stdio::piped())
             .spawn()
@@ -75,35 +71,36 @@ impl Server {
             .then_some(server)
     }
 
-    pub(crate) fn connect(&self) -> Talk {
+    pub(crate) fn connect(&self) -> TestConnection {
         let (session, socket) = match self.authority.as_ref().map(|it| it.connect(self.port)) {
             Some(stream) => (Some(stream.conn), stream.sock),
             None => (None, TcpStream::connect(("127.0.0.1", self.port)).unwrap()),
         };
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
+        socket.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
-        Talk {
+        TestConnection {
             socket,
             session,
-            answers: Answers::new(32 << 20),
+            answers: ResponseParser::new(32 << 20),
             input: Vec::new(),
         }
     }
 
     /// Sends one request on a new connection.
-    pub(crate) fn ask(&self, request: &str) -> Reply {
-        let mut talk = self.connect();
-        talk.send(request.as_bytes());
-        match talk.hear(Method::Get) {
-            Heard::Answer(reply) => reply,
+    pub(crate) fn request(&self, request: &str) -> Reply {
+        let mut connection = self.connect();
+        connection.send(request.as_bytes());
+        match connection.receive(Method::Get) {
+            Received::Answer(reply) => reply,
             other => panic!("{request:?}: {other:?}"),
         }
     }
 
     pub(crate) fn assert_serves(&self, after: &str) {
         assert_eq!(
-            self.ask("GET /health HTTP/1.1\r\nHost: h\r\n\r\n").status,
+            self.request("GET /health HTTP/1.1\r\nHost: h\r\n\r\n")
+                .status,
             200,
             "after {after}"
         );
@@ -111,15 +108,15 @@ impl Server {
 }
 
 /// The client's side of one connection.
-pub(crate) struct Talk {
+pub(crate) struct TestConnection {
     pub(crate) socket: TcpStream,
     session: Option<ClientConnection>,
-    answers: Answers,
+    answers: ResponseParser,
     input: Vec<u8>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum Received {
     Answer(Reply),
     Interim,
     /// The server sent FIN (or, with `true`, a reset).
@@ -146,7 +143,7 @@ impl Reply {
     }
 }
 
-impl Talk {
+impl TestConnection {
     /// Sends as much as the server takes: it may answer and close before it has everything.
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         let sent = match &mut self.session {
@@ -172,10 +169,10 @@ impl Talk {
         drop(self.socket.shutdown(Shutdown::Write));
     }
 
-    pub(crate) fn hear(&mut self, to: Method) -> Heard {
+    pub(crate) fn receive(&mut self, to: Method) -> Received {
         loop {
             match self.answers.next(&self.input, to) {
-                Got::Answer { answer, consumed } => {
+                ParsedResponse::Answer { answer, consumed } => {
                     let reply = Reply {
                         status: answer.status,
                         keep_alive: answer.keep_alive,
@@ -183,16 +180,16 @@ impl Talk {
                         body: answer.body.to_vec(),
                     };
                     self.input.drain(..consumed);
-                    return Heard::Answer(reply);
+                    return Received::Answer(reply);
                 }
-                Got::Interim { consumed } => {
+                ParsedResponse::Interim { consumed } => {
                     self.input.drain(..consumed);
-                    return Heard::Interim;
+                    return Received::Interim;
                 }
-                Got::NeedMore { consumed } => {
+                ParsedResponse::NeedMore { consumed } => {
                     self.input.drain(..consumed);
                 }
-                Got::Bad { text } => panic!("{text}: {}", self.input.escape_ascii()),
+                ParsedResponse::Bad { text } => panic!("{text}: {}", self.input.escape_ascii()),
             }
             let mut piece = [0; 4096];
             let read = match &mut self.session {
@@ -200,10 +197,10 @@ impl Talk {
                 None => self.socket.read(&mut piece),
             };
             match read {
-                Ok(0) => return Heard::Closed { reset: false },
+                Ok(0) => return Received::Closed { reset: false },
                 Ok(read) => self.input.extend_from_slice(&piece[..read]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => {
-                    return Heard::Closed { reset: true };
+                    return Received::Closed { reset: true };
                 }
                 Err(error) => panic!("{error}"),
             }
@@ -211,22 +208,22 @@ impl Talk {
     }
 
     /// Sends one more request to find out whether the connection is still served.
-    pub(crate) fn is_kept(&mut self) -> bool {
+    pub(crate) fn is_kept_alive(&mut self) -> bool {
         self.send(b"OPTIONS /health HTTP/1.1\r\nHost: h\r\n\r\n");
-        match self.hear(Method::Options) {
-            Heard::Answer(reply) => {
+        match self.receive(Method::Options) {
+            Received::Answer(reply) => {
                 assert_eq!(reply.status, 204, "an answer too many: {reply:?}");
                 true
             }
-            Heard::Interim => panic!("an interim answer to nothing"),
-            Heard::Closed { .. } => false,
+            Received::Interim => panic!("an interim answer to nothing"),
+            Received::Closed { .. } => false,
         }
     }
 }
 
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ConnectionEnd {
     Kept,
     Closed,
     /// The client says it is done; the server then closes too.
@@ -240,17 +237,17 @@ impl Server {
         name: &str,
         bytes: &[u8],
         want: &[(Method, u16)],
-        end: End,
+        end: ConnectionEnd,
     ) -> Vec<Reply> {
-        let mut talk = self.connect();
-        talk.send(bytes);
-        if end == End::HalfClosed {
-            talk.finish_sending();
+        let mut connection = self.connect();
+        connection.send(bytes);
+        if end == ConnectionEnd::HalfClosed {
+            connection.finish_sending();
         }
         let mut replies = Vec::new();
         for (n, &(method, status)) in want.iter().enumerate() {
-            match talk.hear(method) {
-                Heard::Answer(reply) => {
+            match connection.receive(method) {
+                Received::Answer(reply) => {
                     assert_eq!(reply.status, status, "{name}: answer {n}: {reply:?}");
                     replies.push(reply);
                 }
@@ -259,9 +256,13 @@ impl Server {
         }
         let says_keep = replies.last().is_none_or(|reply| reply.keep_alive);
         match end {
-            End::Kept => assert!(says_keep && talk.is_kept(), "{name}: closed"),
-            End::Closed => assert!(!says_keep && !talk.is_kept(), "{name}: kept"),
-            End::HalfClosed => assert!(!talk.is_kept(), "{name}: kept"),
+            ConnectionEnd::Kept => {
+                assert!(says_keep && connection.is_kept_alive(), "{name}: closed")
+            }
+            ConnectionEnd::Closed => {
+                assert!(!says_keep && !connection.is_kept_alive(), "{name}: kept")
+            }
+            ConnectionEnd::HalfClosed => assert!(!connection.is_kept_alive(), "{name}: kept"),
         }
         self.assert_serves(name);
         replies

@@ -9,11 +9,11 @@ use rustls::ClientConnection;
 use crate::{conditions, connections, routes, wire};
 
 /// The number of bytes at each end of a piece that are sent one at a time.
-const CUT_BYTES: usize = 300;
+const BYTEWISE_BYTES: usize = 300;
 
 thread_local! {
     /// The servers that this test starts require TLS.
-    pub(crate) static IS_ON: Cell<bool> = const { Cell::new(false) };
+    pub(crate) static USE_TLS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Sends bytes, preceded by any pending TLS messages.
@@ -27,8 +27,8 @@ pub(crate) fn send(
     loop {
         let mut records = Vec::new();
         while session.write_tls(&mut records)? > 0 {}
-        let (first, rest) = records.split_at(CUT_BYTES.min(records.len()));
-        let (middle, last) = rest.split_at(rest.len().saturating_sub(CUT_BYTES));
+        let (first, rest) = records.split_at(BYTEWISE_BYTES.min(records.len()));
+        let (middle, last) = rest.split_at(rest.len().saturating_sub(BYTEWISE_BYTES));
         for piece in first.chunks(1).chain([middle]).chain(last.chunks(1)) {
             socket.write_all(piece)?;
         }
@@ -56,19 +56,19 @@ pub(crate) fn read(
 }
 
 #[test]
-fn stories_hold_through_tls() {
-    IS_ON.set(true);
-    wire::stories_hold_on_the_wire();
+fn golden_scenarios_pass_over_tls() {
+    USE_TLS.set(true);
+    wire::golden_scenarios_pass_over_sockets();
 }
 
 #[test]
-fn pipelines_large_answers_and_closes_hold_through_tls() {
-    IS_ON.set(true);
+fn pipelines_large_responses_and_closes_work_over_tls() {
+    USE_TLS.set(true);
     connections::answers_come_in_order_and_reads_see_the_writes_before_them();
-    connections::nothing_behind_the_end_is_carried_out();
-    connections::versions_heads_and_half_closes();
-    connections::large_answers_early_errors_and_clients_that_go();
+    connections::requests_after_a_closing_request_are_not_executed();
+    connections::http_versions_head_requests_and_half_closes();
+    connections::large_responses_early_errors_and_client_disconnects();
     routes::values_may_be_any_bytes();
     routes::bodies_too_large_and_keys_with_line_ends();
-    conditions::conditions_hold_and_a_repetition_gets_the_first_answer();
+    conditions::conditions_hold_and_a_retry_gets_the_first_response();
 }

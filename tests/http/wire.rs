@@ -2,33 +2,42 @@
 
 use kvstore::http::request::Method;
 
-use crate::server::{Heard, Server};
-use crate::stories::{Story, load};
+use crate::scenarios::{Scenario, load};
+use crate::server::{Received, Server};
 
 /// Replays one golden scenario. The parser's events determine what the server must do.
-fn replay(server: &Server, story: &Story) {
-    let name = &story.name;
-    let mut talk = server.connect();
-    let mut events = story.want.iter();
-    let bytes: usize = story.pieces.iter().map(Vec::len).sum();
-    for (n, piece) in story.pieces.iter().enumerate() {
-        if n > 0 && story.want.first().is_some_and(|first| first == "continue") && n == 1 {
-            assert!(matches!(talk.hear(Method::Post), Heard::Interim), "{name}");
+fn replay(server: &Server, scenario: &Scenario) {
+    let name = &scenario.name;
+    let mut connection = server.connect();
+    let mut events = scenario.want.iter();
+    let bytes: usize = scenario.pieces.iter().map(Vec::len).sum();
+    for (n, piece) in scenario.pieces.iter().enumerate() {
+        if n > 0
+            && scenario
+                .want
+                .first()
+                .is_some_and(|first| first == "continue")
+            && n == 1
+        {
+            assert!(
+                matches!(connection.receive(Method::Post), Received::Interim),
+                "{name}"
+            );
             events.next();
         }
-        talk.send(piece);
+        connection.send(piece);
     }
-    let unfinished = story
+    let unfinished = scenario
         .want
         .last()
         .is_some_and(|last| last.starts_with("in "))
-        || story.want.len() == 1;
-    let rejected = story
+        || scenario.want.len() == 1;
+    let rejected = scenario
         .want
         .last()
         .is_some_and(|last| last.starts_with("reject"));
     if unfinished && !rejected {
-        talk.finish_sending();
+        connection.finish_sending();
     }
     let mut closes = rejected;
     for event in events.filter(|event| *event != "idle" && !event.starts_with("in ")) {
@@ -37,10 +46,10 @@ fn replay(server: &Server, story: &Story) {
         } else {
             Method::Get
         };
-        let reply = match talk.hear(method) {
-            Heard::Answer(reply) => reply,
+        let reply = match connection.receive(method) {
+            Received::Answer(reply) => reply,
             // More unread bytes than the server drains before it closes: the reset may overtake the answer.
-            Heard::Closed { reset: true } if bytes > 200_000 => return,
+            Received::Closed { reset: true } if bytes > 200_000 => return,
             other => panic!("{name}: {event}: {other:?}"),
         };
         closes |= event.ends_with(" close");
@@ -61,30 +70,30 @@ fn replay(server: &Server, story: &Story) {
     }
     if unfinished && !rejected {
         assert!(
-            matches!(talk.hear(Method::Get), Heard::Closed { .. }),
+            matches!(connection.receive(Method::Get), Received::Closed { .. }),
             "{name}: an answer to half a request"
         );
     } else {
-        assert_eq!(talk.is_kept(), !closes, "{name}");
+        assert_eq!(connection.is_kept_alive(), !closes, "{name}");
     }
     server.assert_serves(name);
 }
 
 #[test]
-pub(crate) fn stories_hold_on_the_wire() {
+pub(crate) fn golden_scenarios_pass_over_sockets() {
     let server = Server::start();
-    let stories: Vec<Story> = load()
+    let scenarios: Vec<Scenario> = load()
         .into_iter()
-        .flat_map(|(_, _, stories)| stories)
+        .flat_map(|(_, _, scenarios)| scenarios)
         .collect();
     let mut told = 0;
-    for story in &stories {
+    for scenario in &scenarios {
         // The story tests have small limits of their own.
         let ours = |event: &String| event.starts_with("reject 413");
-        if story.want.iter().any(ours) && !story.name.starts_with("# 69") {
+        if scenario.want.iter().any(ours) && !scenario.name.starts_with("# 69") {
             continue;
         }
-        replay(&server, story);
+        replay(&server, scenario);
         told += 1;
     }
     assert!(told > 150, "{told} stories");

@@ -7,7 +7,7 @@ use crate::seccomp;
 use crate::start::refused;
 
 /// Runs `body` on a thread for which `call` fails with `errno`. The programs that it starts inherit the filter.
-pub(crate) fn without(call: libc::c_long, errno: i32, body: impl FnOnce() + Send) {
+pub(crate) fn with_failing_syscall(call: libc::c_long, errno: i32, body: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             seccomp::refuse(call, errno, None);
@@ -28,7 +28,7 @@ fn start(cwd: &Path, backend: &str) -> Node {
 }
 
 /// Checks that the node stores a value, and that the banner, both forms of `/metrics` and `kvstore status` name `backend`.
-fn serves_on(node: &Node, backend: &str) {
+fn assert_serves_on(node: &Node, backend: &str) {
     let mut client = node.connect();
     assert_eq!(client.put(backend, "v").expect("an answer").status, 200);
     let mut get = |target: &str| client.get(target).expect("an answer").text();
@@ -73,10 +73,10 @@ fn a_node_falls_back_to_epoll_under_a_seccomp_filter() {
     ] {
         // Otherwise the machine's own reason may come first.
         let why = if has_io_uring() { why } else { "" };
-        without(call, errno, || {
+        with_failing_syscall(call, errno, || {
             let dir = scratch();
             let node = start(dir.path(), "auto");
-            serves_on(&node, "epoll");
+            assert_serves_on(&node, "epoll");
             let [warning] = &warnings(&node, "")[..] else {
                 panic!("not one warning: {}", node.printed());
             };
@@ -94,7 +94,7 @@ fn a_node_falls_back_to_epoll_with_little_locked_memory() {
     let dir = scratch();
     let before = "ulimit -l 64 && export IO_BACKEND=auto";
     let node = Node::start_under(before, dir.path(), &["-cores", "1"]);
-    serves_on(&node, "epoll");
+    assert_serves_on(&node, "epoll");
     assert_eq!(warnings(&node, "locked-memory limit is 64 KiB").len(), 1);
 }
 
@@ -107,17 +107,17 @@ fn a_node_serves_without_optional_system_calls() {
         (libc::SYS_sched_setaffinity, libc::EPERM),
         (libc::SYS_fallocate, libc::EOPNOTSUPP),
     ] {
-        without(call, errno, || {
+        with_failing_syscall(call, errno, || {
             let dir = scratch();
             let node = start(dir.path(), "epoll");
-            serves_on(&node, "epoll");
+            assert_serves_on(&node, "epoll");
             assert!(node.stop().success());
         });
     }
 }
 
 #[test]
-fn a_backend_that_is_asked_for_is_used_or_the_start_fails() {
+fn an_explicit_backend_is_used_or_the_start_fails() {
     let dir = scratch();
     let fails = |backend: &str, exit| {
         let mut program = command(dir.path());
@@ -128,7 +128,7 @@ fn a_backend_that_is_asked_for_is_used_or_the_start_fails() {
     };
     assert_eq!(fails("aio", 1).1, "allowed: auto, io_uring or epoll");
     if has_io_uring() {
-        without(libc::SYS_io_uring_setup, libc::EPERM, || {
+        with_failing_syscall(libc::SYS_io_uring_setup, libc::EPERM, || {
             let (error, _) = fails("io_uring", 78);
             assert!(
                 error.starts_with("io_uring_setup: Operation not permitted"),
@@ -137,7 +137,7 @@ fn a_backend_that_is_asked_for_is_used_or_the_start_fails() {
         });
     }
     let node = start(dir.path(), "EPOLL");
-    serves_on(&node, "epoll");
+    assert_serves_on(&node, "epoll");
     assert_eq!(warnings(&node, ""), [""; 0]);
 }
 
@@ -151,7 +151,7 @@ fn both_backends_use_the_same_directory() {
     for (run, backend) in ["io_uring", "epoll", "auto"].into_iter().enumerate() {
         let settings = [("IO_BACKEND", backend), ("MEMTABLE_SIZE", "64KB")];
         let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
-        serves_on(&node, &backend.replace("auto", "io_uring"));
+        assert_serves_on(&node, &backend.replace("auto", "io_uring"));
         let mut client = node.connect();
         for key in 0..run * 20 {
             let found = client.get(&format!("/kv/{key}")).expect("an answer");

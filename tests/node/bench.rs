@@ -25,7 +25,7 @@ fn json(text: &str) -> serde_json::Value {
 }
 
 #[test]
-fn as_many_requests_as_asked_and_each_counted() {
+fn sends_and_counts_exactly_the_requested_number() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let base = format!("http://localhost:{}", node.port);
@@ -113,25 +113,25 @@ fn scripts_that_read_the_output_of_hey_find_every_block() {
 #[test]
 fn a_proxy_and_a_user_agent_are_given_as_to_hey() {
     let dir = scratch();
-    let proxy = Closing::start(|_| (200, "hi"));
+    let proxy = ClosingServer::start(|_| (200, "hi"));
     let address = format!("http://{}", proxy.address);
     let words = ["-n", "2", "-c", "1", "-U", "me/1.0", "-x", &address];
     let url = "http://shop.test/a?b={{seq}}";
     let (ended, _) = bench(dir.path(), &[&words[..], &[url]].concat());
     assert!(ended.status.success(), "{ended:?}");
-    let heard = proxy.end();
-    assert_eq!(heard.len(), 2);
-    for (number, request) in heard.iter().enumerate() {
+    let requests = proxy.end();
+    assert_eq!(requests.len(), 2);
+    for (number, request) in requests.iter().enumerate() {
         let first = format!("GET http://shop.test/a?b={number} HTTP/1.1\r\nHost: shop.test\r\n");
         assert!(request.starts_with(&first), "{request}");
         assert!(request.contains("\r\nUser-Agent: me/1.0\r\n"), "{request}");
     }
     let (ended, _) = bench(dir.path(), &["-x", "u:hunter2@h:1", "http://shop.test/"]);
     assert_eq!(ended.status.code(), Some(2));
-    let told = String::from_utf8_lossy(&ended.stderr);
+    let messages = String::from_utf8_lossy(&ended.stderr);
     assert!(
-        told.contains("Proxy-Authorization") && !told.contains("hunter2"),
-        "{told}"
+        messages.contains("Proxy-Authorization") && !messages.contains("hunter2"),
+        "{messages}"
     );
 }
 
@@ -205,21 +205,21 @@ fn a_benchmark_on_a_store_in_use_leaves_only_what_was_there() {
         assert!(ended.status.success(), "{ended:?}");
         String::from_utf8_lossy(&ended.stderr).into_owned()
     };
-    let told = run(&["-load", "-clean", "-cpus", "2"]);
+    let messages = run(&["-load", "-clean", "-cpus", "2"]);
     assert!(
-        told.contains("loaded 300 keys in ") && told.contains("removed 3"),
-        "{told}"
+        messages.contains("loaded 300 keys in ") && messages.contains("removed 3"),
+        "{messages}"
     );
     assert_eq!(rows(), own);
 
-    let told = run(&["-load"]);
+    let messages = run(&["-load"]);
     assert!(
-        told.contains("they stay after the run, unless -clean"),
-        "{told}"
+        messages.contains("they stay after the run, unless -clean"),
+        "{messages}"
     );
     assert!(rows().as_object().expect("an object").len() > 300);
-    let told = run(&["-clean", "-keys=1000", "-n=1"]);
-    assert!(told.contains("removed 1000 keys\n"), "{told}");
+    let messages = run(&["-clean", "-keys=1000", "-n=1"]);
+    assert!(messages.contains("removed 1000 keys\n"), "{messages}");
     assert_eq!(rows(), own);
     let (ended, _) = bench(dir.path(), &["-clean", &base]);
     assert_eq!(ended.status.code(), Some(2), "whose keys?");
@@ -230,8 +230,8 @@ fn ctrl_c_does_not_keep_a_benchmark_from_cleaning_up() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let base = format!("localhost:{}", node.port);
-    let mut asked = command(dir.path());
-    asked.args([
+    let mut bench_command = command(dir.path());
+    bench_command.args([
         "bench",
         "-workload",
         "get",
@@ -240,12 +240,12 @@ fn ctrl_c_does_not_keep_a_benchmark_from_cleaning_up() {
         "-load",
         "-clean",
     ]);
-    asked.args(["-z", "60s", "-c", "2", &base]);
-    asked.stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut running = asked.spawn().expect("it starts");
-    let mut told = BufReader::new(running.stderr.take().expect("piped"));
+    bench_command.args(["-z", "60s", "-c", "2", &base]);
+    bench_command.stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut running = bench_command.spawn().expect("it starts");
+    let mut messages = BufReader::new(running.stderr.take().expect("piped"));
     let mut line = String::new();
-    told.read_line(&mut line).expect("text");
+    messages.read_line(&mut line).expect("text");
     assert!(line.starts_with("loaded 300 keys"), "{line}");
     let mut kill = std::process::Command::new("kill");
     output(kill.args(["-INT", &running.id().to_string()]));
@@ -295,7 +295,7 @@ fn a_rate_is_kept_and_every_file_written() {
 }
 
 #[test]
-fn a_body_saved_on_windows_arrives_as_it_reads() {
+fn a_body_file_in_a_windows_encoding_is_decoded() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let url = format!("localhost:{}/put", node.port);
@@ -320,13 +320,13 @@ fn a_body_saved_on_windows_arrives_as_it_reads() {
     }
     let ended = send(utf_16("\u{feff}a;{{seq}}\r\n"));
     assert_eq!(ended.status.code(), Some(1));
-    let told = String::from_utf8_lossy(&ended.stderr);
-    assert!(told.contains("save the file as UTF-8"), "{told}");
+    let messages = String::from_utf8_lossy(&ended.stderr);
+    assert!(messages.contains("save the file as UTF-8"), "{messages}");
 }
 
 /// The output quotes the server's error, because the user needs to know what is wrong with the file.
 #[test]
-fn a_body_that_is_refused_is_told_in_the_words_of_the_server() {
+fn a_rejected_body_is_reported_with_the_servers_message() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let url = format!("http://localhost:{}/put", node.port);
@@ -335,8 +335,9 @@ fn a_body_that_is_refused_is_told_in_the_words_of_the_server() {
     let file = file.to_str().expect("the path is UTF-8");
     let words = ["-n", "3", "-c", "1", "-m", "POST", "-D", file, &url];
     let (_, text) = bench(dir.path(), &words);
-    let told = "  [3]\tstatus 400: bad JSON: expected value at line 1 column 1, at \"```json\"\n";
-    assert!(text.contains(told), "{text}");
+    let messages =
+        "  [3]\tstatus 400: bad JSON: expected value at line 1 column 1, at \"```json\"\n";
+    assert!(text.contains(messages), "{text}");
 }
 
 /// Runs the function of `benches/compare.sh` that starts a server, with two stand-ins that only print a word.
@@ -361,7 +362,7 @@ fn servers_that_are_compared_do_not_share_a_log() {
 }
 
 #[test]
-fn failures_are_counted_and_told_by_the_exit_code() {
+fn failures_are_counted_and_set_the_exit_code() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let url = format!("localhost:{}/nothing/here", node.port);
@@ -374,12 +375,12 @@ fn failures_are_counted_and_told_by_the_exit_code() {
 
     let (ended, _) = bench(dir.path(), &["-n", "10", &url]);
     assert_eq!(ended.status.code(), Some(1));
-    let told = String::from_utf8_lossy(&ended.stderr);
-    assert!(told.contains("no answer from localhost:"), "{told}");
+    let messages = String::from_utf8_lossy(&ended.stderr);
+    assert!(messages.contains("no answer from localhost:"), "{messages}");
 }
 
 #[test]
-fn other_servers_and_their_lies() {
+fn malformed_responses_count_as_failures() {
     let dir = scratch();
     // Each connection gets the next of these as the answer to its first request.
     let answers: [&[u8]; 4] = [
@@ -391,14 +392,14 @@ fn other_servers_and_their_lies() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("{}/", listener.local_addr().expect("bound"));
     let server = std::thread::spawn(move || {
-        let mut turn = answers.iter();
+        let mut remaining = answers.iter();
         // The first connection only checks that somebody listens.
         drop(listener.accept());
-        while let Some(answer) = turn.as_slice().first() {
+        while let Some(answer) = remaining.as_slice().first() {
             let (mut socket, _) = listener.accept().expect("a client");
             let mut request = [0; 4096];
             if socket.read(&mut request).is_ok_and(|read| read > 0) {
-                turn.next();
+                remaining.next();
                 socket.write_all(answer).expect("sent");
             }
         }
@@ -430,7 +431,7 @@ fn other_servers_and_their_lies() {
 
 /// An answer and the end of the stream may arrive as one event, which must not count as two connections that end.
 #[test]
-fn a_server_that_closes_is_called_once_for_each_request() {
+fn a_closing_server_gets_one_connection_per_request() {
     let dir = scratch();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
@@ -468,18 +469,18 @@ fn a_server_that_closes_is_called_once_for_each_request() {
 
 /// A server that closes after each answer without announcing it. It ends when it is sent `END`, and returns all other
 /// requests it got.
-struct Closing {
+struct ClosingServer {
     address: std::net::SocketAddr,
-    heard: std::thread::JoinHandle<Vec<String>>,
+    requests: std::thread::JoinHandle<Vec<String>>,
 }
 
-impl Closing {
+impl ClosingServer {
     /// `answer` returns status and body for a request.
-    fn start(answer: fn(&str) -> (u16, &'static str)) -> Closing {
+    fn start(answer: fn(&str) -> (u16, &'static str)) -> ClosingServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
-        let heard = std::thread::spawn(move || {
-            let (mut heard, mut buffer) = (Vec::new(), [0; 4096]);
+        let requests = std::thread::spawn(move || {
+            let (mut requests, mut buffer) = (Vec::new(), [0; 4096]);
             loop {
                 let (mut socket, _) = listener.accept().expect("a client");
                 // The connection that only checks whether somebody listens sends nothing.
@@ -487,7 +488,7 @@ impl Closing {
                 let request = String::from_utf8_lossy(&buffer[..read]).into_owned();
                 match &*request {
                     "" => continue,
-                    "END" => return heard,
+                    "END" => return requests,
                     _ => {}
                 }
                 let (status, body) = answer(&request);
@@ -497,40 +498,40 @@ impl Closing {
                     "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}"
                 )
                 .expect("sent");
-                heard.push(request);
+                requests.push(request);
             }
         });
-        Closing { address, heard }
+        ClosingServer { address, requests }
     }
 
     fn end(self) -> Vec<String> {
         let mut last = TcpStream::connect(self.address).expect("it listens");
         last.write_all(b"END").expect("sent");
-        self.heard.join().expect("served")
+        self.requests.join().expect("served")
     }
 }
 
 #[test]
-fn a_server_that_closes_without_a_word_costs_no_request() {
+fn an_unannounced_close_fails_no_request() {
     let dir = scratch();
-    let server = Closing::start(|_| (200, "hi"));
+    let server = ClosingServer::start(|_| (200, "hi"));
     let url = format!("{}/{{{{seq}}}}", server.address);
     let (ended, text) = bench(dir.path(), &["-n", "50", "-c", "1", "-o", "json", &url]);
     assert!(ended.status.success(), "{ended:?}");
     assert_eq!(json(&text)["totals"]["failed"], 0, "{text}");
-    let heard = server.end();
-    let numbers = heard.iter().map(|request| request.split(' ').nth(1));
-    let wanted: Vec<String> = (0..50).map(|number| format!("/{number}")).collect();
+    let requests = server.end();
+    let numbers = requests.iter().map(|request| request.split(' ').nth(1));
+    let expected: Vec<String> = (0..50).map(|number| format!("/{number}")).collect();
     assert!(
-        numbers.eq(wanted.iter().map(|path| Some(&**path))),
-        "{heard:?}"
+        numbers.eq(expected.iter().map(|path| Some(&**path))),
+        "{requests:?}"
     );
 }
 
 #[test]
-fn a_server_that_loses_every_write_is_found_out() {
+fn a_server_that_loses_every_write_is_detected() {
     let dir = scratch();
-    let server = Closing::start(|request| match request.starts_with("POST") {
+    let server = ClosingServer::start(|request| match request.starts_with("POST") {
         true => (200, "OK"),
         false => (404, "no such key"),
     });
@@ -546,7 +547,7 @@ fn a_server_that_loses_every_write_is_found_out() {
 }
 
 #[test]
-fn the_token_of_the_environment_is_for_nodes_alone() {
+fn the_token_from_the_environment_is_sent_only_to_nodes() {
     let dir = scratch();
     let token = ("CLIENT_TOKEN", "a-token-of-these-clients");
     let ask = |url: &str| {
@@ -558,16 +559,16 @@ fn the_token_of_the_environment_is_for_nodes_alone() {
     let ended = ask(&format!("localhost:{}/scan", node.port));
     assert!(ended.status.success(), "{ended:?}");
 
-    let server = Closing::start(|_| (302, ""));
+    let server = ClosingServer::start(|_| (302, ""));
     let ended = ask(&server.address.to_string());
     assert!(ended.status.success(), "{ended:?}");
     let text = String::from_utf8_lossy(&ended.stdout);
     assert!(text.contains("3 answers were redirects"), "{text}");
-    let told = String::from_utf8_lossy(&ended.stderr);
-    assert!(told.contains("is not a kvstore node"), "{told}");
-    let heard = server.end();
-    assert_eq!(heard.len(), 4, "/health, and what was wanted");
-    assert!(!heard.concat().contains(token.1), "{heard:?}");
+    let messages = String::from_utf8_lossy(&ended.stderr);
+    assert!(messages.contains("is not a kvstore node"), "{messages}");
+    let requests = server.end();
+    assert_eq!(requests.len(), 4, "/health, and what was wanted");
+    assert!(!requests.concat().contains(token.1), "{requests:?}");
 }
 
 #[test]

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use crate::authority::{Authority, settings};
 use crate::process::{Node, command, output, scratch};
-use crate::real_clients::{is_there, runs};
+use crate::real_clients::{is_installed, runs};
 use crate::start::refused;
-use crate::tls::says;
+use crate::test_ca::{Authority, settings};
+use crate::tls::assert_exit_and_output;
 
 /// Shell functions. `root` makes `ca.pem`, and `issue NAME ISSUER` makes `NAME.pem`; further arguments go to openssl.
 const FUNCTIONS: &str = r#"
@@ -24,17 +24,17 @@ leaf() { issuer=$1 names=$2; shift 2; issue node $issuer -addext basicConstraint
 "#;
 
 fn has_openssl() -> bool {
-    is_there("openssl", runs("openssl", &["version"]))
+    is_installed("openssl", runs("openssl", &["version"]))
 }
 
 fn shell(dir: &Path, script: &str) {
     let mut shell = Command::new("sh");
     shell.current_dir(dir);
-    says(shell.args(["-c", &format!("{FUNCTIONS}{script}")]), 0, "");
+    assert_exit_and_output(shell.args(["-c", &format!("{FUNCTIONS}{script}")]), 0, "");
 }
 
 /// The error and the hint with which a member named `host` refuses to start on the files in `dir`.
-fn refusal(dir: &Path, host: &str) -> String {
+fn startup_error(dir: &Path, host: &str) -> String {
     let mut member = command(dir);
     member
         .envs(settings("require"))
@@ -85,12 +85,12 @@ fn commands_trust_ssl_cert_file_unless_tls_ca_file_is_set() {
         let mut put = command(dir.path());
         put.env("SSL_CERT_FILE", ssl_cert_file)
             .env("TLS_CA_FILE", tls_ca_file);
-        says(put.args(["put", "-url", &url, "a", "1"]), code, words);
+        assert_exit_and_output(put.args(["put", "-url", &url, "a", "1"]), code, words);
     }
 }
 
 #[test]
-fn a_refused_certificate_or_key_names_its_cause_and_its_cure() {
+fn a_rejected_certificate_or_key_names_cause_and_remedy() {
     if !has_openssl() {
         return;
     }
@@ -110,13 +110,13 @@ fn a_refused_certificate_or_key_names_its_cause_and_its_cure() {
         ("root $p256; leaf ca IP:192.0.2.1 $p256", "localhost", "does not have the name localhost", "tls.md"),
         ("root $p256; leaf ca IP:127.0.0.1 $p256", "a.test", "does not have the name a.test", "tls.md"),
     ];
-    for (script, host, cause, cure) in cases {
+    for (script, host, cause, remedy) in cases {
         let dir = scratch();
         shell(dir.path(), &format!("set -f; {script}"));
-        let said = refusal(dir.path(), host);
+        let message = startup_error(dir.path(), host);
         assert!(
-            said.contains(cause) && said.contains(cure),
-            "{script}: {said}"
+            message.contains(cause) && message.contains(remedy),
+            "{script}: {message}"
         );
     }
 }
@@ -133,10 +133,10 @@ fn a_key_from_java_works_after_the_conversion_that_its_refusal_names() {
         "root $p256; leaf ca DNS:localhost $p256
          openssl ec -in node.key -no_public | openssl pkcs8 -topk8 -nocrypt -out java.key; cp java.key node.key",
     );
-    let said = refusal(dir.path(), "localhost");
+    let message = startup_error(dir.path(), "localhost");
     assert!(
-        said.contains("keytool") && said.contains("openssl ec -in KEY -out NEW"),
-        "{said}"
+        message.contains("keytool") && message.contains("openssl ec -in KEY -out NEW"),
+        "{message}"
     );
     shell(dir.path(), "openssl ec -in java.key -out node.key");
     let node = Node::start(dir.path(), &settings("require"), &[]);

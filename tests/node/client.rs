@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 /// The default socket timeout. It only serves to end tests that would otherwise hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response, with the transfer framing removed from its body.
 #[derive(Debug)]
@@ -36,14 +36,14 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn open(port: u16) -> io::Result<Connection> {
-        Connection::with_patience(port, PATIENCE)
+        Connection::with_timeout(port, SOCKET_TIMEOUT)
     }
 
-    /// Opens a connection that gives up on an answer after `patience`.
-    pub(crate) fn with_patience(port: u16, patience: Duration) -> io::Result<Connection> {
+    /// Opens a connection that gives up on an answer after `timeout`.
+    pub(crate) fn with_timeout(port: u16, timeout: Duration) -> io::Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
         Ok(Connection {
             stream,
@@ -86,7 +86,7 @@ impl Connection {
         answer.body = if answer.field("transfer-encoding") == Some("chunked") {
             self.chunks()?
         } else if let Some(length) = answer.field("content-length") {
-            let length = length.parse().map_err(|_| broken("content-length"))?;
+            let length = length.parse().map_err(|_| malformed("content-length"))?;
             self.take(length)?
         } else {
             self.rest()?
@@ -100,14 +100,14 @@ impl Connection {
         let status = line
             .strip_prefix("HTTP/1.")
             .and_then(|rest| rest.get(2..5)?.parse().ok())
-            .ok_or_else(|| broken("status line"))?;
+            .ok_or_else(|| malformed("status line"))?;
         let mut fields = Vec::new();
         loop {
             let line = self.line()?;
             if line.is_empty() {
                 break;
             }
-            let (name, value) = line.split_once(':').ok_or_else(|| broken("field"))?;
+            let (name, value) = line.split_once(':').ok_or_else(|| malformed("field"))?;
             fields.push((name.to_ascii_lowercase(), value.trim().to_string()));
         }
         Ok(Answer {
@@ -133,14 +133,14 @@ impl Connection {
         let mut body = Vec::new();
         loop {
             let size = self.line()?;
-            let size = usize::from_str_radix(&size, 16).map_err(|_| broken("chunk size"))?;
+            let size = usize::from_str_radix(&size, 16).map_err(|_| malformed("chunk size"))?;
             if size == 0 {
                 while !self.line()?.is_empty() {}
                 return Ok(body);
             }
             body.extend(self.take(size)?);
             if !self.line()?.is_empty() {
-                return Err(broken("chunk end"));
+                return Err(malformed("chunk end"));
             }
         }
     }
@@ -149,7 +149,7 @@ impl Connection {
         loop {
             if let Some(end) = self.received.windows(2).position(|pair| pair == b"\r\n") {
                 let line = self.received.drain(..end + 2).take(end).collect();
-                return String::from_utf8(line).map_err(|_| broken("line"));
+                return String::from_utf8(line).map_err(|_| malformed("line"));
             }
             self.receive()?;
         }
@@ -177,7 +177,7 @@ impl Connection {
     }
 }
 
-fn broken(what: &str) -> io::Error {
+fn malformed(what: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("broken {what} in an answer"),

@@ -74,43 +74,46 @@ fn values_come_back_byte_for_byte() {
 }
 
 #[test]
-fn versions_tell_what_was_written_and_what_is_absent() {
+fn the_version_flag_reports_written_and_absent_keys() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let ask = |line: &str| run(dir.path(), &url(&node), line);
-    assert_eq!(printed(&ask("get -version n"), 1), "absent\n");
-    let (error, _) = refused(&ask("get n"), 1);
+    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
+    assert_eq!(printed(&run_cli("get -version n"), 1), "absent\n");
+    let (error, _) = refused(&run_cli("get n"), 1);
     assert_eq!(error, "\"n\" has no value");
-    assert_eq!(printed(&ask("get -q n"), 1), "");
-    let written = printed(&ask("put -version n 1"), 0);
-    assert_eq!(printed(&ask("get -version n"), 0), written);
+    assert_eq!(printed(&run_cli("get -q n"), 1), "");
+    let written = printed(&run_cli("put -version n 1"), 0);
+    assert_eq!(printed(&run_cli("get -version n"), 0), written);
     let version = written.trim_end();
-    assert_eq!(printed(&ask(&format!("get -after {version} n")), 0), "1");
-    assert_eq!(printed(&ask("get -after absent n"), 0), "1");
+    assert_eq!(
+        printed(&run_cli(&format!("get -after {version} n")), 0),
+        "1"
+    );
+    assert_eq!(printed(&run_cli("get -after absent n"), 0), "1");
     let later = "7fffffffffff0000.00000001";
-    refused(&ask(&format!("get -after {later} n")), 3);
+    refused(&run_cli(&format!("get -after {later} n")), 3);
 }
 
 #[test]
 fn keys_are_deleted_one_by_one_or_by_their_prefix() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let ask = |line: &str| run(dir.path(), &url(&node), line);
+    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
     for key in ["a", "b", "tmp:1", "tmp:2", "tmq"] {
-        printed(&ask(&format!("put {key} 1")), 0);
+        printed(&run_cli(&format!("put {key} 1")), 0);
     }
-    assert_eq!(printed(&ask("del a b none"), 0), "");
-    assert_eq!(printed(&ask("scan -keys"), 0), "tmp:1\ntmp:2\ntmq\n");
-    let (error, _) = refused(&ask("del -yes -prefix="), 2);
+    assert_eq!(printed(&run_cli("del a b none"), 0), "");
+    assert_eq!(printed(&run_cli("scan -keys"), 0), "tmp:1\ntmp:2\ntmq\n");
+    let (error, _) = refused(&run_cli("del -yes -prefix="), 2);
     assert!(error.contains("every key"), "{error}");
-    assert_eq!(printed(&ask("del -prefix tmp:"), 0), "2 keys deleted\n");
-    assert_eq!(printed(&ask("del -prefix tmp:"), 0), "0 keys deleted\n");
-    assert_eq!(printed(&ask("scan -keys"), 0), "tmq\n");
+    assert_eq!(printed(&run_cli("del -prefix tmp:"), 0), "2 keys deleted\n");
+    assert_eq!(printed(&run_cli("del -prefix tmp:"), 0), "0 keys deleted\n");
+    assert_eq!(printed(&run_cli("scan -keys"), 0), "tmq\n");
 }
 
 /// The `script` utility gives the command a pseudo-terminal.
 #[test]
-fn on_a_terminal_it_asks_before_it_deletes_a_prefix_and_ends_the_line_of_a_value() {
+fn on_a_terminal_prefix_deletion_prompts_and_values_end_in_a_newline() {
     if Command::new("script").arg("--version").output().is_err() {
         println!("skipped: script (util-linux) is not installed");
         return;
@@ -147,7 +150,7 @@ fn on_a_terminal_it_asks_before_it_deletes_a_prefix_and_ends_the_line_of_a_value
 }
 
 #[test]
-fn scans_print_a_line_a_row_however_many_pages_they_take() {
+fn scan_prints_one_line_per_row_across_pages() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "2"]);
     let mut client = node.connect();
@@ -157,24 +160,24 @@ fn scans_print_a_line_a_row_however_many_pages_they_take() {
     let body = format!("{{\"items\":[{}]}}", items.join(","));
     let stored = client.post("/batch", body.as_bytes()).expect("an answer");
     assert_eq!(stored.status, 200);
-    let ask = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
+    let run_cli = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
     let all: String = (0..2500).map(|i| format!("n:{i:04}\n")).collect();
-    assert_eq!(ask("scan -keys n:"), all);
-    assert_eq!(ask("scan -keys -limit 1001"), all[..1001 * 7]);
+    assert_eq!(run_cli("scan -keys n:"), all);
+    assert_eq!(run_cli("scan -keys -limit 1001"), all[..1001 * 7]);
     assert_eq!(
-        ask("scan -keys -start n:0007 -end n:0008"),
+        run_cli("scan -keys -start n:0007 -end n:0008"),
         "n:0007\nn:0008\n"
     );
-    assert_eq!(ask("scan -keys -start n:1 n:0"), "");
+    assert_eq!(run_cli("scan -keys -start n:1 n:0"), "");
     assert_eq!(
-        ask("scan -keys -reverse -limit 2 -end n:2000"),
+        run_cli("scan -keys -reverse -limit 2 -end n:2000"),
         "n:2000\nn:1999\n"
     );
     let odd = run_with(dir.path(), &url(&node), &[b"put", b"x\"1", b"\xff\n"], b"");
     printed(&odd, 0);
     printed(&run(dir.path(), &url(&node), "put x2 \u{fffd}\""), 0);
     assert_eq!(
-        ask("scan x"),
+        run_cli("scan x"),
         "{\"key\":\"x\\\"1\",\"base64\":\"/wo=\"}\n{\"key\":\"x2\",\"value\":\"\u{fffd}\\\"\"}\n"
     );
 }
@@ -211,7 +214,7 @@ pub(crate) fn drop_one_request(listener: &TcpListener) {
 }
 
 #[test]
-fn the_next_node_is_asked_unless_a_write_may_have_been_done() {
+fn commands_fail_over_unless_a_write_may_have_been_applied() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let down = format!("127.0.0.1:{}", free_port());
@@ -253,23 +256,23 @@ fn the_next_node_is_asked_unless_a_write_may_have_been_done() {
 }
 
 #[test]
-fn node_and_token_come_from_the_settings_around_it() {
+fn node_address_and_token_come_from_the_local_settings() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[("CLIENT_TOKEN", TOKEN)], &["-cores", "1"]);
     std::fs::write(dir.path().join(".env"), format!("NET_PORT={}\n", node.port)).expect("a file");
-    let ask = |token: &str, line: &str| {
-        let mut asking = command(dir.path());
-        asking.env("CLIENT_TOKEN", token).args(line.split(' '));
-        asking.output().expect("the program starts")
+    let run_cli = |token: &str, line: &str| {
+        let mut cli = command(dir.path());
+        cli.env("CLIENT_TOKEN", token).args(line.split(' '));
+        cli.output().expect("the program starts")
     };
-    printed(&ask(TOKEN, "put k 1"), 0);
-    assert_eq!(printed(&ask(TOKEN, "get k"), 0), "1");
+    printed(&run_cli(TOKEN, "put k 1"), 0);
+    assert_eq!(printed(&run_cli(TOKEN, "get k"), 0), "1");
     for line in ["get k", "put k 2", "del k", "scan", "export", "backup b"] {
-        let (error, hint) = refused(&ask("a-token-that-is-wrong", line), 3);
+        let (error, hint) = refused(&run_cli("a-token-that-is-wrong", line), 3);
         assert!(!error.contains("-token-"), "{error}");
         assert!(hint.contains("CLIENT_TOKEN"), "{hint}");
     }
-    refused(&ask("short", "get k"), 2);
+    refused(&run_cli("short", "get k"), 2);
     let file = dir.path().join("token");
     std::fs::write(&file, TOKEN).expect("a file");
     for (mode, exit) in [(0o440, 0), (0o644, 2)] {
@@ -287,34 +290,34 @@ fn node_and_token_come_from_the_settings_around_it() {
 }
 
 #[test]
-fn copies_can_be_asked_for() {
+fn the_r_and_w_flags_set_the_consistency_level() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let ask = |line: &str| run(dir.path(), &url(&node), line);
-    printed(&ask("put -w 1 k 1"), 0);
-    assert_eq!(printed(&ask("get -r 1 k"), 0), "1");
+    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
+    printed(&run_cli("put -w 1 k 1"), 0);
+    assert_eq!(printed(&run_cli("get -r 1 k"), 0), "1");
     for line in ["put -w 2 k 2", "del -w 2 k", "get -r 2 k", "scan -r 2"] {
-        refused(&ask(line), 3);
+        refused(&run_cli(line), 3);
     }
-    assert_eq!(printed(&ask("get k"), 0), "1");
+    assert_eq!(printed(&run_cli("get k"), 0), "1");
 }
 
 #[test]
-fn help_and_version_are_words_and_a_wrong_word_leads_to_the_right_one() {
+fn help_and_version_are_subcommands_and_typos_get_a_suggestion() {
     let dir = scratch();
-    let ask = |line: &str| run(dir.path(), "", line);
+    let run_cli = |line: &str| run(dir.path(), "", line);
     for (word, flag) in [
         ("help", "-help"),
         ("version", "-version"),
         ("help put", "put -help"),
         ("help status", "status -help"),
     ] {
-        let text = printed(&ask(word), 0);
+        let text = printed(&run_cli(word), 0);
         assert!(!text.is_empty());
-        assert_eq!(text, printed(&ask(flag), 0), "{word}");
+        assert_eq!(text, printed(&run_cli(flag), 0), "{word}");
     }
     for (line, meant) in [("gte k", "kvstore get"), ("help delete", "kvstore del")] {
-        let (_, hint) = refused(&ask(line), 2);
+        let (_, hint) = refused(&run_cli(line), 2);
         assert!(hint.contains(&format!("did you mean {meant}?")), "{hint}");
     }
 }
@@ -346,7 +349,7 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
 }
 
 #[test]
-fn the_counter_of_the_manual_loses_nothing() {
+fn the_documented_cas_counter_loses_no_increment() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let mut manual = include_str!("../../docs/commands.md").lines();
@@ -364,7 +367,7 @@ fn the_counter_of_the_manual_loses_nothing() {
 }
 
 #[test]
-fn a_write_for_one_version_is_repeated_and_a_false_condition_proves_nothing_then() {
+fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let version = printed(&run(dir.path(), &url(&node), "put -version k 1"), 0);
@@ -465,11 +468,11 @@ fn line_separators_from_an_older_node_are_printed_as_escapes() {
 }
 
 #[test]
-fn two_values_of_a_flag_that_selects_keys_are_refused_and_of_other_flags_the_last_wins() {
+fn conflicting_key_selectors_are_rejected_and_other_flags_use_the_last_value() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let ask = |line: &str| run(dir.path(), &url(&node), line);
-    printed(&ask("put -w 9 -w 1 -timeout 1ms -timeout 60s a/1 v"), 0);
+    let run_cli = |line: &str| run(dir.path(), &url(&node), line);
+    printed(&run_cli("put -w 9 -w 1 -timeout 1ms -timeout 60s a/1 v"), 0);
     for line in [
         "del -prefix a/ -prefix b/",
         "del -if absent --if=present a/1",
@@ -481,13 +484,13 @@ fn two_values_of_a_flag_that_selects_keys_are_refused_and_of_other_flags_the_las
         "backup -to a -to b",
     ] {
         assert!(
-            refused(&ask(line), 2).0.contains("is given twice"),
+            refused(&run_cli(line), 2).0.contains("is given twice"),
             "{line}"
         );
     }
-    refused(&ask("restore -member a:1 -member b:1 x y"), 2);
+    refused(&run_cli("restore -member a:1 -member b:1 x y"), 2);
     assert_eq!(
-        printed(&ask("del -prefix a/ -prefix a/"), 0),
+        printed(&run_cli("del -prefix a/ -prefix a/"), 0),
         "1 key deleted\n"
     );
 }

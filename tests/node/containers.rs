@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use crate::backends::warnings;
-use crate::machine::in_own_mounts;
 use crate::process::{Node, free_port, output, scratch};
+use crate::resource_limits::in_mount_namespace;
 
 /// Starts a node that finds `limit` in the file `name` of its control group. The file is on a private mount over the
 /// real hierarchy, so the kernel enforces nothing. `None` if that cannot be done here.
@@ -13,17 +13,20 @@ fn start_with(name: &str, limit: &str, cwd: &Path, flags: &[&str]) -> Option<Nod
     let mount = format!(
         "group=$(findmnt -nfo TARGET -t cgroup2) && mount -t tmpfs none $group && echo '{limit}' >$group/{name}"
     );
-    if !output(&mut in_own_mounts(cwd, &mount)).status.success() {
+    if !output(&mut in_mount_namespace(cwd, &mount))
+        .status
+        .success()
+    {
         println!("skipped: the control groups cannot be covered by a mount");
         return None;
     }
-    let program = in_own_mounts(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
+    let program = in_mount_namespace(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
     let node = Node::try_run(program, cwd, free_port(), flags);
     Some(node.unwrap_or_else(|printed| panic!("{printed}")))
 }
 
 /// The value in a row of the banner.
-fn row(node: &Node, name: &str) -> String {
+fn banner_value(node: &Node, name: &str) -> String {
     let printed = node.printed();
     let value = printed.lines().find_map(|line| line.strip_prefix(name));
     value.expect("the banner has the row").trim().to_owned()
@@ -45,11 +48,14 @@ fn a_cpu_quota_limits_the_cores_of_a_new_directory() {
             return;
         };
         assert_eq!(
-            [row(&node, "Shards:"), row(&node, "Cores:")],
+            [
+                banner_value(&node, "Shards:"),
+                banner_value(&node, "Cores:")
+            ],
             [shards, cores]
         );
-        let told = warnings(&node, "CPU quota");
-        assert_eq!(told.len(), usize::from(warns), "{}", node.printed());
+        let matching = warnings(&node, "CPU quota");
+        assert_eq!(matching.len(), usize::from(warns), "{}", node.printed());
     }
 }
 
@@ -60,14 +66,14 @@ fn memory_high_shrinks_the_memtable_and_refuses_no_request() {
     let Some(node) = start(&["-cores", "1"]) else {
         return;
     };
-    assert_ne!(row(&node, "MemTable Size:"), "64 MB");
-    assert!(row(&node, "Memory Limit:").ends_with("/memory.high)"));
+    assert_ne!(banner_value(&node, "MemTable Size:"), "64 MB");
+    assert!(banner_value(&node, "Memory Limit:").ends_with("/memory.high)"));
     // The escapes make the body longer than the node would accept if `memory.high` were treated as a hard limit.
     let put = node.connect().put("k", &"\\u0041".repeat(2 << 20));
     assert_eq!(put.expect("an answer").status, 200);
     drop(node);
     let node = start(&["-cores", "1", "-memory-limit", "2GB"]).expect("it worked before");
-    assert_eq!(row(&node, "MemTable Size:"), "64 MB");
+    assert_eq!(banner_value(&node, "MemTable Size:"), "64 MB");
 }
 
 #[test]
@@ -78,10 +84,10 @@ fn too_few_and_too_many_shards_are_warned_of() {
     ] {
         let (dir, settings) = (scratch(), [("KVSTORE_SHARED_CPUS", "true")]);
         let node = Node::start(dir.path(), &settings, &["-shards", shards, "-cores", cores]);
-        let told = warnings(&node, warning);
-        let cure = format!("kvstore reshard -shards {cores} ");
+        let matching = warnings(&node, warning);
+        let remedy = format!("kvstore reshard -shards {cores} ");
         assert!(
-            told.len() == 1 && told[0].contains(&cure),
+            matching.len() == 1 && matching[0].contains(&remedy),
             "{}",
             node.printed()
         );

@@ -3,7 +3,7 @@
 use crate::process::{Node, scratch};
 
 #[test]
-fn another_number_of_cores_loses_and_doubles_nothing() {
+fn changing_the_core_count_loses_and_duplicates_no_row() {
     let dir = scratch();
     let mut expected: Vec<(String, String)> = Vec::new();
     for (round, cores) in ["2", "1", "2"].iter().enumerate() {
@@ -20,7 +20,7 @@ fn another_number_of_cores_loses_and_doubles_nothing() {
             "{printed}"
         );
         let mut client = node.connect();
-        scan_is(&mut client, &expected);
+        assert_scan_equals(&mut client, &expected);
         for n in 0..600 {
             let key = format!("r{round}:{n:04}");
             let value = format!("{round}-{}", "x".repeat(n % 300));
@@ -45,7 +45,7 @@ fn another_number_of_cores_loses_and_doubles_nothing() {
             }
         }
         expected = kept;
-        scan_is(&mut client, &expected);
+        assert_scan_equals(&mut client, &expected);
         for (key, value) in &expected {
             let answer = client.get(&format!("/get?key={key}")).expect("an answer");
             assert_eq!((answer.status, &answer.text()), (200, value), "{key}");
@@ -58,7 +58,7 @@ fn another_number_of_cores_loses_and_doubles_nothing() {
     }
 }
 
-fn scan_is(client: &mut crate::client::Connection, expected: &[(String, String)]) {
+fn assert_scan_equals(client: &mut crate::client::Connection, expected: &[(String, String)]) {
     let mut rows: Vec<String> = expected
         .iter()
         .map(|(key, value)| format!("\"{key}\":\"{value}\""))

@@ -14,19 +14,19 @@ use crate::process::{Node, scratch};
 const WRITERS: u64 = 20;
 const ROUNDS: u64 = 4;
 /// Answered requests of all writers before the kill: enough for several flushes of 64 KiB.
-const ANSWERS_PER_ROUND: u64 = 4000;
+const ACKS_PER_ROUND: u64 = 4000;
 const KEYS_PER_WRITER: u64 = 400;
 
 /// What one key may hold after a crash.
 #[derive(Clone, Debug, Default)]
-struct Key {
+struct KeyModel {
     /// The value as of the last answered write. `None`: absent.
-    answered: Option<String>,
+    acked: Option<String>,
     /// The values sent since then, whose outcome is unknown.
     unsure: Vec<Option<String>>,
 }
 
-type Keys = BTreeMap<String, Key>;
+type Keys = BTreeMap<String, KeyModel>;
 
 /// Runs one writer until the node dies.
 fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU64) {
@@ -61,11 +61,11 @@ fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU6
                     client.put(&key(first), &value),
                 ),
             };
-        let answered = matches!(&outcome, Ok(answer) if answer.status == 200);
+        let acked = matches!(&outcome, Ok(answer) if answer.status == 200);
         for (key, state) in changes {
             let entry = keys.entry(key).or_default();
-            if answered {
-                entry.answered = state;
+            if acked {
+                entry.acked = state;
                 entry.unsure.clear();
             } else {
                 entry.unsure.push(state);
@@ -97,12 +97,12 @@ fn check(node: &Node, keys: &mut Keys, what: &str) {
             status => panic!("{what}: {name}: {status} {}", answer.text()),
         };
         assert!(
-            found == key.answered || key.unsure.contains(&found),
+            found == key.acked || key.unsure.contains(&found),
             "{what}: {name} holds {found:?}, answered was {:?}, unsure {:?}",
-            key.answered,
+            key.acked,
             key.unsure
         );
-        key.answered = found;
+        key.acked = found;
         key.unsure.clear();
     }
     // A scan agrees with the reads: nothing lost, nothing doubled, nothing that was never written.
@@ -110,13 +110,13 @@ fn check(node: &Node, keys: &mut Keys, what: &str) {
     assert_eq!(scan.status, 200, "{what}: {}", scan.text());
     let rows: Vec<String> = keys
         .iter()
-        .filter_map(|(name, key)| Some(format!("\"{name}\":\"{}\"", key.answered.as_ref()?)))
+        .filter_map(|(name, key)| Some(format!("\"{name}\":\"{}\"", key.acked.as_ref()?)))
         .collect();
     assert_eq!(scan.text(), format!("{{{}}}\n", rows.join(",")), "{what}");
 }
 
 #[test]
-fn every_answered_write_survives_kill_9() {
+fn every_acknowledged_write_survives_kill_9() {
     let dir = scratch();
     let settings = [("MEMTABLE_SIZE", "64KB"), ("MAX_L0_FILES", "2")];
     let mut keys: Vec<Keys> = (0..WRITERS).map(|_| Keys::new()).collect();
@@ -134,9 +134,8 @@ fn every_answered_write_survives_kill_9() {
                 })
             })
             .collect();
-        let enough = |answers: u64| {
-            answers >= ANSWERS_PER_ROUND || writers.iter().all(|it| it.is_finished())
-        };
+        let enough =
+            |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|it| it.is_finished());
         while !enough(answers.load(Ordering::Relaxed)) {
             std::thread::yield_now();
         }
@@ -146,7 +145,7 @@ fn every_answered_write_survives_kill_9() {
             .map(|writer| writer.join().expect("a writer saw a wrong answer"))
             .collect();
         assert!(
-            answers.load(Ordering::Relaxed) >= ANSWERS_PER_ROUND,
+            answers.load(Ordering::Relaxed) >= ACKS_PER_ROUND,
             "the node died by itself"
         );
 

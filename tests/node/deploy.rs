@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kvstore::cli::settings::SETTINGS;
+use kvstore::cli::config::settings::SETTINGS;
 
 use crate::process::{Node, free_port, scratch};
 
@@ -75,7 +75,7 @@ fn settings_in_the_files_are_settings_of_the_program() {
 
 /// A full disk, and an address that is not there yet, end a start with the same code as a wrong setting.
 #[test]
-fn the_service_starts_again_after_trouble_that_may_pass() {
+fn the_service_restarts_after_transient_failures() {
     let text = file("systemd/kvstore.service");
     let value = |name: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(name));
@@ -129,7 +129,7 @@ fn the_manifests_can_be_applied_to_an_existing_cluster() {
 
 /// The node refuses a file of tokens that others may read, and `kvstore.tmpfiles.conf` sets its mode at every boot.
 #[test]
-fn a_file_of_tokens_is_left_to_its_owner() {
+fn the_token_file_is_readable_only_by_its_owner() {
     let text = file("systemd/kvstore.tmpfiles.conf");
     let mut lines = text.lines().map(str::split_whitespace);
     let mut line =

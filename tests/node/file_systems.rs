@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::backends::{warnings, without};
-use crate::machine::in_own_mounts;
+use crate::backends::{warnings, with_failing_syscall};
 use crate::process::{Node, command, free_port, has_io_uring, output, scratch};
+use crate::resource_limits::in_mount_namespace;
 
 const KEYS: usize = 40;
 
@@ -24,7 +24,7 @@ fn fill(node: &Node) {
     }
 }
 
-fn has_all_keys(node: &Node) {
+fn assert_has_all_keys(node: &Node) {
     let mut client = node.connect();
     for key in 0..KEYS {
         let found = client.get(&format!("/kv/{key}")).expect("an answer");
@@ -35,10 +35,13 @@ fn has_all_keys(node: &Node) {
 /// Starts a node on what `mount` mounts at `data`. `None` if that cannot be done here.
 fn start_on(mount: &str, cwd: &Path) -> Option<Node> {
     let mount = format!("mkdir -p data && {mount}");
-    if !output(&mut in_own_mounts(cwd, &mount)).status.success() {
+    if !output(&mut in_mount_namespace(cwd, &mount))
+        .status
+        .success()
+    {
         return None;
     }
-    let mut program = in_own_mounts(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
+    let mut program = in_mount_namespace(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
     program
         .env("MEMTABLE_SIZE", "64KB")
         .env_remove("IO_BACKEND");
@@ -54,13 +57,13 @@ fn without_direct_io_a_node_warns_once_and_keeps_its_data() {
         return println!("skipped: no ramfs can be mounted");
     };
     fill(&node);
-    has_all_keys(&node);
+    assert_has_all_keys(&node);
     assert_eq!(
         node.connect().get("/health").expect("an answer").status,
         200
     );
-    let told = warnings(&node, "is on ramfs without direct I/O");
-    assert_eq!(told.len(), 1, "{}", node.printed());
+    let matching = warnings(&node, "is on ramfs without direct I/O");
+    assert_eq!(matching.len(), 1, "{}", node.printed());
     // An open directory handle keeps the file system alive after the node and its mount namespace are gone.
     let mounted = format!("/proc/{}/cwd/data", node.pid());
     let kept = std::fs::File::open(mounted).expect("root may look into any process");
@@ -68,7 +71,7 @@ fn without_direct_io_a_node_warns_once_and_keeps_its_data() {
     let fd = std::os::fd::AsRawFd::as_raw_fd(&kept);
     let data = format!("/proc/{}/fd/{fd}", std::process::id());
     let node = Node::start(dir.path(), &[("KVSTORE_DIR", &data)], &["-cores", "1"]);
-    has_all_keys(&node);
+    assert_has_all_keys(&node);
     assert!(node.stop().success());
     let check = output(command(dir.path()).args(["check", &data]));
     assert!(check.status.success(), "{check:?}");
@@ -85,7 +88,7 @@ fn a_node_uses_io_uring_and_direct_io_on_a_partition_with_major_259() {
         return println!("skipped: no partition of a loop device can be mounted");
     };
     fill(&node);
-    has_all_keys(&node);
+    assert_has_all_keys(&node);
     let printed = node.printed();
     assert_eq!(
         printed.contains("I/O Backend:      io_uring"),
@@ -99,7 +102,7 @@ fn a_node_uses_io_uring_and_direct_io_on_a_partition_with_major_259() {
 #[test]
 fn without_hard_links_a_backup_copies() {
     let dir = scratch();
-    without(libc::SYS_linkat, libc::EPERM, || {
+    with_failing_syscall(libc::SYS_linkat, libc::EPERM, || {
         let node = Node::start(dir.path(), &[("MEMTABLE_SIZE", "64KB")], &["-cores", "1"]);
         fill(&node);
         let url = format!("localhost:{}", node.port);
@@ -115,5 +118,5 @@ fn without_hard_links_a_backup_copies() {
         "{links:?}"
     );
     let backup = [("KVSTORE_DIR", "data/backups/b")];
-    has_all_keys(&Node::start(dir.path(), &backup, &["-cores", "1"]));
+    assert_has_all_keys(&Node::start(dir.path(), &backup, &["-cores", "1"]));
 }

@@ -56,7 +56,7 @@ fn bytes_may_arrive_one_by_one() {
 }
 
 #[test]
-fn old_and_closing_clients() {
+fn http_1_0_and_connection_close_are_honoured() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let mut client = node.connect();
@@ -142,7 +142,7 @@ fn expect_100_continue() {
 
 /// Ambiguous framing gets 400 and a close, and a request smuggled in behind it is never processed.
 #[test]
-fn doubtful_framing_ends_the_connection() -> io::Result<()> {
+fn ambiguous_framing_closes_the_connection() -> io::Result<()> {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     for (name, head) in [

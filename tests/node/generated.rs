@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::process::{Node, scratch};
-use crate::real_clients::{is_there, runs, succeeded};
+use crate::real_clients::{assert_success, is_installed, runs};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -11,7 +11,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 fn a_generated_python_client_puts_gets_pages_and_decodes_errors() {
     let programs = format!("{ROOT}/target/openapi-venv/bin");
     let generator = format!("{programs}/openapi-python-client");
-    if !is_there(&generator, runs(&generator, &["--version"])) {
+    if !is_installed(&generator, runs(&generator, &["--version"])) {
         return;
     }
     let dir = scratch();
@@ -24,7 +24,7 @@ fn a_generated_python_client_puts_gets_pages_and_decodes_errors() {
             ("PYTHONPATH", "."),
         ]);
         let output = command.output().expect("the program exists");
-        succeeded(&output, program);
+        assert_success(&output, program);
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::scratch;
-use crate::real_clients::{is_there, runs, succeeded};
+use crate::real_clients::{assert_success, is_installed, runs};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 
@@ -22,7 +22,7 @@ fn shell(name: &str, script: &str, dir: &Path) -> String {
         .env("PATH", path)
         .env("HOME", dir);
     let output = command.output().expect("it was found before");
-    succeeded(&output, script);
+    assert_success(&output, script);
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -46,7 +46,7 @@ fn shells_complete_commands_and_their_flags() {
             "kvstore completion fish | source; complete -C 'LINE'",
         ),
     ] {
-        if !is_there(name, runs(name, &["--version"])) {
+        if !is_installed(name, runs(name, &["--version"])) {
             continue;
         }
         for (line, want) in [
@@ -88,7 +88,7 @@ fn shells_complete_commands_and_their_flags() {
 fn a_static_program_looks_up_names_without_loading_nss_modules() {
     let may = runs("unshare", &["-rmn", "test", "-f", "/etc/nsswitch.conf"])
         && runs("sh", &["-c", "test -f $(cc -print-file-name=libc.a)"]);
-    if !is_there("a static glibc, with the right to make namespaces,", may) {
+    if !is_installed("a static glibc, with the right to make namespaces,", may) {
         return;
     }
     let dir = scratch();
@@ -106,7 +106,7 @@ fn a_static_program_looks_up_names_without_loading_nss_modules() {
         .args(["--edition=2024", "-Ctarget-feature=+crt-static", "names.rs"])
         .current_dir(&dir)
         .output();
-    succeeded(&built.expect("rustc is installed"), "rustc");
+    assert_success(&built.expect("rustc is installed"), "rustc");
     let script = "set -e
         echo 'void abort(void); __attribute__((constructor)) void load(void) { abort(); }' >module.c
         cc -shared -fPIC -o libnss_aborts.so.2 module.c
@@ -127,7 +127,7 @@ fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
     let tools = ["dpkg-shlibdeps", "systemd-sysusers", "systemd-tmpfiles"];
     let may =
         runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|it| runs(it, &["--version"]));
-    if !is_there("dpkg-dev with systemd's tools, as root,", may) {
+    if !is_installed("dpkg-dev with systemd's tools, as root,", may) {
         return;
     }
     let script = format!(

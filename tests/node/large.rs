@@ -22,7 +22,7 @@ fn with_large_values(dir: &std::path::Path) -> Node {
     node
 }
 
-fn is_alive(node: Node) {
+fn assert_alive_and_stop(node: Node) {
     let health = node.connect().get("/health").expect("it serves");
     assert_eq!(health.status, 200);
     assert_eq!(node.stop().code(), Some(0));
@@ -39,11 +39,11 @@ fn pipelined_reads_of_the_largest_values_whether_read_or_not() {
         )
     };
     let all: String = (0..128).map(request).collect();
-    let mut deaf = Vec::new();
+    let mut non_readers = Vec::new();
     for _ in 0..4 {
         let mut client = node.connect();
         client.send(all.as_bytes()).expect("requests are small");
-        deaf.push(client);
+        non_readers.push(client);
     }
     let mut reader = node.connect();
     reader.send(all.as_bytes()).expect("requests are small");
@@ -56,8 +56,8 @@ fn pipelined_reads_of_the_largest_values_whether_read_or_not() {
             answer.body.len()
         );
     }
-    drop(deaf);
-    is_alive(node);
+    drop(non_readers);
+    assert_alive_and_stop(node);
 }
 
 #[test]
@@ -73,16 +73,16 @@ fn many_clients_read_the_largest_values_at_once() {
             })
         })
         .collect();
-    let mut whole = 0;
+    let mut served = 0;
     for reader in readers {
         // A client that is slow while the node is full may be disconnected, but never gets a wrong value.
         if let Ok(answer) = reader.join().expect("no panic") {
             assert!(answer.status == 503 || answer.body.len() == VALUE_BYTES);
-            whole += usize::from(answer.status == 200);
+            served += usize::from(answer.status == 200);
         }
     }
-    assert!(whole > 0, "some are served");
-    is_alive(node);
+    assert!(served > 0, "some are served");
+    assert_alive_and_stop(node);
 }
 
 #[test]
@@ -110,5 +110,5 @@ fn a_batch_of_as_many_items_as_fit_is_refused_or_done() {
         (more.status, more.text().as_str()),
         (413, "more than 65536 items; send several batches\n")
     );
-    is_alive(node);
+    assert_alive_and_stop(node);
 }

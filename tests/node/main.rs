@@ -8,33 +8,32 @@
     reason = "tests of the outside stand outside"
 )]
 
-mod authority;
 mod backends;
 mod bench;
 mod certificates;
 mod client;
 mod commands;
 mod containers;
-mod copies;
 mod cores;
 mod crash;
 mod deploy;
-mod described;
-mod edges;
+mod edge_cases;
+mod export_backup;
 mod file_systems;
 mod framing;
 mod generated;
 mod install;
 mod large;
-mod machine;
 mod memory;
+mod openapi;
 mod ops;
 mod process;
 mod proxy;
 mod readme;
 mod real_clients;
-mod rescue;
 mod reshard;
+mod resource_limits;
+mod salvage;
 #[path = "../uring/seccomp.rs"]
 mod seccomp;
 mod settings;
@@ -42,5 +41,6 @@ mod size;
 mod start;
 mod stop;
 mod syncs;
+mod test_ca;
 mod tls;
 mod tokens;

@@ -29,21 +29,21 @@ fn check_peak(node: &Node) {
     assert!(peak < PEAK_BYTES_MAX, "{} MiB", peak >> 20);
 }
 
-/// Runs all clients concurrently. Each calls `ask` `turns` times, and every response must have status 200.
-fn crowd(
+/// Runs all clients concurrently. Each calls `send_request` `rounds` times, and every response must have status 200.
+fn run_clients(
     ports: &[u16],
     clients: usize,
-    turns: usize,
-    ask: impl Fn(&mut Connection, usize) -> Answer + Sync,
+    rounds: usize,
+    send_request: impl Fn(&mut Connection, usize) -> Answer + Sync,
 ) {
     thread::scope(|scope| {
         for client in 0..clients {
-            let ask = &ask;
+            let send_request = &send_request;
             let port = ports[client % ports.len()];
             scope.spawn(move || {
                 let mut connection = Connection::open(port).expect("a running node accepts");
-                for turn in 0..turns {
-                    let answer = ask(&mut connection, client * turns + turn);
+                for round in 0..rounds {
+                    let answer = send_request(&mut connection, client * rounds + round);
                     assert_eq!(
                         answer.status,
                         200,
@@ -71,9 +71,9 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
     let value = vec![b'v'; MB];
-    crowd(&[node.port], 16, 20, |client, key| put(client, key, &value));
+    run_clients(&[node.port], 16, 20, |client, key| put(client, key, &value));
     check_peak(&node);
-    crowd(&[node.port], 16, 20, |client, key| {
+    run_clients(&[node.port], 16, 20, |client, key| {
         let answer = client.get(&format!("/kv/k{key}")).expect("an answer");
         assert_eq!(answer.body.len(), MB);
         answer
@@ -83,7 +83,7 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
 }
 
 #[test]
-fn batches_of_many_megabytes_wait_for_their_turn() {
+fn large_batches_queue_for_the_memory_budget() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
     let value = "v".repeat(100_000);
@@ -91,7 +91,7 @@ fn batches_of_many_megabytes_wait_for_their_turn() {
         .map(|n| format!(r#"{{"key":"k{n}","value":"{value}"}}"#))
         .collect();
     let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
-    crowd(&[node.port], 8, 3, |client, _| {
+    run_clients(&[node.port], 8, 3, |client, _| {
         client.post("/batch", body.as_bytes()).expect("an answer")
     });
     check_peak(&node);
@@ -100,10 +100,10 @@ fn batches_of_many_megabytes_wait_for_their_turn() {
 #[test]
 fn a_start_with_a_log_longer_than_memory_works() {
     let dir = scratch();
-    let roomy = ("MEMTABLE_SIZE", "1GB");
-    let node = Node::start(dir.path(), &[roomy, ("MEMORY_LIMIT", "16GB")], &[]);
+    let large_memtable = ("MEMTABLE_SIZE", "1GB");
+    let node = Node::start(dir.path(), &[large_memtable, ("MEMORY_LIMIT", "16GB")], &[]);
     let value = vec![b'v'; MB];
-    crowd(&[node.port], 8, 38, |client, key| put(client, key, &value));
+    run_clients(&[node.port], 8, 38, |client, key| put(client, key, &value));
     assert!(peak_bytes(&node) > PEAK_BYTES_MAX, "all of it is in memory");
     node.kill();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
@@ -118,7 +118,7 @@ fn a_start_with_a_log_longer_than_memory_works() {
 /// Stalled uploads keep their share of the memory budget. Other large requests wait for it, and small requests need
 /// none.
 #[test]
-fn uploads_that_stop_hold_up_large_ones_alone() {
+fn stalled_uploads_block_only_large_requests() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
     let part = vec![b'v'; 7 << 20];
@@ -127,8 +127,8 @@ fn uploads_that_stop_hold_up_large_ones_alone() {
             .map(|key| {
                 let (node, part) = (&node, &part);
                 scope.spawn(move || {
-                    let patience = Duration::from_secs(20);
-                    let mut client = Connection::with_patience(node.port, patience).expect("it accepts");
+                    let timeout = Duration::from_secs(20);
+                    let mut client = Connection::with_timeout(node.port, timeout).expect("it accepts");
                     let length = 8 << 20;
                     let head = format!(
                         "PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n"
@@ -165,12 +165,13 @@ fn member(dir: &Path, port: u16, peers: &str) -> Node {
     std::fs::create_dir_all(dir).expect("the scratch directory is writable");
     let flags = ["-peers", peers, "-cores", "1"];
     // This is about memory: all members share one disk here, which may take its time.
-    let patient = ("NETWORK_TIMEOUT", "60s");
-    Node::try_start(dir, port, &[LIMIT, patient], &flags).unwrap_or_else(|text| panic!("{text}"))
+    let long_timeout = ("NETWORK_TIMEOUT", "60s");
+    Node::try_start(dir, port, &[LIMIT, long_timeout], &flags)
+        .unwrap_or_else(|text| panic!("{text}"))
 }
 
 #[test]
-fn a_member_that_hangs_costs_the_others_a_bounded_amount() {
+fn a_hung_member_costs_its_peers_bounded_memory() {
     let dir = scratch();
     let ports = [free_port(), free_port(), free_port()];
     let peers = ports.map(|port| format!("localhost:{port}")).join(",");
@@ -184,7 +185,7 @@ fn a_member_that_hangs_costs_the_others_a_bounded_amount() {
     });
     nodes[2].signal("STOP");
     let value = vec![b'v'; MB];
-    crowd(&ports[..2], 16, 12, |client, key| put(client, key, &value));
+    run_clients(&ports[..2], 16, 12, |client, key| put(client, key, &value));
     check_peak(&nodes[0]);
     check_peak(&nodes[1]);
     nodes[2].signal("CONT");

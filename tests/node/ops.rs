@@ -50,7 +50,7 @@ fn metrics_come_in_the_form_that_is_asked_for() {
 }
 
 #[test]
-fn what_was_done_is_counted_and_timed() {
+fn requests_are_counted_and_timed() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let mut client = node.connect();
@@ -130,8 +130,8 @@ fn writes_that_fail_are_counted_and_false_conditions_are_not() {
         let answer = node.connect().post(target, body.as_bytes());
         assert_eq!(answer.expect("an answer").status, status, "{target}");
         let counted = metrics(node, "/metrics", "*/*").text();
-        let wanted = format!("\"reads_failed\":0,\"writes_failed\":{failed},");
-        assert!(counted.contains(&wanted), "{target}: {counted}");
+        let expected = format!("\"reads_failed\":0,\"writes_failed\":{failed},");
+        assert!(counted.contains(&expected), "{target}: {counted}");
     }
 }
 
@@ -165,7 +165,7 @@ fn printed(run: &Output) -> String {
 }
 
 #[test]
-fn status_tells_by_its_exit_code() {
+fn the_exit_code_of_status_reports_health() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let url = format!("localhost:{}", node.port);
@@ -215,22 +215,22 @@ fn a_node_without_its_peer_is_degraded_and_ready() {
 
 /// With `Type=notify`, systemd considers the service started only when it serves requests.
 #[test]
-fn systemd_is_told_of_the_start_and_of_the_end() {
+fn systemd_is_notified_of_readiness_and_shutdown() {
     let dir = scratch();
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");
-    let patience = Some(Duration::from_secs(60));
-    systemd.set_read_timeout(patience).expect("a socket");
-    let hear = || {
-        let mut heard = [0; 64];
-        let length = systemd.recv(&mut heard).expect("a message");
-        String::from_utf8_lossy(&heard[..length]).into_owned()
+    let timeout = Some(Duration::from_secs(60));
+    systemd.set_read_timeout(timeout).expect("a socket");
+    let receive = || {
+        let mut buffer = [0; 64];
+        let length = systemd.recv(&mut buffer).expect("a message");
+        String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
     let socket = path.display().to_string();
     let node = Node::start(dir.path(), &[("NOTIFY_SOCKET", &socket)], &[]);
-    assert_eq!(hear(), "READY=1");
+    assert_eq!(receive(), "READY=1");
     assert!(node.stop().success());
-    assert_eq!(hear(), "STOPPING=1");
+    assert_eq!(receive(), "STOPPING=1");
 }
 
 /// docs/operating.md, "Backing up".

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::client::Connection;
 
 /// How long a test waits for a node to start, stop or print a text before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory for one test, below `target/tmp`, removed at its end.
 pub(crate) fn scratch() -> TempDir {
@@ -176,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Waits until the node has printed `text`. False if it ends, or [`PATIENCE`] is over, before that.
+    /// Waits until the node has printed `text`. False if it ends, or [`WAIT_TIMEOUT`] is over, before that.
     pub(crate) fn has_printed(&mut self, text: &str) -> bool {
         let since = Instant::now();
         loop {
@@ -184,7 +184,7 @@ impl Node {
             if self.printed().contains(text) {
                 return true;
             }
-            if ended || since.elapsed() > PATIENCE {
+            if ended || since.elapsed() > WAIT_TIMEOUT {
                 return false;
             }
             pause();
@@ -245,7 +245,7 @@ fn wait(child: &mut Child) -> ExitStatus {
         if let Some(status) = child.try_wait().expect("it is our child") {
             return status;
         }
-        if since.elapsed() > PATIENCE {
+        if since.elapsed() > WAIT_TIMEOUT {
             child.kill().expect("it is our child");
             panic!("the program does not end");
         }

@@ -4,7 +4,7 @@ use crate::process::{Node, scratch};
 
 /// Members and proxies reach a node by this name, and so may a client on its machine.
 #[test]
-fn the_advertised_name_is_a_name_of_the_node() {
+fn the_advertised_name_is_accepted_as_host() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-advertise", "KV.example:8081"]);
     let mut client = node.connect();

@@ -205,7 +205,7 @@ fn run_by_curl(commands: &[(&str, &str)]) {
     }
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
-    for (command, wanted) in commands {
+    for (command, expected) in commands {
         let port = node.port.to_string();
         let command = ["8081", "8083"]
             .iter()
@@ -218,20 +218,20 @@ fn run_by_curl(commands: &[(&str, &str)]) {
             .expect("there is a shell");
         assert_eq!(
             String::from_utf8_lossy(&run.stdout),
-            *wanted,
+            *expected,
             "{command}\n{run:?}"
         );
     }
 }
 
 #[test]
-fn by_curl() {
+fn the_original_curl_commands_work() {
     run_by_curl(CURLS);
 }
 
 /// The README shows each answer as a comment behind its command.
 #[test]
-fn our_readme_as_it_stands() {
+fn the_curl_commands_of_the_readme_work() {
     let readme = include_str!("../../README.md");
     let lines = readme.lines().filter(|line| line.starts_with("curl "));
     let commands: Vec<(&str, &str)> = lines

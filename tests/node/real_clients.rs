@@ -8,8 +8,8 @@ use crate::client::Connection;
 use crate::process::{Node, scratch};
 
 /// A key of every kind of character that a URL gives a meaning to, or cannot hold.
-const ODD: &str = "a/b+c%ü";
-const ODD_IN_A_URL: &str = "a%2Fb%2Bc%25%C3%BC";
+const SPECIAL_KEY: &str = "a/b+c%ü";
+const SPECIAL_KEY_ENCODED: &str = "a%2Fb%2Bc%25%C3%BC";
 
 /// `program` with a script of `clients`, and with no more of this process' environment than it needs to be found.
 fn client(program: &str, script: &str) -> Command {
@@ -29,14 +29,14 @@ pub(crate) fn runs(program: &str, arguments: &[&str]) -> bool {
 
 /// Whether a client is there; if not, the log says so.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
-pub(crate) fn is_there(what: &str, runs: bool) -> bool {
+pub(crate) fn is_installed(what: &str, runs: bool) -> bool {
     if !runs {
         println!("skipped: {what} is not installed");
     }
     runs
 }
 
-pub(crate) fn succeeded(output: &Output, what: &str) {
+pub(crate) fn assert_success(output: &Output, what: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
     let out = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{what}: {errors}{out}");
@@ -52,8 +52,8 @@ fn puts_reads_and_deletes(program: &str, script: &str) {
     for (key, in_a_url, value, endpoints) in [
         ("note", "note", text, "-text"),
         ("photo.jpg", "photo.jpg", &photo, ""),
-        (ODD, ODD_IN_A_URL, text, "-text"),
-        (ODD, ODD_IN_A_URL, text, ""),
+        (SPECIAL_KEY, SPECIAL_KEY_ENCODED, text, "-text"),
+        (SPECIAL_KEY, SPECIAL_KEY_ENCODED, text, ""),
     ] {
         let file = dir.path().join("value");
         std::fs::write(&file, value).expect("the scratch directory is writable");
@@ -63,7 +63,7 @@ fn puts_reads_and_deletes(program: &str, script: &str) {
             let mut command = client(program, script);
             command.args([&base, &verb, key]).arg(&file);
             let output = command.output().expect("it was found before");
-            succeeded(&output, &format!("{verb} {key}"));
+            assert_success(&output, &format!("{verb} {key}"));
             output.stdout
         };
         let mut kept = || direct.get(&format!("/kv/{in_a_url}")).expect("an answer");
@@ -78,14 +78,14 @@ fn puts_reads_and_deletes(program: &str, script: &str) {
 
 #[test]
 fn curl() {
-    if is_there("curl", runs("curl", &["--version"])) {
+    if is_installed("curl", runs("curl", &["--version"])) {
         puts_reads_and_deletes("bash", "curl.sh");
     }
 }
 
 #[test]
 fn urllib() {
-    if is_there("Python", runs("python3", &["--version"])) {
+    if is_installed("Python", runs("python3", &["--version"])) {
         puts_reads_and_deletes("python3", "with_urllib.py");
     }
 }
@@ -95,56 +95,56 @@ fn requests() {
     // If the user has installed another Python, only the system's may have `requests`.
     let mut pythons = ["python3", "/usr/bin/python3"].into_iter();
     let python = pythons.find(|python| runs(python, &["-c", "import requests"]));
-    if is_there("requests for Python", python.is_some()) {
+    if is_installed("requests for Python", python.is_some()) {
         puts_reads_and_deletes(python.unwrap_or_default(), "with_requests.py");
     }
 }
 
 #[test]
 fn fetch() {
-    if is_there("Node.js 18", runs("node", &["-e", "fetch"])) {
+    if is_installed("Node.js 18", runs("node", &["-e", "fetch"])) {
         puts_reads_and_deletes("node", "with_fetch.mjs");
     }
 }
 
 /// A node that has a value under the odd key, and the URL of that key.
-struct Loaded {
+struct LoadTarget {
     node: Node,
     url: String,
     value: Vec<u8>,
 }
 
-impl Loaded {
-    fn start(dir: &Path) -> Loaded {
+impl LoadTarget {
+    fn start(dir: &Path) -> LoadTarget {
         let node = Node::start(dir, &[], &[]);
-        let url = format!("http://localhost:{}/kv/{ODD_IN_A_URL}", node.port);
+        let url = format!("http://localhost:{}/kv/{SPECIAL_KEY_ENCODED}", node.port);
         let value: Vec<u8> = (0..=255).cycle().take(5_000).collect();
         std::fs::write(dir.join("value"), &value).expect("the scratch directory is writable");
-        Loaded { node, url, value }
+        LoadTarget { node, url, value }
     }
 
     fn is_stored(&self) -> bool {
         let mut direct: Connection = self.node.connect();
-        let kept = direct.get(&format!("/kv/{ODD_IN_A_URL}"));
+        let kept = direct.get(&format!("/kv/{SPECIAL_KEY_ENCODED}"));
         kept.expect("an answer").body == self.value
     }
 }
 
 #[test]
 fn hey() {
-    if !is_there("hey", runs("sh", &["-c", "command -v hey"])) {
+    if !is_installed("hey", runs("sh", &["-c", "command -v hey"])) {
         return;
     }
     let dir = scratch();
-    let loaded = Loaded::start(dir.path());
+    let loaded = LoadTarget::start(dir.path());
     let file = dir.path().join("value");
     let run = |more: &[&str]| {
         let mut hey = Command::new("hey");
         hey.args(["-n", "400", "-c", "8"]).args(more);
         let output = hey.arg(&loaded.url).output().expect("it was found before");
-        succeeded(&output, "hey");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(said.contains("[200]\t400 responses"), "{said}");
+        assert_success(&output, "hey");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(stdout.contains("[200]\t400 responses"), "{stdout}");
     };
     run(&["-m", "PUT", "-D", file.to_str().expect("the path is UTF-8")]);
     assert!(loaded.is_stored());
@@ -153,20 +153,20 @@ fn hey() {
 
 #[test]
 fn wrk() {
-    if !is_there("wrk", runs("sh", &["-c", "command -v wrk"])) {
+    if !is_installed("wrk", runs("sh", &["-c", "command -v wrk"])) {
         return;
     }
     let dir = scratch();
-    let loaded = Loaded::start(dir.path());
+    let loaded = LoadTarget::start(dir.path());
     let run = |mut wrk: Command| {
         wrk.args(["-t1", "-c8", "-d1s", &loaded.url]);
         let output = wrk.output().expect("it was found before");
-        succeeded(&output, "wrk");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(said.contains(" requests in "), "{said}");
-        assert!(!said.contains("\n  0 requests in "), "{said}");
+        assert_success(&output, "wrk");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(stdout.contains(" requests in "), "{stdout}");
+        assert!(!stdout.contains("\n  0 requests in "), "{stdout}");
         for trouble in ["Non-2xx", "Socket errors"] {
-            assert!(!said.contains(trouble), "{said}");
+            assert!(!stdout.contains(trouble), "{stdout}");
         }
     };
     let mut put = Command::new("wrk");

@@ -5,19 +5,24 @@ use std::path::Path;
 use std::process::Stdio;
 
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::rescue::{files, filled, run, wrong};
+use crate::salvage::{files, run, start_filled_node, wrong_keys};
 
 /// Runs a command, and expects this exit code and this text.
-fn expect(cwd: &Path, words: &str, code: i32, wanted: &str) {
+fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {
     let (ended, text) = run(cwd, words);
     assert!(
-        ended == Some(code) && text.contains(wanted),
+        ended == Some(code) && text.contains(expected),
         "{words}: {ended:?}: {text}"
     );
 }
 
-fn refuses_to_start(cwd: &Path, dir: &str, wanted: &str) {
-    expect(cwd, &format!("-port {} -dir {dir}", free_port()), 1, wanted);
+fn refuses_to_start(cwd: &Path, dir: &str, expected: &str) {
+    expect(
+        cwd,
+        &format!("-port {} -dir {dir}", free_port()),
+        1,
+        expected,
+    );
 }
 
 fn start(cwd: &Path, dir: &str) -> Node {
@@ -28,7 +33,7 @@ fn start(cwd: &Path, dir: &str) -> Node {
 fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     let dir = scratch();
     let cwd = dir.path();
-    let node = filled(cwd);
+    let node = start_filled_node(cwd);
     let url = format!("-url http://127.0.0.1:{}", node.port);
     expect(
         cwd,
@@ -75,7 +80,7 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
         "one has 1 shard instead of 5",
     );
     let node = start(cwd, "one");
-    assert_eq!(wrong(&node), [""; 0]);
+    assert_eq!(wrong_keys(&node), [""; 0]);
     let url = format!("-url http://127.0.0.1:{}", node.port);
     assert_eq!(
         run(cwd, &format!("export -q {url} -prefix lease")),
@@ -85,7 +90,7 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     drop(node);
 
     fs::remove_file(cwd.join("data/RESHARDED")).expect("the marker");
-    assert_eq!(wrong(&start(cwd, "data")), [""; 0]);
+    assert_eq!(wrong_keys(&start(cwd, "data")), [""; 0]);
     expect(
         cwd,
         "reshard -shards 3 data/backups/kept restored",
@@ -93,18 +98,18 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
         "with 800 rows",
     );
     assert!(!cwd.join("data/backups/kept/RESHARDED").exists());
-    assert_eq!(wrong(&start(cwd, "restored")), [""; 0]);
+    assert_eq!(wrong_keys(&start(cwd, "restored")), [""; 0]);
 }
 
 #[test]
 fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     let dir = scratch();
     let cwd = dir.path();
-    assert_eq!(filled(cwd).stop().code(), Some(0));
+    assert_eq!(start_filled_node(cwd).stop().code(), Some(0));
     std::os::unix::fs::symlink("data", cwd.join("link")).expect("our folder");
     fs::create_dir_all(cwd.join("other/empty")).expect("our folder");
     let before = files(&cwd.join("data"));
-    for (words, code, wanted) in [
+    for (words, code, expected) in [
         ("data out", 2, "needs -shards"),
         ("-shards 0 data out", 2, "from 1 to 1024"),
         ("-shards 3 data ", 2, "is empty"),
@@ -116,7 +121,7 @@ fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
         ("-shards 3 missing out", 3, "missing"),
         ("-shards 3 other out", 3, "no data directory"),
     ] {
-        expect(cwd, &format!("reshard {words}"), code, wanted);
+        expect(cwd, &format!("reshard {words}"), code, expected);
         assert!(!cwd.join("out").exists(), "{words}");
     }
     let mut long_run = command(cwd);

@@ -11,8 +11,8 @@ fn write(dir: &Path, name: &str, bytes: impl AsRef<[u8]>) {
 }
 
 fn mode(path: &Path) -> u32 {
-    let facts = std::fs::metadata(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
-    facts.permissions().mode() & 0o777
+    let metadata = std::fs::metadata(path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
+    metadata.permissions().mode() & 0o777
 }
 
 /// Starts a node that takes its directory from the environment alone.
@@ -103,8 +103,8 @@ fn starting_in_the_folder_of_another_program() {
     );
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let printed = node.printed();
-    let told = "WARN .env: 3 lines are about no setting of kvstore (ignored), the first at 1\n";
-    assert!(printed.contains(told), "{printed}");
+    let warning = "WARN .env: 3 lines are about no setting of kvstore (ignored), the first at 1\n";
+    assert!(printed.contains(warning), "{printed}");
     assert!(
         !printed.contains("MIIE") && !printed.contains("q7aX"),
         "{printed}"

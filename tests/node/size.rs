@@ -10,10 +10,10 @@ const BYTES_PER_SHARD_MAX: u64 = 10 << 20;
 
 /// The space that a file or folder takes on the disk, preallocated space included.
 fn allocated_bytes(path: &Path) -> u64 {
-    let facts = std::fs::metadata(path).expect("it exists");
+    let metadata = std::fs::metadata(path).expect("it exists");
     let entries = std::fs::read_dir(path).into_iter().flatten();
     let below = entries.map(|entry| allocated_bytes(&entry.expect("readable").path()));
-    facts.blocks() * 512 + below.sum::<u64>()
+    metadata.blocks() * 512 + below.sum::<u64>()
 }
 
 /// A stop completes the reserve, so the size after it includes everything that a running node would add.

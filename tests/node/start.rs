@@ -261,7 +261,7 @@ fn bad_settings_are_named_with_their_source() {
 }
 
 #[test]
-fn a_flag_takes_back_what_the_environment_allows() {
+fn a_flag_overrides_insecure_no_auth_from_the_environment() {
     let dir = scratch();
     let run = output(
         command(dir.path())
@@ -277,7 +277,7 @@ fn a_flag_takes_back_what_the_environment_allows() {
 }
 
 #[test]
-fn a_variable_that_is_no_text_is_refused_by_name() {
+fn a_non_utf8_variable_is_rejected_by_name() {
     let dir = scratch();
     let odd = OsStr::from_bytes(b"./d\xff");
     let (error, hint) = refused(&output(command(dir.path()).env("KVSTORE_DIR", odd)), 1);
@@ -306,14 +306,14 @@ fn naming_only_oneself_is_a_cluster_of_one() {
 }
 
 #[test]
-fn a_taken_port_names_who_has_it() {
+fn a_port_in_use_is_reported_with_its_process() {
     let dir = scratch();
     let port = free_port();
     let first = Node::try_start(dir.path(), port, &[], &["-cores", "1"]).expect("it starts");
     let run = output(command(dir.path()).args(["-port", &port.to_string(), "-dir", "./other"]));
     let (error, hint) = refused(&run, 1);
-    let wanted = format!("port {port} is in use by pid {} (", first.pid());
-    assert!(error.starts_with(&wanted), "{error}");
+    let expected = format!("port {port} is in use by pid {} (", first.pid());
+    assert!(error.starts_with(&expected), "{error}");
     assert!(
         error.contains("-port"),
         "the command line is shown: {error}"
@@ -325,8 +325,8 @@ fn a_taken_port_names_who_has_it() {
     let port = foreign.local_addr().expect("it has an address").port();
     let run = output(command(dir.path()).args(["-port", &port.to_string(), "-dir", "./other"]));
     let (error, _) = refused(&run, 1);
-    let wanted = format!("port {port} is in use by pid {} (", std::process::id());
-    assert!(error.starts_with(&wanted), "{error}");
+    let expected = format!("port {port} is in use by pid {} (", std::process::id());
+    assert!(error.starts_with(&expected), "{error}");
 }
 
 /// A process that was just killed may hold its port a little longer.
@@ -343,20 +343,20 @@ fn a_port_that_is_soon_free_is_waited_for() {
     ending.join().expect("no panic");
     assert!(node.stop().success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
-    let told = format!("INFO port {port} is in use by pid {} (", std::process::id());
-    assert!(log.contains(&told), "{log}");
+    let reported = format!("INFO port {port} is in use by pid {} (", std::process::id());
+    assert!(log.contains(&reported), "{log}");
     assert!(log.contains("): waited until it was free\n"), "{log}");
 }
 
 #[test]
-fn a_locked_directory_names_who_has_it() {
+fn a_locked_directory_is_reported_with_its_process() {
     let dir = scratch();
     let first = Node::start(dir.path(), &[], &["-cores", "1"]);
     let port = free_port().to_string();
     let run = output(command(dir.path()).args(["-port", &port, "-dir", "./data"]));
     let (error, hint) = refused(&run, 1);
-    let wanted = format!("./data is locked by pid {} (", first.pid());
-    assert!(error.starts_with(&wanted), "{error}");
+    let expected = format!("./data is locked by pid {} (", first.pid());
+    assert!(error.starts_with(&expected), "{error}");
     assert!(hint.contains("-dir"), "{hint}");
     first.kill();
     // The lock died with its holder.
@@ -369,21 +369,21 @@ fn an_unusable_directory_is_refused() {
     let dir = scratch();
     std::fs::write(dir.path().join("file"), "x").expect("scratch is writable");
     let port = free_port().to_string();
-    let mut places = vec!["./file", "./file/below"];
+    let mut paths = vec!["./file", "./file/below"];
     let closed = dir.path().join("closed");
     std::fs::create_dir(&closed).expect("scratch is writable");
     std::fs::set_permissions(&closed, std::fs::Permissions::from_mode(0o555)).expect("it is ours");
     // Root may write to any directory.
     if std::fs::write(closed.join("probe"), "").is_err() {
-        places.push("./closed");
+        paths.push("./closed");
     }
-    places.push("/proc/kvstore");
-    for place in places {
-        let run = output(command(dir.path()).args(["-port", &port, "-dir", place]));
+    paths.push("/proc/kvstore");
+    for path in paths {
+        let run = output(command(dir.path()).args(["-port", &port, "-dir", path]));
         let (error, hint) = refused(&run, 1);
-        assert!(error.contains(place), "{error}");
+        assert!(error.contains(path), "{error}");
         assert!(hint.contains("-dir"), "{hint}");
-        if place == "./file" {
+        if path == "./file" {
             assert!(error.ends_with("not a directory"), "{error}");
         }
     }
@@ -488,7 +488,7 @@ fn a_first_start_that_is_killed_leaves_a_directory_that_starts() {
 }
 
 #[test]
-fn too_little_locked_memory_is_said_with_numbers() {
+fn a_low_locked_memory_limit_is_reported_with_numbers() {
     let dir = scratch();
     let program = command(dir.path());
     let mut shell = std::process::Command::new("bash");
@@ -526,7 +526,7 @@ fn help_and_version() {
 }
 
 #[test]
-fn every_command_says_how_it_is_used() {
+fn subcommands_print_their_usage() {
     let dir = scratch();
     for (line, usage) in [
         ("sim -help", "Usage: kvstore sim "),
@@ -535,18 +535,21 @@ fn every_command_says_how_it_is_used() {
         ("bench compare -help", "Usage: kvstore bench compare "),
         ("bench -help", "kvstore bench: a load generator"),
     ] {
-        let told = output(command(dir.path()).args(line.split(' ')));
-        let text = String::from_utf8(told.stdout).expect("UTF-8");
-        assert!(told.status.success() && told.stderr.is_empty(), "{line}");
+        let reported = output(command(dir.path()).args(line.split(' ')));
+        let text = String::from_utf8(reported.stdout).expect("UTF-8");
+        assert!(
+            reported.status.success() && reported.stderr.is_empty(),
+            "{line}"
+        );
         assert!(text.starts_with(usage), "{line}: {text}");
     }
 }
 
 #[test]
-fn a_simulated_cluster_is_replayed_alike() {
+fn sim_is_deterministic_for_a_seed() {
     let dir = scratch();
-    let told = || output(command(dir.path()).args(["sim", "--seed", "72"]));
-    let (first, again) = (told(), told());
+    let reported = || output(command(dir.path()).args(["sim", "--seed", "72"]));
+    let (first, again) = (reported(), reported());
     let many = output(command(dir.path()).args(["sim", "-seeds", "70..73", "-jobs=2"]));
     let text = String::from_utf8(many.stdout).expect("UTF-8");
     assert!(many.status.success(), "{text}");

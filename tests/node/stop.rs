@@ -33,7 +33,7 @@ fn a_signal_to_stop_exits_0_and_keeps_everything() {
 }
 
 #[test]
-fn under_nohup_the_end_of_the_terminal_is_nothing() {
+fn under_nohup_sighup_stays_ignored() {
     let dir = scratch();
     let node = Node::start_under("trap '' HUP", dir.path(), &["-cores", "1"]);
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()));
@@ -101,7 +101,7 @@ fn the_command_line_stays_visible() {
 }
 
 /// Sends a put without its last byte, so that the node has to wait for it.
-fn half_a_put(node: &Node) -> Connection {
+fn send_incomplete_put(node: &Node) -> Connection {
     let mut client = node.connect();
     // After an answer the connection is known to be accepted, and the next request will be read.
     assert_eq!(client.put("k", "1").expect("an answer").text(), "OK");
@@ -142,7 +142,7 @@ fn requests_sent_at_once_are_all_answered() {
 fn two_signals_at_once_are_one_request() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let mut client = half_a_put(&node);
+    let mut client = send_incomplete_put(&node);
     node.signal("TERM");
     node.signal("TERM");
     std::thread::sleep(Duration::from_millis(200));
@@ -152,10 +152,10 @@ fn two_signals_at_once_are_one_request() {
 }
 
 #[test]
-fn a_later_signal_ends_it_at_once_and_says_so() {
+fn a_second_signal_forces_an_immediate_exit() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
-    let _waits = half_a_put(&node);
+    let _waits = send_incomplete_put(&node);
     node.signal("INT");
     std::thread::sleep(Duration::from_millis(1100));
     node.signal("INT");

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use crate::process::{Node, PATIENCE, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, scratch};
 use crate::seccomp;
 
 /// The syncs of a log that holds this value are held up.
@@ -106,14 +106,18 @@ fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldSync, Receiver<HeldSy
         VALUE.len()
     )
     .expect("it reads");
-    let sync = held.recv_timeout(PATIENCE).expect("the node syncs its log");
+    let sync = held
+        .recv_timeout(WAIT_TIMEOUT)
+        .expect("the node syncs its log");
     check(node, writer, sync, held);
 }
 
 fn answer_of(mut writer: TcpStream) -> String {
     let mut answer = String::new();
     writer.set_nonblocking(false).expect("a socket");
-    writer.set_read_timeout(Some(PATIENCE)).expect("a socket");
+    writer
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("a socket");
     writer
         .read_to_string(&mut answer)
         .expect("the node answers");

@@ -8,10 +8,10 @@ use std::process::Command;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
 
-use crate::authority::{Authority, replace, settings};
-use crate::process::{Node, PATIENCE, command, output, scratch};
-use crate::real_clients::{is_there, runs};
+use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
+use crate::real_clients::{is_installed, runs};
 use crate::start::refused;
+use crate::test_ca::{Authority, replace, settings};
 
 fn start(dir: &Path, mode: &str) -> (Authority, Node) {
     let authority = Authority::new();
@@ -21,12 +21,12 @@ fn start(dir: &Path, mode: &str) -> (Authority, Node) {
 
 /// Runs a program, which must end with this code and print these words.
 #[track_caller]
-pub(crate) fn says(program: &mut Command, code: i32, words: &str) {
+pub(crate) fn assert_exit_and_output(program: &mut Command, code: i32, words: &str) {
     let run = output(program);
-    let said = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
+    let text = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
     assert!(
-        run.status.code() == Some(code) && said.contains(words),
-        "{program:?}: {}\n{said}",
+        run.status.code() == Some(code) && text.contains(words),
+        "{program:?}: {}\n{text}",
         run.status
     );
 }
@@ -47,7 +47,7 @@ fn put(stream: &mut (impl Read + Write)) {
 }
 
 #[test]
-fn commands_speak_tls_and_say_why_they_cannot() {
+fn commands_use_tls_and_explain_failures() {
     let dir = scratch();
     let (_, node) = start(dir.path(), "require");
     let other = dir.path().join("other");
@@ -107,7 +107,7 @@ fn commands_speak_tls_and_say_why_they_cannot() {
             "TLS_CA_FILE: none does not exist",
         ),
     ] {
-        says(
+        assert_exit_and_output(
             command(dir.path())
                 .env("TLS_CA_FILE", ca)
                 .args(line.split(' ')),
@@ -133,7 +133,7 @@ fn without_a_url_commands_know_their_own_node_by_its_certificate() {
         let mut own = command(cwd);
         own.envs(settings("require"))
             .envs([("NET_PORT", &*port), ("TLS_CA_FILE", ca)]);
-        says(own.args(["get", "a"]), code, words);
+        assert_exit_and_output(own.args(["get", "a"]), code, words);
     }
     assert!(node.stop().success());
 }
@@ -148,9 +148,9 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
         shell
             .current_dir(dir.path())
             .env("AT", format!("localhost:{}", node.port));
-        says(shell.args(["-c", script]), code, words);
+        assert_exit_and_output(shell.args(["-c", script]), code, words);
     };
-    if is_there("curl", runs("curl", &["--version"])) {
+    if is_installed("curl", runs("curl", &["--version"])) {
         let curl = "curl -sS --noproxy '*' --cacert ca.pem";
         for flag in ["--tlsv1.3", "--tls-max 1.2", "--http1.0"] {
             shell(&format!("{curl} {flag} https://$AT/kv/a"), 0, "hello");
@@ -164,7 +164,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
             "OK",
         );
     }
-    if is_there("openssl", runs("openssl", &["version"])) {
+    if is_installed("openssl", runs("openssl", &["version"])) {
         let client = r"printf 'GET /kv/a HTTP/1.0\r\n\r\n' | openssl s_client -connect $AT -CAfile ca.pem -verify_return_error -ign_eof";
         for version in ["-tls1_2", "-tls1_3"] {
             shell(&format!("{client} {version} -sess_out ticket"), 0, "hello");
@@ -183,7 +183,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
 fn chromium_reads_a_value() {
     if !["chromium --version", "openssl version"]
         .iter()
-        .all(|it| is_there(it, runs("sh", &["-c", it])))
+        .all(|it| is_installed(it, runs("sh", &["-c", it])))
     {
         return;
     }
@@ -197,7 +197,7 @@ fn chromium_reads_a_value() {
          --dump-dom https://localhost:{}/kv/a",
         node.port
     );
-    says(
+    assert_exit_and_output(
         Command::new("sh")
             .current_dir(dir.path())
             .args(["-c", &script]),
@@ -207,7 +207,7 @@ fn chromium_reads_a_value() {
 }
 
 #[test]
-fn a_chain_is_sent_whole_and_a_member_without_its_intermediate_does_not_start() {
+fn the_full_chain_is_sent_and_a_member_needs_its_intermediate() {
     let (dir, root) = (scratch(), Authority::new());
     root.issue_chain(dir.path());
     let node = Node::start(dir.path(), &settings("require"), &[]);
@@ -227,7 +227,7 @@ fn a_chain_is_sent_whole_and_a_member_without_its_intermediate_does_not_start() 
 }
 
 #[test]
-fn files_that_cannot_serve_are_named_at_the_start() {
+fn unusable_tls_files_are_named_at_startup() {
     let (dir, authority) = (scratch(), Authority::new());
     let path = |name: &str| dir.path().join(name);
     authority.issue(dir.path(), "localhost", 4000);
@@ -362,6 +362,6 @@ fn idle_connections_count_as_memory_until_they_are_closed() {
     }
     let since = Instant::now();
     while held() > 0 {
-        assert!(since.elapsed() < PATIENCE, "{} bytes stay", held());
+        assert!(since.elapsed() < WAIT_TIMEOUT, "{} bytes stay", held());
     }
 }

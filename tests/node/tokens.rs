@@ -1,5 +1,5 @@
 //! Nodes that ask their clients for a token. All combinations of routes, methods and tokens are tested in
-//! `src/node/client/api.rs`.
+//! `src/node/api/request/mod.rs`.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -7,10 +7,10 @@ use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::authority::replace;
 use crate::client::{Answer, Connection};
-use crate::process::{Node, PATIENCE, command, output, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
 use crate::start::refused;
+use crate::test_ca::replace;
 
 const OLD: &str = "the-old-token-of-all-clients";
 const NEW: &str = "the-new-token-of-all-clients";
@@ -22,7 +22,7 @@ fn write(path: &Path, text: &str, mode: u32) {
 }
 
 /// A node with two tokens for everything and one for reading.
-fn guarded(cwd: &Path, flags: &[&str]) -> Node {
+fn start_with_tokens(cwd: &Path, flags: &[&str]) -> Node {
     write(&cwd.join("tokens"), &format!("{OLD}\n{NEW}\n"), 0o600);
     let settings = [
         ("CLIENT_TOKEN_FILE", "tokens"),
@@ -43,9 +43,9 @@ fn next(connection: &mut Connection) -> Answer {
 }
 
 #[test]
-fn each_request_of_a_connection_is_judged_by_itself() {
+fn each_request_of_a_connection_is_authenticated_separately() {
     let dir = scratch();
-    let node = guarded(dir.path(), &["-cores", "1"]);
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
     let put = |value: &str| format!(r#"{{"key":"a","value":"{value}"}}"#);
     let mut client = node.connect();
     let requests = [
@@ -88,16 +88,16 @@ fn each_request_of_a_connection_is_judged_by_itself() {
         assert_eq!(answer.status, *status, "{request}");
         assert!(answer.text().contains(text), "{request}: {}", answer.text());
         let challenge = answer.field("www-authenticate").unwrap_or_default();
-        let is_asked = challenge.starts_with("Bearer realm=\"kvstore\"");
-        assert_eq!(is_asked, *status == 401, "{request}: {challenge}");
+        let has_challenge = challenge.starts_with("Bearer realm=\"kvstore\"");
+        assert_eq!(has_challenge, *status == 401, "{request}: {challenge}");
     }
     assert!(node.stop().success());
 }
 
 #[test]
-fn a_removed_token_ends_on_open_connections_and_a_bad_file_changes_nothing() {
+fn revocation_affects_open_connections_and_a_bad_token_file_changes_nothing() {
     let dir = scratch();
-    let mut node = guarded(dir.path(), &[]);
+    let mut node = start_with_tokens(dir.path(), &[]);
     // There are enough connections for every core to get some.
     let mut clients = [(); 12].map(|()| node.connect());
     let mut expect = |token, status| {
@@ -121,11 +121,11 @@ fn a_removed_token_ends_on_open_connections_and_a_bad_file_changes_nothing() {
 }
 
 #[test]
-fn a_stream_ends_with_its_token_and_shows_nothing_more() {
+fn a_watch_ends_when_its_token_is_revoked() {
     let dir = scratch();
-    let mut node = guarded(dir.path(), &[]);
+    let mut node = start_with_tokens(dir.path(), &[]);
     let mut stream = TcpStream::connect(("127.0.0.1", node.port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let watch = request("GET /watch", OLD, "").replace("HTTP/1.1", "HTTP/1.0");
     stream.write_all(watch.as_bytes()).unwrap();
     stream.read_exact(&mut [0]).unwrap();
@@ -147,7 +147,7 @@ fn a_stream_ends_with_its_token_and_shows_nothing_more() {
 #[test]
 fn a_large_body_behind_a_bad_token_is_not_waited_for() {
     let dir = scratch();
-    let node = guarded(dir.path(), &["-cores", "1"]);
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
     for expect in ["", "Expect: 100-continue\r\n"] {
         let mut client = node.connect();
         let head = format!(
@@ -168,7 +168,7 @@ fn a_large_body_behind_a_bad_token_is_not_waited_for() {
 fn tokens_are_shown_to_nobody() {
     let dir = scratch();
     // No -insecure-no-auth: with a token the node may listen on an open address.
-    let node = guarded(dir.path(), &["-cores", "1", "-listen", "0.0.0.0"]);
+    let node = start_with_tokens(dir.path(), &["-cores", "1", "-listen", "0.0.0.0"]);
     let mut client = node.connect();
     for token in [OLD, READER, "a-token-that-is-wrong"] {
         client
@@ -247,10 +247,10 @@ fn a_token_that_would_not_protect_is_refused_at_the_start() {
         let (found, advice) = refused(&run, 1);
         assert!(found.contains(error), "{error}: {found}");
         assert!(advice.contains(hint), "{hint}: {advice}");
-        let told = found + &advice;
+        let messages = found + &advice;
         assert!(
-            !told.contains("hush") && !told.contains("-token-"),
-            "{told}"
+            !messages.contains("hush") && !messages.contains("-token-"),
+            "{messages}"
         );
     }
     assert!(
@@ -291,9 +291,9 @@ fn tokens_mounted_from_a_kubernetes_secret_are_accepted_and_rotate() {
 }
 
 #[test]
-fn bench_shows_the_token_it_is_given_and_does_not_report_it() {
+fn bench_sends_its_token_and_does_not_print_it() {
     let dir = scratch();
-    let node = guarded(dir.path(), &["-cores", "1"]);
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
     let url = format!("http://localhost:{}", node.port);
     let get = format!("{url}/scan");
     let field = format!("Authorization: Bearer {READER}");
@@ -307,17 +307,17 @@ fn bench_shows_the_token_it_is_given_and_does_not_report_it() {
         "100",
         &url,
     ];
-    let asked = ["-n", "10", "-o", "json", "-H", &field, &get];
-    let unasked = ["-n", "10", "-o", "json", &get];
+    let with_header = ["-n", "10", "-o", "json", "-H", &field, &get];
+    let without_header = ["-n", "10", "-o", "json", &get];
     for (variable, value, words, code) in [
         ("CLIENT_TOKEN", NEW, &mixed[..], 0),
         ("CLIENT_TOKEN_FILE", "tokens", &mixed, 0),
-        ("X", "", &asked, 0),
+        ("X", "", &with_header, 0),
         // A token on the command line counts, and then a bad variable is ignored.
-        ("CLIENT_TOKEN", "x", &asked, 0),
-        ("CLIENT_TOKEN", "x", &unasked, 2),
-        ("X", "", &unasked, 3),
-        ("CLIENT_TOKEN", "a-token-that-is-wrong", &unasked, 3),
+        ("CLIENT_TOKEN", "x", &with_header, 0),
+        ("CLIENT_TOKEN", "x", &without_header, 2),
+        ("X", "", &without_header, 3),
+        ("CLIENT_TOKEN", "a-token-that-is-wrong", &without_header, 3),
     ] {
         let run = output(
             command(dir.path())
@@ -330,8 +330,8 @@ fn bench_shows_the_token_it_is_given_and_does_not_report_it() {
             Some(code),
             "{variable}={value} {words:?}: {run:?}"
         );
-        let told = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
-        assert!(!told.contains("-token-"), "{told}");
+        let messages = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
+        assert!(!messages.contains("-token-"), "{messages}");
     }
 }
 
@@ -339,15 +339,15 @@ fn bench_shows_the_token_it_is_given_and_does_not_report_it() {
 #[test]
 fn verify_needs_a_token_to_write_with() {
     let dir = scratch();
-    let node = guarded(dir.path(), &["-cores", "1"]);
+    let node = start_with_tokens(dir.path(), &["-cores", "1"]);
     let mut verify = command(dir.path());
     verify.env("CLIENT_TOKEN", READER);
     let target = format!("localhost:{}", node.port);
     let run = output(verify.args(["verify", "-duration", "1s", &target]));
-    let said = String::from_utf8_lossy(&run.stdout).into_owned();
-    assert_eq!(run.status.code(), Some(3), "{said}");
+    let stdout = String::from_utf8_lossy(&run.stdout).into_owned();
+    assert_eq!(run.status.code(), Some(3), "{stdout}");
     assert!(
-        said.contains("CLIENT_TOKEN must be a token that may write"),
-        "{said}"
+        stdout.contains("CLIENT_TOKEN must be a token that may write"),
+        "{stdout}"
     );
 }

@@ -19,45 +19,50 @@
     reason = "seeds and sums are told on the terminal, whatever else a panic says"
 )]
 
-mod ledger;
+mod model;
 mod plan;
+mod scenario;
 mod session;
-mod story;
 
 use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kvstore::base::planted::{self, BUGS, Bug, CLUSTER_BUGS, ORDER_BUGS, ROOM_BUGS};
+use kvstore::base::injected_bugs;
+use kvstore::base::injected_bugs::{BUGS, Bug, CAS_BUGS, CLUSTER_BUGS, DISK_SPACE_BUGS};
 use kvstore::rt::sim::disk::{Fault, Op};
 use kvstore::sim::plan::{Faults, NODES_MAX};
 use kvstore::sim::{self, Violation};
 
 use crate::plan::Plan;
-use crate::story::Report;
+use crate::scenario::Report;
 
 /// A report that others can be added to.
-trait Sum: Default + Debug {
+trait Summable: Default + Debug {
     fn add_report(&mut self, other: &Self);
 }
 
-impl Sum for Report {
+impl Summable for Report {
     fn add_report(&mut self, other: &Self) {
         self.add(other);
     }
 }
 
-impl Sum for sim::Report {
+impl Summable for sim::Report {
     fn add_report(&mut self, other: &Self) {
         self.add(other);
     }
 }
 
 /// Runs one scenario per seed and adds up the reports.
-fn told<R: Sum>(name: &str, usual: u64, story: impl Fn(u64) -> Result<R, Violation>) -> R {
+fn run_seeds<R: Summable>(
+    name: &str,
+    default_count: u64,
+    run_scenario: impl Fn(u64) -> Result<R, Violation>,
+) -> R {
     let mut sum = R::default();
-    for seed in seeds(usual) {
-        let outcome = catch_unwind(AssertUnwindSafe(|| story(seed)));
+    for seed in seeds(default_count) {
+        let outcome = catch_unwind(AssertUnwindSafe(|| run_scenario(seed)));
         let report = match outcome {
             Ok(Ok(report)) => report,
             Ok(Err(violation)) => {
@@ -77,59 +82,59 @@ fn told<R: Sum>(name: &str, usual: u64, story: impl Fn(u64) -> Result<R, Violati
     sum
 }
 
-fn seeds(usual: u64) -> Range<u64> {
+fn seeds(default_count: u64) -> Range<u64> {
     let number = |name: &str| {
         let text = std::env::var(name).ok()?;
         Some(text.parse::<u64>().expect("a number"))
     };
     match number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(usual),
+        None => 0..number("SIM_SEEDS").unwrap_or(default_count),
     }
 }
 
 /// True if the default set of seeds is run. Only then must every kind of event have occurred.
-fn is_full() -> bool {
+fn runs_default_seeds() -> bool {
     std::env::var_os("SEED").is_none() && std::env::var_os("SIM_SEEDS").is_none()
 }
 
 #[test]
 fn model() {
-    let sum = told("model", 2_000, model_of);
-    if is_full() {
+    let sum = run_seeds("model", 2_000, run_model);
+    if runs_default_seeds() {
         assert!(sum.flushes > 10_000 && sum.compactions > 5_000, "{sum:?}");
         assert!(sum.crashes > 500 && sum.acked > 100_000, "{sum:?}");
     }
 }
 
-fn model_of(seed: u64) -> Result<Report, Violation> {
-    story::model(&Plan::draw(seed))
+fn run_model(seed: u64) -> Result<Report, Violation> {
+    scenario::model(&Plan::draw(seed))
 }
 
 #[test]
 fn same_seed_same_history() {
     for seed in 0..50 {
-        let first = model_of(seed).expect("the model test tells more");
-        let again = model_of(seed).expect("the model test tells more");
+        let first = run_model(seed).expect("the model test tells more");
+        let again = run_model(seed).expect("the model test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
     for seed in 0..20 {
-        let first = cluster_of(seed).expect("the cluster test tells more");
-        let again = cluster_of(seed).expect("the cluster test tells more");
+        let first = run_cluster(seed).expect("the cluster test tells more");
+        let again = run_cluster(seed).expect("the cluster test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
 }
 
 #[test]
 fn power_loss_at_every_disk_operation() {
-    let sum = told("power_loss_at_every_disk_operation", 2, |seed| {
+    let sum = run_seeds("power_loss_at_every_disk_operation", 2, |seed| {
         let plan = Plan::compact(seed);
-        everywhere(
+        at_each_disk_op(
             &plan,
             70,
             |_| true,
             |op| {
-                let report = story::crash_at(&plan, 70, op)?;
+                let report = scenario::crash_at(&plan, 70, op)?;
                 assert!(
                     report.crashes > 0,
                     "seed {seed}: no crash at operation {op}"
@@ -149,14 +154,14 @@ fn an_error_at_every_disk_operation() {
         (Fault::Full, false),
         (Fault::Full, true),
     ];
-    let sum = told("an_error_at_every_disk_operation", 4, |seed| {
+    let sum = run_seeds("an_error_at_every_disk_operation", 4, |seed| {
         let (fault, lasting) = faults[(seed % 4) as usize];
         let plan = Plan::compact(seed);
-        everywhere(
+        at_each_disk_op(
             &plan,
             40,
             |_| true,
-            |op| story::fail_at(&plan, 40, op, fault, lasting),
+            |op| scenario::fail_at(&plan, 40, op, fault, lasting),
         )
     });
     assert!(sum.failures > 100, "{sum:?}");
@@ -164,8 +169,8 @@ fn an_error_at_every_disk_operation() {
 
 #[test]
 fn a_wrong_bit_in_every_table_read() {
-    let sum = told("a_wrong_bit_in_every_table_read", 8, wrong_bits);
-    assert!(sum.lives > 100, "{sum:?}");
+    let sum = run_seeds("a_wrong_bit_in_every_table_read", 8, wrong_bits);
+    assert!(sum.runs > 100, "{sum:?}");
 }
 
 fn wrong_bits(seed: u64) -> Result<Report, Violation> {
@@ -173,19 +178,19 @@ fn wrong_bits(seed: u64) -> Result<Report, Violation> {
     plan.cache_bytes = 0;
     plan.read_percent = 40;
     let reads = |op| op == Op::Read;
-    everywhere(&plan, 60, reads, |op| {
-        story::fail_at(&plan, 60, op, Fault::FlipRead, false)
+    at_each_disk_op(&plan, 60, reads, |op| {
+        scenario::fail_at(&plan, 60, op, Fault::FlipRead, false)
     })
 }
 
 #[test]
 fn an_error_at_every_operation_of_a_recovery() {
-    let sum = told("an_error_at_every_operation_of_a_recovery", 3, |seed| {
+    let sum = run_seeds("an_error_at_every_operation_of_a_recovery", 3, |seed| {
         let plan = Plan::compact(seed);
         let mut sum = Report::default();
         for op in 0..150 {
-            let report = story::fail_recovery_at(&plan, 30, op);
-            sum.add(&report.map_err(|violation| hurt(op, &violation))?);
+            let report = scenario::fail_recovery_at(&plan, 30, op);
+            sum.add(&report.map_err(|violation| violation_at_op(op, &violation))?);
         }
         Ok(sum)
     });
@@ -194,62 +199,62 @@ fn an_error_at_every_operation_of_a_recovery() {
 
 #[test]
 fn a_full_disk() {
-    let sum = told("a_full_disk", 150, |seed| {
+    let sum = run_seeds("a_full_disk", 150, |seed| {
         let capacity_bytes = (1 << 20) + 4096 * (seed * 7 % 200);
-        story::cramped(&Plan::draw(seed), 80, capacity_bytes)
+        scenario::small_disk(&Plan::draw(seed), 80, capacity_bytes)
     });
-    if is_full() {
+    if runs_default_seeds() {
         assert!(sum.acked > 2_000, "{sum:?}");
     }
-    told("a_full_disk", 8, emptied);
+    run_seeds("a_full_disk", 8, run_fill_and_empty);
 }
 
-fn emptied(seed: u64) -> Result<Report, Violation> {
+fn run_fill_and_empty(seed: u64) -> Result<Report, Violation> {
     let mut plan = Plan::draw(seed);
     // Tables so large that the list of them is small beside them, as it is on a real disk.
     plan.options.memtable_bytes = 64 << 10;
     // It would read all the time while the others wait.
     plan.reader = false;
-    story::emptied(&plan, (5 << 20) + 4096 * (seed * 7 % 200))
+    scenario::fill_and_empty_disk(&plan, (5 << 20) + 4096 * (seed * 7 % 200))
 }
 
 #[test]
-fn a_rotten_bit() {
-    let sum = told("bit_rot_never_causes_a_wrong_read", 400, |seed| {
-        story::rot(&Plan::draw(seed), 60)
+fn bit_rot_never_causes_a_wrong_read() {
+    let sum = run_seeds("bit_rot_never_causes_a_wrong_read", 400, |seed| {
+        scenario::bit_rot(&Plan::draw(seed), 60)
     });
-    if is_full() {
+    if runs_default_seeds() {
         assert!(sum.failures > 40 && sum.failures < 360, "{sum:?}");
     }
 }
 
-/// Runs a scenario once for each disk operation of the plan that `here` selects.
-fn everywhere(
+/// Runs a scenario once for each disk operation of the plan that `selects` selects.
+fn at_each_disk_op(
     plan: &Plan,
     steps: usize,
-    here: impl Fn(Op) -> bool,
-    story: impl Fn(u64) -> Result<Report, Violation>,
+    selects: impl Fn(Op) -> bool,
+    run_scenario: impl Fn(u64) -> Result<Report, Violation>,
 ) -> Result<Report, Violation> {
     let mut sum = Report::default();
-    let operations = story::operations(plan, steps)?;
+    let operations = scenario::operations(plan, steps)?;
     for (index, kind) in operations.into_iter().enumerate() {
-        if here(kind) {
+        if selects(kind) {
             let op = index as u64;
-            sum.add(&story(op).map_err(|violation| hurt(op, &violation))?);
+            sum.add(&run_scenario(op).map_err(|violation| violation_at_op(op, &violation))?);
         }
     }
     Ok(sum)
 }
 
-fn hurt(op: u64, violation: &Violation) -> Violation {
+fn violation_at_op(op: u64, violation: &Violation) -> Violation {
     Violation(format!("hurt at operation {op}: {}", violation.0))
 }
 
 #[test]
-fn cluster() {
+fn cluster_script_passes() {
     // `.ci/run` runs thousands more, with a release build.
-    let sum = told("cluster", 200, cluster_of);
-    if is_full() {
+    let sum = run_seeds("cluster", 200, run_cluster);
+    if runs_default_seeds() {
         let sim::Report {
             acked,
             not_applied,
@@ -288,33 +293,33 @@ fn cluster() {
     }
 }
 
-fn cluster_of(seed: u64) -> Result<sim::Report, Violation> {
+fn run_cluster(seed: u64) -> Result<sim::Report, Violation> {
     sim::run(&sim::plan::Plan::draw(seed, NODES_MAX))
 }
 
 /// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
 /// bug, the same clusters keep their guarantees.
 #[test]
-fn planted_bugs_are_caught_by_clients() {
+fn injected_bugs_are_caught_by_clients() {
     let of_one = [Bug::AckBeforeSync, Bug::ReplaySkips, Bug::BlockUnchecked];
-    clients_catch(of_one.into_iter().chain(CLUSTER_BUGS));
+    assert_clients_catch(of_one.into_iter().chain(CLUSTER_BUGS));
 }
 
 #[test]
-fn planted_bugs_in_the_order_of_writes_are_caught() {
-    clients_catch(ORDER_BUGS);
+fn injected_bugs_in_write_ordering_are_caught() {
+    assert_clients_catch(CAS_BUGS);
 }
 
 #[test]
-fn planted_bugs_are_caught_by_watchers() {
-    clients_catch(planted::WATCH_BUGS);
+fn injected_bugs_are_caught_by_watchers() {
+    assert_clients_catch(injected_bugs::WATCH_BUGS);
 }
 
-/// The other membership bugs need a timing that clients seldom hit. Tests beside `src/cluster/layout.rs` and
-/// `src/node/cluster_tests/doors_tests.rs` produce that timing.
+/// The other membership bugs need a timing that clients seldom hit. Tests beside `src/cluster/placement.rs` and
+/// `src/node/tests/cluster/epoch_fence.rs` produce that timing.
 #[test]
-fn planted_bugs_in_changes_of_members_are_caught() {
-    clients_catch(MEMBER_BUGS);
+fn injected_bugs_in_membership_changes_are_caught() {
+    assert_clients_catch(MEMBER_BUGS);
 }
 
 const MEMBER_BUGS: [Bug; 4] = [
@@ -324,24 +329,34 @@ const MEMBER_BUGS: [Bug; 4] = [
     Bug::UnionQuorum,
 ];
 
-fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
+fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
     for bug in bugs {
-        planted::plant(Some(bug));
+        injected_bugs::inject(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
-        let story = |seed| sim::run(&provoking(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
+        let run_scenario = |seed| {
+            sim::run(&plan_to_provoke(
+                bug,
+                sim::plan::Plan::draw(seed, NODES_MAX),
+            ))
+        };
         // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says. Such
         // a seed shows nothing about this bug.
-        let caught = first_to_see((0..).filter(apt), |seed| match story(seed) {
-            Err(_) if bug == Bug::PartialAnswers && without(bug, || story(seed)).is_err() => Ok(()),
+        let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
+            Err(_)
+                if bug == Bug::PartialAnswers
+                    && without_bug(bug, || run_scenario(seed)).is_err() =>
+            {
+                Ok(())
+            }
             lived => lived.map(drop),
         });
-        planted::plant(None);
+        injected_bugs::inject(None);
         match caught {
             Some((seed, caught)) => {
                 let line = caught.lines().next().unwrap_or_default();
                 eprintln!("{bug:?} is caught {line}");
-                if let Err(violation) = story(seed) {
+                if let Err(violation) = run_scenario(seed) {
                     panic!("also without {bug:?}: {}", violation.0);
                 }
             }
@@ -352,10 +367,10 @@ fn clients_catch(bugs: impl IntoIterator<Item = Bug>) {
 }
 
 /// Runs `work` with an injected bug switched off.
-fn without<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
-    planted::plant(None);
+fn without_bug<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    injected_bugs::inject(None);
     let done = work();
-    planted::plant(Some(bug));
+    injected_bugs::inject(Some(bug));
     done
 }
 
@@ -371,19 +386,19 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::HintForgotten => plan.victim.is_some() && plan.faults.resets,
         Bug::PartialAnswers => plan.faults.new_disk,
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
-        _ if planted::WATCH_BUGS.contains(&bug) => plan.is_watched(),
+        _ if injected_bugs::WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
         Bug::FlagsWin => plan.changes.is_some() && plan.faults.kills,
         _ if MEMBER_BUGS.contains(&bug) => {
             plan.changes.is_some() && plan.write_quorum + plan.read_quorum > plan.copies
         }
-        _ if ORDER_BUGS.contains(&bug) => plan.copies == 3,
+        _ if CAS_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
     }
 }
 
 /// Changes a plan to have many short membership changes, in which replicas miss writes that are read soon after.
-fn with_short_moves(plan: sim::plan::Plan) -> sim::plan::Plan {
+fn with_short_reconfigs(plan: sim::plan::Plan) -> sim::plan::Plan {
     sim::plan::Plan {
         clients: 8,
         contenders: 0,
@@ -409,7 +424,7 @@ fn with_short_moves(plan: sim::plan::Plan) -> sim::plan::Plan {
 }
 
 /// Changes a plan so that the bug shows soon.
-fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
+fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
     match bug {
         // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much is
@@ -423,7 +438,7 @@ fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             bursts: 60,
             // Few are overwritten before they are read.
             keys: 8,
-            odds: sim::plan::Odds {
+            odds: sim::plan::OpMix {
                 get: 80,
                 ..plan.odds
             },
@@ -437,9 +452,9 @@ fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             },
             ..plan
         },
-        Bug::OneListWrites | Bug::UnionQuorum => with_short_moves(plan),
+        Bug::OneListWrites | Bug::UnionQuorum => with_short_reconfigs(plan),
         // Broken links make several nodes lead the same key.
-        _ if ORDER_BUGS.contains(&bug) => sim::plan::Plan {
+        _ if CAS_BUGS.contains(&bug) => sim::plan::Plan {
             clients: 1,
             contenders: 8,
             bursts: 60,
@@ -462,16 +477,16 @@ fn provoking(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
 
 /// Each injected bug must be caught by one of the store scenarios within a few hundred seeds.
 #[test]
-fn planted_bugs_are_caught() {
-    for bug in BUGS.into_iter().chain(ROOM_BUGS) {
-        let story = match bug {
+fn injected_bugs_are_caught() {
+    for bug in BUGS.into_iter().chain(DISK_SPACE_BUGS) {
+        let run_scenario = match bug {
             Bug::BlockUnchecked => wrong_bits,
-            Bug::ReserveSpent => emptied,
-            _ => model_of,
+            Bug::ReserveSpent => run_fill_and_empty,
+            _ => run_model,
         };
-        planted::plant(Some(bug));
-        let caught = first_to_see(0.., story);
-        planted::plant(None);
+        injected_bugs::inject(Some(bug));
+        let caught = first_failing_seed(0.., run_scenario);
+        injected_bugs::inject(None);
         let (_, caught) = caught.unwrap_or_else(|| panic!("no story sees {bug:?}"));
         eprintln!("{bug:?} is caught {caught}");
     }
@@ -491,10 +506,10 @@ fn forgotten_syncs_are_caught() {
         (Op::SyncDir, "/0003$"),
     ];
     for lie in syncs {
-        let caught = first_to_see(0.., |seed| {
+        let caught = first_failing_seed(0.., |seed| {
             let mut plan = Plan::draw(seed);
             plan.lie = Some(lie);
-            story::model(&plan)
+            scenario::model(&plan)
         });
         let (_, caught) = caught.unwrap_or_else(|| panic!("no story needs {lie:?}"));
         eprintln!("without {lie:?} a loss is seen {caught}");
@@ -502,12 +517,12 @@ fn forgotten_syncs_are_caught() {
 }
 
 /// Returns the first of these seeds whose scenario fails, together with the violation. Tries at most 400 seeds.
-fn first_to_see<R>(
+fn first_failing_seed<R>(
     seeds: impl Iterator<Item = u64>,
-    story: impl Fn(u64) -> Result<R, Violation>,
+    run_scenario: impl Fn(u64) -> Result<R, Violation>,
 ) -> Option<(u64, String)> {
     seeds.take(400).find_map(|seed| {
-        let what = match catch_unwind(AssertUnwindSafe(|| story(seed))) {
+        let what = match catch_unwind(AssertUnwindSafe(|| run_scenario(seed))) {
             Ok(Ok(_)) => return None,
             Ok(Err(violation)) => format!("by seed {seed}: {}", violation.0),
             Err(_) => format!("by seed {seed}, which panics"),

@@ -5,8 +5,8 @@
 //!            └──── Model::on_submit / on_ack / check_read ─────┘
 //! ```
 //!
-//! A session ends successfully, with a violated guarantee ([`End::Broken`]), or because the store reported that it
-//! cannot continue ([`End::Failed`]). The last case is also a violation unless the scenario injected a fault.
+//! A session ends successfully, with a violated guarantee ([`SessionError::Violated`]), or because the store reported that it
+//! cannot continue ([`SessionError::Failed`]). The last case is also a violation unless the scenario injected a fault.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,34 +21,34 @@ use kvstore::base::record::{OwnedEntry, OwnedState, Row};
 use kvstore::base::version::{Clock, Version};
 use kvstore::rt::Rt;
 use kvstore::sim::Violation;
-use kvstore::store::completions::{Done, Failed};
+use kvstore::store::completions::{Completion, WriteFailure};
 use kvstore::store::shared::Shared;
-use kvstore::store::{Got, Refused, ScanRange, Stats, Store};
+use kvstore::store::{Lookup, ScanRange, Stats, Store, WriteRejected};
 
-use crate::ledger::{Key, Ledger, Seen};
+use crate::model::{Key, Model, ReadResult};
 use crate::plan::Plan;
 
 /// Virtual time after which a wait is a failure.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a session ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum SessionError {
     /// The store, or a read, reported that it cannot go on.
     Failed(String),
     /// The store violated a guarantee.
-    Broken(Violation),
+    Violated(Violation),
 }
 
-impl From<Violation> for End {
-    fn from(violation: Violation) -> End {
-        End::Broken(violation)
+impl From<Violation> for SessionError {
+    fn from(violation: Violation) -> SessionError {
+        SessionError::Violated(violation)
     }
 }
 
 /// An open store and the workload on it.
 pub(crate) struct Session {
-    work: Rc<Work>,
+    work: Rc<Workload>,
     rng: fastrand::Rng,
     clock: Clock,
     /// The lower bound for out-of-order versions, because the state from before the session is final.
@@ -58,15 +58,15 @@ pub(crate) struct Session {
 }
 
 /// What the writer and the reader share.
-struct Work {
+struct Workload {
     rt: Rt,
     plan: Plan,
     store: Rc<Store>,
     shared: Rc<Shared>,
-    ledger: Rc<RefCell<Ledger>>,
+    model: Rc<RefCell<Model>>,
     /// Tells the reader to end.
     over: Cell<bool>,
-    reader_end: RefCell<Option<End>>,
+    reader_end: RefCell<Option<SessionError>>,
 }
 
 impl Session {
@@ -74,27 +74,27 @@ impl Session {
     pub(crate) async fn open(
         rt: &Rt,
         plan: &Plan,
-        ledger: &Rc<RefCell<Ledger>>,
-        life: u64,
-    ) -> Result<Session, End> {
+        model: &Rc<RefCell<Model>>,
+        run_number: u64,
+    ) -> Result<Session, SessionError> {
         let shared = Shared::new(rt, plan.cache_bytes, Rc::new(|_: &str| {}));
         shared.divide_disk(1);
         let opened = Store::open(rt, plan.options.clone(), &shared).await;
-        let (store, opened) = opened.map_err(|error| End::Failed(error.0))?;
-        let work = Rc::new(Work {
+        let (store, opened) = opened.map_err(|error| SessionError::Failed(error.0))?;
+        let work = Rc::new(Workload {
             rt: rt.clone(),
             plan: plan.clone(),
             store,
             shared,
-            ledger: Rc::clone(ledger),
+            model: Rc::clone(model),
             over: Cell::new(false),
             reader_end: RefCell::default(),
         });
         let reading = work.read_all().await?;
-        work.ledger.borrow_mut().settle(&reading)?;
+        work.model.borrow_mut().check_recovery(&reading)?;
         let mut clock = Clock::new(9);
         clock.observe(opened.max_version);
-        let late_floor = clock.stamp(rt.wall_ms());
+        let late_floor = clock.next_version(rt.wall_ms());
         let newest = reading.values().flatten().map(|entry| entry.version).max();
         if newest.is_some_and(|newest| newest > opened.max_version) {
             let text = format!(
@@ -105,21 +105,21 @@ impl Session {
         }
         if plan.reader {
             let reader = Rc::clone(&work);
-            let rng = fastrand::Rng::with_seed(plan.seed ^ life << 8);
+            let rng = fastrand::Rng::with_seed(plan.seed ^ run_number << 8);
             rt.spawn(async move { reader.keep_reading(rng).await });
         }
         Ok(Session {
             work,
-            rng: fastrand::Rng::with_seed(plan.seed.wrapping_mul(31) ^ life),
+            rng: fastrand::Rng::with_seed(plan.seed.wrapping_mul(31) ^ run_number),
             clock,
             late_floor,
-            next_ticket: life << 32 | 1,
+            next_ticket: run_number << 32 | 1,
             in_flight: 0,
         })
     }
 
     /// Performs this many random operations.
-    pub(crate) async fn run(&mut self, steps: usize) -> Result<(), End> {
+    pub(crate) async fn run(&mut self, steps: usize) -> Result<(), SessionError> {
         for _ in 0..steps {
             let plan = &self.work.plan;
             let mut roll = self.rng.u8(..100);
@@ -138,7 +138,7 @@ impl Session {
                 self.work.rt.sleep(pause).await;
             } else if falls(plan.flush_percent) {
                 let flush = self.work.store.flush();
-                self.work.within("a flush did not end", flush).await?;
+                self.work.with_timeout("a flush did not end", flush).await?;
             } else {
                 self.write()?;
             }
@@ -149,30 +149,30 @@ impl Session {
 
     /// Writes new keys until the disk is full, deletes them all, and writes again. The store must be able to recover
     /// from a full disk.
-    pub(crate) async fn fill_and_empty(&mut self) -> Result<(), End> {
+    pub(crate) async fn fill_and_empty(&mut self) -> Result<(), SessionError> {
         let key = |n: usize| -> Key { format!("fill:{n:05}").into_bytes().into() };
         let mut count = 0;
-        while self.insist(key(count), true).await? {
+        while self.write_and_wait(key(count), true).await? {
             count += 1;
             if count > 5_000 {
                 return Err(Violation("the disk never gets full".to_owned()).into());
             }
         }
         for n in 0..count {
-            if !self.insist(key(n), false).await? {
+            if !self.write_and_wait(key(n), false).await? {
                 let text = format!("deletion {n} of {count} is refused on a full disk");
                 return Err(Violation(text).into());
             }
         }
-        self.work.rt.sleep(PATIENCE).await;
-        match self.insist(key(0), true).await? {
+        self.work.rt.sleep(WAIT_TIMEOUT).await;
+        match self.write_and_wait(key(0), true).await? {
             true => Ok(()),
             false => Err(Violation("still full after everything was deleted".to_owned()).into()),
         }
     }
 
     /// Puts or deletes one key, and waits for the result. Returns false if the disk is full.
-    async fn insist(&mut self, key: Key, put: bool) -> Result<bool, End> {
+    async fn write_and_wait(&mut self, key: Key, put: bool) -> Result<bool, SessionError> {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         let state = match put {
@@ -182,24 +182,24 @@ impl Session {
             },
             false => OwnedState::Deleted,
         };
-        let version = self.clock.stamp(self.work.rt.wall_ms());
+        let version = self.clock.next_version(self.work.rt.wall_ms());
         let ops = [(key, OwnedEntry { version, state })];
-        self.work.ledger.borrow_mut().asked(ticket, &ops);
+        self.work.model.borrow_mut().on_submit(ticket, &ops);
         let row = Row {
             key: &ops[0].0,
             entry: ops[0].1.as_entry(),
         };
         if let Err(refused) = self.work.store.write(&[row], ticket) {
-            self.work.ledger.borrow_mut().refused(ticket);
+            self.work.model.borrow_mut().on_refusal(ticket);
             return match refused {
-                Refused::Full => Ok(false),
-                other => Err(End::Failed(format!("write refused: {other:?}"))),
+                WriteRejected::Full => Ok(false),
+                other => Err(SessionError::Failed(format!("write refused: {other:?}"))),
             };
         }
         self.in_flight += 1;
         match self.collect(0).await {
-            Err(End::Failed(why)) if why == refusal(Failed::Full) => {
-                self.work.ledger.borrow_mut().refused(ticket);
+            Err(SessionError::Failed(why)) if why == describe_failure(WriteFailure::Full) => {
+                self.work.model.borrow_mut().on_refusal(ticket);
                 Ok(false)
             }
             collected => collected.map(|()| true),
@@ -207,19 +207,19 @@ impl Session {
     }
 
     /// Waits for every answer and reads everything once more.
-    pub(crate) async fn finish(&mut self) -> Result<(), End> {
+    pub(crate) async fn finish(&mut self) -> Result<(), SessionError> {
         self.collect(0).await?;
         self.work.over.set(true);
         let reading = self.work.read_all().await?;
-        self.work.ledger.borrow_mut().settle(&reading)?;
+        self.work.model.borrow_mut().check_recovery(&reading)?;
         Ok(())
     }
 
     /// Closes the store: when it is opened again, it is exactly as it was.
-    pub(crate) async fn close(&mut self) -> Result<(), End> {
+    pub(crate) async fn close(&mut self) -> Result<(), SessionError> {
         self.finish().await?;
         let close = self.work.store.close();
-        self.work.within("close did not end", close).await
+        self.work.with_timeout("close did not end", close).await
     }
 
     pub(crate) fn stats(&self) -> Stats {
@@ -227,7 +227,7 @@ impl Session {
     }
 
     /// Hands one random write to the store.
-    fn write(&mut self) -> Result<(), End> {
+    fn write(&mut self) -> Result<(), SessionError> {
         let work = Rc::clone(&self.work);
         let plan = &work.plan;
         let ticket = self.next_ticket;
@@ -238,7 +238,7 @@ impl Session {
         let late = self.rng.u8(..100) < plan.late_percent;
         let mut ops = Vec::new();
         for index in picked {
-            let stamp = self.clock.stamp(self.work.rt.wall_ms());
+            let stamp = self.clock.next_version(self.work.rt.wall_ms());
             let version = match late {
                 true => self.late_version(stamp),
                 false => stamp,
@@ -252,7 +252,7 @@ impl Session {
             };
             ops.push((key_of(index), OwnedEntry { version, state }));
         }
-        self.work.ledger.borrow_mut().asked(ticket, &ops);
+        self.work.model.borrow_mut().on_submit(ticket, &ops);
         let borrowed: Vec<Row<'_>> = ops
             .iter()
             .map(|(key, entry)| Row {
@@ -263,16 +263,16 @@ impl Session {
         match self.work.store.write(&borrowed, ticket) {
             Ok(()) => self.in_flight += 1,
             Err(refused) => {
-                self.work.ledger.borrow_mut().refused(ticket);
-                if refused != Refused::Busy {
-                    return Err(End::Failed(format!("write refused: {refused:?}")));
+                self.work.model.borrow_mut().on_refusal(ticket);
+                if refused != WriteRejected::Busy {
+                    return Err(SessionError::Failed(format!("write refused: {refused:?}")));
                 }
             }
         }
         Ok(())
     }
 
-    /// A version between the start of the session and `stamp`, of another origin so that it is unique.
+    /// A version between the start of the session and `next_version`, of another origin so that it is unique.
     fn late_version(&mut self, stamp: Version) -> Version {
         Version {
             hlc: self.rng.u64(self.late_floor.hlc..=stamp.hlc),
@@ -281,20 +281,20 @@ impl Session {
     }
 
     /// Takes answers until at most `left` writes are in flight.
-    async fn collect(&mut self, left: usize) -> Result<(), End> {
-        let mut done: Vec<Done> = Vec::new();
+    async fn collect(&mut self, left: usize) -> Result<(), SessionError> {
+        let mut done: Vec<Completion> = Vec::new();
         loop {
             let completions = self.work.shared.completions();
             completions.take(&mut done);
             for answer in done.drain(..) {
                 self.in_flight -= 1;
                 match answer.result {
-                    Ok(()) => self.work.ledger.borrow_mut().confirmed(answer.ticket)?,
-                    Err(why) => return Err(End::Failed(refusal(why))),
+                    Ok(()) => self.work.model.borrow_mut().on_ack(answer.ticket)?,
+                    Err(why) => return Err(SessionError::Failed(describe_failure(why))),
                 }
             }
             if let Some(why) = completions.failure() {
-                return Err(End::Failed(why));
+                return Err(SessionError::Failed(why));
             }
             if let Some(end) = self.work.reader_end.take() {
                 return Err(end);
@@ -303,7 +303,7 @@ impl Session {
                 return Ok(());
             }
             let any = poll_fn(|cx| completions.poll_any(cx));
-            self.work.within("no write was answered", any).await?;
+            self.work.with_timeout("no write was answered", any).await?;
         }
     }
 }
@@ -314,18 +314,24 @@ impl Drop for Session {
     }
 }
 
-impl Work {
+impl Workload {
     /// Waits with a timeout, because a store that only retries would keep the simulation running for ever.
-    async fn within(&self, what: &str, work: impl Future<Output = ()>) -> Result<(), End> {
+    async fn with_timeout(
+        &self,
+        what: &str,
+        work: impl Future<Output = ()>,
+    ) -> Result<(), SessionError> {
         let mut work = pin!(work);
-        let mut late = pin!(self.rt.sleep(PATIENCE));
+        let mut late = pin!(self.rt.sleep(WAIT_TIMEOUT));
         poll_fn(|cx| {
             if work.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ok(()));
             }
-            late.as_mut()
-                .poll(cx)
-                .map(|()| Err(End::Failed(format!("{what} within {PATIENCE:?}"))))
+            late.as_mut().poll(cx).map(|()| {
+                Err(SessionError::Failed(format!(
+                    "{what} within {WAIT_TIMEOUT:?}"
+                )))
+            })
         })
         .await
     }
@@ -347,37 +353,37 @@ impl Work {
         }
     }
 
-    async fn get(&self, key: &[u8]) -> Result<Seen, End> {
+    async fn get(&self, key: &[u8]) -> Result<ReadResult, SessionError> {
         let hash = KeyHash::of(key);
         let got = self
             .store
             .get(key, hash, |entry| entry.map(|entry| entry.to_owned()));
-        match got.map_err(|error| End::Failed(error.to_string()))? {
-            Got::Answer(seen) => Ok(seen),
-            Got::Disk(_) => {
+        match got.map_err(|error| SessionError::Failed(error.to_string()))? {
+            Lookup::Answer(seen) => Ok(seen),
+            Lookup::Disk(_) => {
                 let read = self.store.get_from_disk(key, hash).await;
-                read.map_err(|error| End::Failed(error.to_string()))
+                read.map_err(|error| SessionError::Failed(error.to_string()))
             }
         }
     }
 
-    async fn read(&self, key: &[u8]) -> Result<(), End> {
-        let floor = self.ledger.borrow().floor(key);
+    async fn read(&self, key: &[u8]) -> Result<(), SessionError> {
+        let floor = self.model.borrow().floor(key);
         let seen = self.get(key).await?;
-        self.ledger.borrow_mut().saw(key, floor, &seen)?;
+        self.model.borrow_mut().check_read(key, floor, &seen)?;
         Ok(())
     }
 
     /// Reads all keys by `get`, and once more by scan: both must say the same. Only while nothing is written.
-    async fn read_all(&self) -> Result<BTreeMap<Key, Seen>, End> {
+    async fn read_all(&self) -> Result<BTreeMap<Key, ReadResult>, SessionError> {
         let mut reading = BTreeMap::new();
-        let keys: Vec<Key> = self.ledger.borrow().keys().cloned().collect();
+        let keys: Vec<Key> = self.model.borrow().keys().cloned().collect();
         for key in keys {
             let seen = self.get(&key).await?;
             reading.insert(key, seen);
         }
         let rows = self.scan(&ScanRange::default(), 7).await?;
-        let live = |seen: &Seen| match seen {
+        let live = |seen: &ReadResult| match seen {
             Some(entry) if entry.state != OwnedState::Deleted => Some(entry.clone()),
             _ => None,
         };
@@ -393,7 +399,7 @@ impl Work {
     }
 
     /// Scans a random range in random pages; a key that is missing is checked like one that is there.
-    async fn scan_some(&self, rng: &mut fastrand::Rng) -> Result<(), End> {
+    async fn scan_some(&self, rng: &mut fastrand::Rng) -> Result<(), SessionError> {
         let mut ends = [rng.usize(..=self.plan.keys), rng.usize(..=self.plan.keys)];
         ends.sort_unstable();
         let range = ScanRange {
@@ -407,19 +413,19 @@ impl Work {
                 && range.to.as_ref().is_none_or(|to| key <= to)
         };
         let floors: Vec<(Key, Version)> = {
-            let ledger = self.ledger.borrow();
-            let keys = ledger.keys().filter(|key| inside(key));
-            keys.map(|key| (key.clone(), ledger.floor(key))).collect()
+            let model = self.model.borrow();
+            let keys = model.keys().filter(|key| inside(key));
+            keys.map(|key| (key.clone(), model.floor(key))).collect()
         };
         let rows = self.scan(&range, rng.usize(1..10)).await?;
         if let Some(stray) = rows.keys().find(|key| !inside(key)) {
             return Err(Violation(format!("scan of {range:?} gave {stray:?}")).into());
         }
-        let mut ledger = self.ledger.borrow_mut();
+        let mut model = self.model.borrow_mut();
         for (key, floor) in &floors {
             match rows.get(key) {
-                Some(entry) => ledger.saw(key, *floor, &Some(entry.clone()))?,
-                None => ledger.saw(key, *floor, &None)?,
+                Some(entry) => model.check_read(key, *floor, &Some(entry.clone()))?,
+                None => model.check_read(key, *floor, &None)?,
             }
         }
         // A key first written during the scan has no floor yet: whatever was written may be seen.
@@ -427,7 +433,7 @@ impl Work {
             .iter()
             .filter(|(key, _)| !floors.iter().any(|(known, _)| known == *key))
         {
-            ledger.saw(key, Version::ZERO, &Some(entry.clone()))?;
+            model.check_read(key, Version::ZERO, &Some(entry.clone()))?;
         }
         Ok(())
     }
@@ -436,12 +442,12 @@ impl Work {
         &self,
         range: &ScanRange,
         rows_max: usize,
-    ) -> Result<BTreeMap<Key, OwnedEntry>, End> {
+    ) -> Result<BTreeMap<Key, OwnedEntry>, SessionError> {
         let mut rows: BTreeMap<Key, OwnedEntry> = BTreeMap::new();
         let mut range = range.clone();
         loop {
             let page = self.store.scan(&range, rows_max, 4096).await;
-            let page = page.map_err(|error| End::Failed(error.to_string()))?;
+            let page = page.map_err(|error| SessionError::Failed(error.to_string()))?;
             if page.rows.len() > rows_max {
                 return Err(
                     Violation(format!("{} rows in a page of {rows_max}", page.rows.len())).into(),
@@ -466,7 +472,7 @@ impl Work {
     }
 }
 
-fn refusal(why: Failed) -> String {
+fn describe_failure(why: WriteFailure) -> String {
     format!("write failed: {why:?}")
 }
 

@@ -294,7 +294,7 @@ fn pages_are_short_and_their_links_lead_somewhere() {
 
 #[test]
 fn every_setting_has_a_row() {
-    let settings = kvstore::cli::settings::SETTINGS;
+    let settings = kvstore::cli::config::settings::SETTINGS;
     let settings: Vec<_> = settings
         .iter()
         .map(|row| (row.env, row.flag, row.default))

@@ -37,7 +37,7 @@ pub(crate) async fn fill(file: &File, page: usize, with: u8) {
 }
 
 /// Whether the file, read through another handle, has nothing but this byte in it.
-pub(crate) async fn holds(rt: &Rt, path: &Path, pages: usize, byte: u8) -> bool {
+pub(crate) async fn is_filled_with(rt: &Rt, path: &Path, pages: usize, byte: u8) -> bool {
     let file = rt.open(path, Mode::Read).await.expect("open");
     let read = file
         .read_at(0, pages * DISK_PAGE_BYTES)
@@ -46,19 +46,19 @@ pub(crate) async fn holds(rt: &Rt, path: &Path, pages: usize, byte: u8) -> bool 
     read.iter().all(|&found| found == byte)
 }
 
-async fn begun(write: &mut Pin<&mut impl Future<Output = ()>>) {
+async fn start_write(write: &mut Pin<&mut impl Future<Output = ()>>) {
     poll_fn(|cx| Poll::Ready(write.as_mut().poll(cx).is_pending())).await;
 }
 
 /// Counts the writes that the loop still waits for.
 #[derive(Default)]
-struct Left {
+struct PendingWrites {
     count: Cell<usize>,
     waiting: RefCell<Option<Waker>>,
 }
 
-impl Left {
-    fn one_less(&self) {
+impl PendingWrites {
+    fn complete_one(&self) {
         self.count.set(self.count.get() - 1);
         if let Some(waker) = self.waiting.take() {
             waker.wake();
@@ -66,7 +66,7 @@ impl Left {
     }
 }
 
-fn in_a_node(name: &str, body: impl AsyncFn(Rt, PathBuf) + Clone + Send + 'static) {
+fn with_event_loop(name: &str, body: impl AsyncFn(Rt, PathBuf) + Clone + Send + 'static) {
     isolated(name, || {
         let dir = data_dir();
         on_one_core(dir.path(), move |rt, dir| {
@@ -77,8 +77,8 @@ fn in_a_node(name: &str, body: impl AsyncFn(Rt, PathBuf) + Clone + Send + 'stati
 }
 
 #[test]
-fn writes_end_while_the_loop_sleeps() {
-    in_a_node(
+fn writes_complete_while_the_loop_is_parked() {
+    with_event_loop(
         "durable::writes_complete_while_the_loop_is_parked",
         async |rt, path| {
             let file = Rc::new(zeroed(&rt, &path, MANY).await);
@@ -86,14 +86,14 @@ fn writes_end_while_the_loop_sleeps() {
             net.poll(&mut Vec::new()).expect("poll");
             // One after the other, then all at once.
             for at_once in [1, MANY] {
-                let left = Rc::new(Left::default());
+                let left = Rc::new(PendingWrites::default());
                 left.count.set(MANY);
                 for first in 0..at_once {
                     let (file, left) = (Rc::clone(&file), Rc::clone(&left));
                     rt.spawn(async move {
                         for page in (first..MANY).step_by(at_once) {
                             fill(&file, page, at_once as u8).await;
-                            left.one_less();
+                            left.complete_one();
                         }
                     });
                 }
@@ -107,7 +107,7 @@ fn writes_end_while_the_loop_sleeps() {
                     .expect("park");
                     net.poll(&mut Vec::new()).expect("poll");
                 }
-                assert!(holds(&rt, &path, MANY, at_once as u8).await);
+                assert!(is_filled_with(&rt, &path, MANY, at_once as u8).await);
             }
         },
     );
@@ -124,8 +124,8 @@ async fn patterned(rt: &Rt, path: &Path) -> (Rc<File>, Rc<[u8]>) {
 }
 
 #[test]
-fn reads_and_writes_end_while_the_loop_sleeps() {
-    in_a_node(
+fn reads_and_writes_complete_while_the_loop_is_parked() {
+    with_event_loop(
         "durable::reads_and_writes_complete_while_the_loop_is_parked",
         async |rt, path| {
             let (table, bytes) = patterned(&rt, &path.with_extension("sst")).await;
@@ -133,7 +133,7 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
             let mut net = rt.net(&[]).expect("sockets");
             for at_once in [1, 8, MANY] {
                 net.poll(&mut Vec::new()).expect("poll");
-                let left = Rc::new(Left::default());
+                let left = Rc::new(PendingWrites::default());
                 left.count.set(at_once);
                 for first in 0..at_once {
                     let (table, bytes) = (Rc::clone(&table), Rc::clone(&bytes));
@@ -145,7 +145,7 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
                             assert!(read.expect("read") == bytes[part], "read {page}");
                             fill(&log, page, at_once as u8).await;
                         }
-                        left.one_less();
+                        left.complete_one();
                     });
                 }
                 while left.count.get() > 0 {
@@ -157,7 +157,7 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
                     .expect("park");
                     net.poll(&mut Vec::new()).expect("poll");
                 }
-                assert!(holds(&rt, &path, MANY, at_once as u8).await);
+                assert!(is_filled_with(&rt, &path, MANY, at_once as u8).await);
             }
         },
     );
@@ -165,8 +165,8 @@ fn reads_and_writes_end_while_the_loop_sleeps() {
 
 /// The loop polls and does not come back, so another task has to submit and reap.
 #[test]
-fn a_read_brings_all_bytes_or_fails_whatever_became_of_those_before() {
-    in_a_node(
+fn a_read_returns_all_bytes_or_fails_regardless_of_earlier_reads() {
+    with_event_loop(
         "durable::a_read_returns_all_bytes_or_fails_regardless_of_earlier_reads",
         async |rt, path| {
             let (file, bytes) = patterned(&rt, &path).await;
@@ -176,7 +176,7 @@ fn a_read_brings_all_bytes_or_fails_whatever_became_of_those_before() {
                 net.poll(&mut Vec::new()).expect("poll");
                 for page in 0..20 {
                     let abandoned = async { drop(file.read_at(page * PAGE, 9000).await) };
-                    begun(&mut pin!(abandoned)).await;
+                    start_write(&mut pin!(abandoned)).await;
                 }
                 let read = file.read_at(from as u64, len).await;
                 let wanted = bytes.get(from..from + len);
@@ -209,7 +209,7 @@ fn flushes(path: &Path) -> Option<u64> {
 /// Other processes flush too, so a missing flush is certain to be noticed only when this test runs alone.
 #[test]
 fn each_durable_write_flushes_the_cache_of_the_disk() {
-    in_a_node(
+    with_event_loop(
         "durable::each_durable_write_flushes_the_cache_of_the_disk",
         async |rt, path| {
             const WRITES: u64 = 50;
@@ -232,8 +232,8 @@ fn each_durable_write_flushes_the_cache_of_the_disk() {
 }
 
 #[test]
-fn a_write_ends_although_the_loop_waits_for_nothing_else() {
-    in_a_node(
+fn a_write_completes_although_the_loop_waits_for_nothing_else() {
+    with_event_loop(
         "durable::a_write_completes_although_the_loop_waits_for_nothing_else",
         async |rt, path| {
             let file = zeroed(&rt, &path, 8).await;
@@ -243,14 +243,14 @@ fn a_write_ends_although_the_loop_waits_for_nothing_else() {
             for page in 0..8 {
                 fill(&file, page, 7).await;
             }
-            assert!(holds(&rt, &path, 8, 7).await);
+            assert!(is_filled_with(&rt, &path, 8, 7).await);
         },
     );
 }
 
 #[test]
-fn a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back() {
-    in_a_node(
+fn an_abandoned_write_keeps_its_buffer_and_releases_its_slot() {
+    with_event_loop(
         "durable::an_abandoned_write_keeps_its_buffer_and_releases_its_slot",
         async |rt, path| {
             let file = zeroed(&rt, &path, MANY).await;
@@ -259,7 +259,7 @@ fn a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back() {
             for page in 0..MANY {
                 {
                     let mut write = pin!(fill(&file, page, 3));
-                    begun(&mut write).await;
+                    start_write(&mut write).await;
                 }
                 // Overwrites the buffer of the write if that was freed too early.
                 let mut other = file.alloc(DISK_PAGE_BYTES);
@@ -271,14 +271,14 @@ fn a_write_nobody_waits_for_keeps_its_buffer_and_gives_its_place_back() {
             }
             drop(net);
             // True sooner or later, or never if any page has another byte in it.
-            while !holds(&rt, &path, MANY, 3).await {}
+            while !is_filled_with(&rt, &path, MANY, 3).await {}
         },
     );
 }
 
 #[test]
-fn sockets_may_go_while_writes_are_under_way() {
-    in_a_node(
+fn sockets_may_be_dropped_while_writes_are_in_flight() {
+    with_event_loop(
         "durable::sockets_may_be_dropped_while_writes_are_in_flight",
         async |rt, path| {
             let file = zeroed(&rt, &path, 3).await;
@@ -287,13 +287,13 @@ fn sockets_may_go_while_writes_are_under_way() {
                 net.poll(&mut Vec::new()).expect("poll");
                 let mut one = pin!(fill(&file, 0, round));
                 let mut two = pin!(fill(&file, 1, round));
-                begun(&mut one).await;
-                begun(&mut two).await;
+                start_write(&mut one).await;
+                start_write(&mut two).await;
                 drop(net);
                 one.await;
                 two.await;
                 fill(&file, 2, round).await;
-                assert!(holds(&rt, &path, 3, round).await);
+                assert!(is_filled_with(&rt, &path, 3, round).await);
             }
         },
     );
@@ -302,7 +302,7 @@ fn sockets_may_go_while_writes_are_under_way() {
 /// A write that the disk refuses is an error, and a short write never passes for a whole one.
 #[test]
 fn a_write_beyond_the_limit_of_file_sizes_fails() {
-    in_a_node(
+    with_event_loop(
         "durable::a_write_beyond_the_limit_of_file_sizes_fails",
         async |rt, path| {
             let file = Rc::new(zeroed(&rt, &path, 2).await);

@@ -86,14 +86,14 @@ fn buffers_are_zeroed_and_large_ones_work() {
                 written(&rt, &path, &bytes).await;
                 let file = rt.open(&path, Mode::Read).await.expect("open");
                 assert!(file.read_at(0, len).await.expect("read") == bytes);
-                assert!(rt.read_whole(&path).await.expect("read") == bytes);
+                assert!(rt.read_file(&path).await.expect("read") == bytes);
             }
         });
     });
 }
 
 #[test]
-fn a_file_cut_under_its_reader_is_an_error_and_no_signal() {
+fn reading_a_truncated_file_is_an_error_and_not_a_signal() {
     isolated(
         "files::reading_a_truncated_file_is_an_error_and_not_a_signal",
         || {
@@ -168,61 +168,64 @@ fn durable_writes_are_direct_and_stay_in_place() {
 }
 
 #[test]
-fn names_come_and_go_as_told() {
-    isolated("files::directory_operations_create_and_remove_names", || {
-        let dir = data_dir();
-        on_one_core(dir.path(), |rt, dir| async move {
-            let deep = dir.join("a/b/c");
-            rt.create_dir(&deep).await.expect("create");
-            rt.create_dir(&deep).await.expect("again");
-            for name in ["two", "one", "three"] {
-                rt.replace(&deep.join(name), name.as_bytes())
+fn directory_operations_create_and_remove_names() {
+    isolated(
+        "files::directory_operations_create_and_remove_names",
+        || {
+            let dir = data_dir();
+            on_one_core(dir.path(), |rt, dir| async move {
+                let deep = dir.join("a/b/c");
+                rt.create_dir(&deep).await.expect("create");
+                rt.create_dir(&deep).await.expect("again");
+                for name in ["two", "one", "three"] {
+                    rt.replace(&deep.join(name), name.as_bytes())
+                        .await
+                        .expect("replace");
+                }
+                rt.replace(&deep.join("one"), b"1")
                     .await
-                    .expect("replace");
-            }
-            rt.replace(&deep.join("one"), b"1")
-                .await
-                .expect("replace again");
-            assert_eq!(rt.read_whole(&deep.join("one")).await.expect("read"), b"1");
-            assert_eq!(rt.list(&deep).await.expect("list"), ["one", "three", "two"]);
+                    .expect("replace again");
+                assert_eq!(rt.read_file(&deep.join("one")).await.expect("read"), b"1");
+                assert_eq!(rt.list(&deep).await.expect("list"), ["one", "three", "two"]);
 
-            // An open file survives its name.
-            let path = deep.join("file");
-            written(&rt, &path, &pattern(DISK_PAGE_BYTES)).await;
-            let file = rt.open(&path, Mode::Read).await.expect("open");
-            rt.rename(&path, &deep.join("two")).await.expect("rename");
-            rt.remove(&deep.join("two")).await.expect("remove");
-            rt.sync_dir(&deep).await.expect("sync");
-            assert_eq!(file.len(), DISK_PAGE_BYTES as u64);
-            assert_eq!(file.read_at(0, 5).await.expect("read"), pattern(5));
-            assert_eq!(rt.list(&deep).await.expect("list"), ["one", "three"]);
+                // An open file survives its name.
+                let path = deep.join("file");
+                written(&rt, &path, &pattern(DISK_PAGE_BYTES)).await;
+                let file = rt.open(&path, Mode::Read).await.expect("open");
+                rt.rename(&path, &deep.join("two")).await.expect("rename");
+                rt.remove(&deep.join("two")).await.expect("remove");
+                rt.sync_dir(&deep).await.expect("sync");
+                assert_eq!(file.len(), DISK_PAGE_BYTES as u64);
+                assert_eq!(file.read_at(0, 5).await.expect("read"), pattern(5));
+                assert_eq!(rt.list(&deep).await.expect("list"), ["one", "three"]);
 
-            for error in [
-                rt.open(&path, Mode::Read)
-                    .await
-                    .map(|_| ())
-                    .expect_err("gone"),
-                rt.open(&path, Mode::WriteDurable)
-                    .await
-                    .map(|_| ())
-                    .expect_err("gone"),
-                rt.read_whole(&path).await.map(|_| ()).expect_err("gone"),
-                rt.remove(&path).await.expect_err("gone"),
-                rt.rename(&path, &deep.join("x")).await.expect_err("gone"),
-                rt.list(&path).await.map(|_| ()).expect_err("gone"),
-                rt.sync_dir(&path).await.expect_err("gone"),
-            ] {
-                assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
-                let text = error.to_string();
-                assert!(text.contains("No such file or directory"), "{text}");
-                assert!(!text.contains("fd"), "words of a library: {text}");
-                assert!(
-                    error.to_string().contains("a/b/c"),
-                    "names the file: {error}"
-                );
-            }
-        });
-    });
+                for error in [
+                    rt.open(&path, Mode::Read)
+                        .await
+                        .map(|_| ())
+                        .expect_err("gone"),
+                    rt.open(&path, Mode::WriteDurable)
+                        .await
+                        .map(|_| ())
+                        .expect_err("gone"),
+                    rt.read_file(&path).await.map(|_| ()).expect_err("gone"),
+                    rt.remove(&path).await.expect_err("gone"),
+                    rt.rename(&path, &deep.join("x")).await.expect_err("gone"),
+                    rt.list(&path).await.map(|_| ()).expect_err("gone"),
+                    rt.sync_dir(&path).await.expect_err("gone"),
+                ] {
+                    assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
+                    let text = error.to_string();
+                    assert!(text.contains("No such file or directory"), "{text}");
+                    assert!(!text.contains("fd"), "words of a library: {text}");
+                    assert!(
+                        error.to_string().contains("a/b/c"),
+                        "names the file: {error}"
+                    );
+                }
+            });
+        },
+    );
 }
 
 #[test]

@@ -16,8 +16,8 @@ use kvstore::rt::uring::{RunError, run, run_unwatched};
 use signal_hook::consts::{SIGCONT, SIGSTOP};
 
 use crate::{
-    children, command, cpus, data_dir, in_child, isolated, on_each_backend, on_one_core, text,
-    unusable,
+    command, cpus, data_dir, in_child, isolated, on_each_backend, on_one_core, run_in_children,
+    skip_without_io_uring, text,
 };
 
 /// A child that prints a counter for every line it is sent.
@@ -61,7 +61,7 @@ impl Counter {
     }
 
     /// True if the count advances within ten seconds. A hang is permanent, whereas a busy host is only slow.
-    fn moves(&mut self) -> bool {
+    fn advances(&mut self) -> bool {
         let before = self.count();
         (0..1000).any(|_| {
             thread::sleep(Duration::from_millis(10));
@@ -88,7 +88,7 @@ fn answer(count: Arc<AtomicU64>) {
 
 /// With glommio's default preemption timer (100 ms) one such stop in seven puts the executor to sleep for good.
 #[test]
-fn a_stopped_process_goes_on() {
+fn a_stopped_process_resumes() {
     const NAME: &str = "hangs::a_stopped_process_resumes";
     const STOPS: usize = 80;
     if in_child(NAME) {
@@ -106,23 +106,23 @@ fn a_stopped_process_goes_on() {
         });
         panic!("{ended:?}");
     }
-    if unusable(NAME) {
+    if skip_without_io_uring(NAME) {
         return;
     }
     let mut child = Counter::start(command(NAME));
-    assert!(child.moves(), "it runs");
+    assert!(child.advances(), "it runs");
     for stop in 0..STOPS {
         child.signal(SIGSTOP);
         thread::sleep(Duration::from_millis(120));
         child.signal(SIGCONT);
-        assert!(child.moves(), "hung after stop {stop}");
+        assert!(child.advances(), "hung after stop {stop}");
     }
 }
 
 /// Two tasks that wake each other around their yields keep the queue busy; a yield that ends at any wake-up
 /// would then never let the reactor turn, and the timer would never fire.
 #[test]
-fn yields_let_the_reactor_turn_even_when_tasks_wake_each_other() {
+fn yields_let_the_reactor_run_even_when_tasks_wake_each_other() {
     isolated(
         "hangs::yields_let_the_reactor_run_even_when_tasks_wake_each_other",
         || {
@@ -156,8 +156,8 @@ fn yields_let_the_reactor_turn_even_when_tasks_wake_each_other() {
 }
 
 #[test]
-fn a_core_that_answers_nobody_ends_the_process() {
-    let outputs = children("hangs::an_unresponsive_core_ends_the_process", || {
+fn an_unresponsive_core_ends_the_process() {
+    let outputs = run_in_children("hangs::an_unresponsive_core_ends_the_process", || {
         let dir = data_dir();
         let ended = run(
             &cpus(2),
@@ -192,7 +192,7 @@ fn a_core_that_answers_nobody_ends_the_process() {
 /// The watchdog must not mistake a recovery that blocks before the sockets are open, or a stopped process, for a hung
 /// core.
 #[test]
-fn patience_counts_only_when_it_is_owed() {
+fn the_watchdog_ignores_recovery_and_a_stopped_process() {
     const NAME: &str = "hangs::the_watchdog_ignores_recovery_and_a_stopped_process";
     if in_child(NAME) {
         let count = Arc::new(AtomicU64::new(0));
@@ -217,10 +217,10 @@ fn patience_counts_only_when_it_is_owed() {
     }
     for command in on_each_backend(NAME) {
         let mut child = Counter::start(command);
-        assert!(child.moves(), "a blocked recovery is no reason to end");
+        assert!(child.advances(), "a blocked recovery is no reason to end");
         child.signal(SIGSTOP);
         thread::sleep(Duration::from_millis(2500));
         child.signal(SIGCONT);
-        assert!(child.moves(), "a stopped process goes on");
+        assert!(child.advances(), "a stopped process goes on");
     }
 }

@@ -51,7 +51,7 @@ fn in_child(name: &str) -> bool {
 }
 
 /// Whether io_uring cannot be used here. If so, prints that the test is skipped, and why.
-fn unusable(name: &str) -> bool {
+fn skip_without_io_uring(name: &str) -> bool {
     let why = preflight().err();
     if let Some(why) = &why {
         eprintln!("skipped: {name}: {why}");
@@ -66,7 +66,7 @@ fn forbid_io_uring(errno: i32, entries: Option<u32>) {
 
 /// The commands that run the test `name` as a child, one for each backend that works here.
 fn on_each_backend(name: &str) -> Vec<Command> {
-    if unusable(&format!("{name} with io_uring")) {
+    if skip_without_io_uring(&format!("{name} with io_uring")) {
         return vec![command(name)];
     }
     let mut epoll = command(name);
@@ -76,15 +76,15 @@ fn on_each_backend(name: &str) -> Vec<Command> {
 
 /// Runs `body` in a process of its own for each backend, and returns how they ended. `name` is the full name of the
 /// calling test.
-fn children(name: &str, body: impl FnOnce()) -> Vec<Output> {
+fn run_in_children(name: &str, body: impl FnOnce()) -> Vec<Output> {
     run_if_child(name, body);
     on_each_backend(name).into_iter().map(output_of).collect()
 }
 
-/// [`children`] for a test of io_uring itself; `None` where that cannot be used.
+/// [`run_in_children`] for a test of io_uring itself; `None` where that cannot be used.
 fn with_io_uring(name: &str, body: impl FnOnce()) -> Option<Output> {
     run_if_child(name, body);
-    (!unusable(name)).then(|| output_of(command(name)))
+    (!skip_without_io_uring(name)).then(|| output_of(command(name)))
 }
 
 fn run_if_child(name: &str, body: impl FnOnce()) {
@@ -109,14 +109,14 @@ fn command(name: &str) -> Command {
     command
 }
 
-/// As [`children`], and the processes must succeed.
+/// As [`run_in_children`], and the processes must succeed.
 fn isolated(name: &str, body: impl FnOnce()) {
-    for (run, output) in children(name, body).iter().enumerate() {
-        succeeded(&format!("{name}, backend {run}"), output);
+    for (run, output) in run_in_children(name, body).iter().enumerate() {
+        assert_succeeded(&format!("{name}, backend {run}"), output);
     }
 }
 
-fn succeeded(name: &str, output: &Output) {
+fn assert_succeeded(name: &str, output: &Output) {
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     let status = output.status;
     assert!(status.success(), "{name}: {status}\n{stdout}{stderr}");
@@ -210,7 +210,7 @@ fn a_task_runs_until_its_first_wait_within_spawn() {
 
 #[test]
 fn a_panic_in_a_task_aborts_the_process() {
-    let outputs = children("a_panic_in_a_task_aborts_the_process", || {
+    let outputs = run_in_children("a_panic_in_a_task_aborts_the_process", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
             rt.spawn(async { panic!("a bug") });
@@ -230,7 +230,7 @@ fn a_panic_in_a_task_aborts_the_process() {
 
 #[test]
 fn a_core_may_end_while_its_tasks_use_the_disk() {
-    let outputs = children("a_core_may_end_while_its_tasks_use_the_disk", || {
+    let outputs = run_in_children("a_core_may_end_while_its_tasks_use_the_disk", || {
         let dir = data_dir();
         for _ in 0..40 {
             on_one_core(dir.path(), |rt, dir| async move {

@@ -13,7 +13,7 @@ use kvstore::rt::net::{Event, Net, Token};
 use crate::{data_dir, free_addr, isolated, on_one_core};
 
 /// Bytes waiting for a slow reader above which the server stops reading.
-const HIGH: usize = 256 << 10;
+const HIGH_WATER_BYTES: usize = 256 << 10;
 
 /// Echoes on all connections until `served` of them have ended.
 async fn echo(rt: &Rt, net: &mut Net, served: usize) {
@@ -38,7 +38,7 @@ async fn echo(rt: &Rt, net: &mut Net, served: usize) {
                     let Some((out, eof)) = pending.get_mut(&token) else {
                         panic!("an event for a connection that was closed");
                     };
-                    while !*eof && out.len() < HIGH {
+                    while !*eof && out.len() < HIGH_WATER_BYTES {
                         match net.read(token, &mut buf) {
                             Ok(0) => *eof = true,
                             Ok(count) => out.extend_from_slice(&buf[..count]),
@@ -58,7 +58,8 @@ async fn echo(rt: &Rt, net: &mut Net, served: usize) {
                         net.close(token);
                         ended += 1;
                     } else {
-                        let (readable, writable) = (!*eof && out.len() < HIGH, !out.is_empty());
+                        let (readable, writable) =
+                            (!*eof && out.len() < HIGH_WATER_BYTES, !out.is_empty());
                         net.set_interest(token, readable, writable)
                             .expect("interest");
                     }
@@ -214,43 +215,46 @@ fn park_ends_by_socket_timer_and_waker() {
 }
 
 #[test]
-fn every_event_ends_the_park_it_comes_in() {
-    isolated("net::every_event_ends_the_park_during_which_it_arrives", || {
-        const ROUNDS: usize = 2000;
-        let dir = data_dir();
-        on_one_core(dir.path(), |rt, _| async move {
-            let addr = free_addr();
-            let mut net = rt.net(&[addr]).expect("listen");
-            let (token, mut client) = pair(&mut net, addr).await;
-            // Ping-pong: after one lost event both sides wait for ever, until the deadline fails the test.
-            let other = thread::spawn(move || {
+fn every_event_ends_the_park_during_which_it_arrives() {
+    isolated(
+        "net::every_event_ends_the_park_during_which_it_arrives",
+        || {
+            const ROUNDS: usize = 2000;
+            let dir = data_dir();
+            on_one_core(dir.path(), |rt, _| async move {
+                let addr = free_addr();
+                let mut net = rt.net(&[addr]).expect("listen");
+                let (token, mut client) = pair(&mut net, addr).await;
+                // Ping-pong: after one lost event both sides wait for ever, until the deadline fails the test.
+                let other = thread::spawn(move || {
+                    for _ in 0..ROUNDS {
+                        client.write_all(b"p").expect("ping");
+                        client.read_exact(&mut [0]).expect("pong");
+                    }
+                    client
+                });
                 for _ in 0..ROUNDS {
-                    client.write_all(b"p").expect("ping");
-                    client.read_exact(&mut [0]).expect("pong");
+                    assert_eq!(
+                        next(&mut net).await,
+                        [Event::Ready {
+                            token,
+                            readable: true,
+                            writable: false
+                        }]
+                    );
+                    assert_eq!(net.read(token, &mut [0; 8]).expect("read"), 1);
+                    assert_eq!(net.write(token, b"p").expect("write"), 1);
+                    rt.yield_now().await;
                 }
-                client
+                other.join().expect("client");
             });
-            for _ in 0..ROUNDS {
-                assert_eq!(
-                    next(&mut net).await,
-                    [Event::Ready {
-                        token,
-                        readable: true,
-                        writable: false
-                    }]
-                );
-                assert_eq!(net.read(token, &mut [0; 8]).expect("read"), 1);
-                assert_eq!(net.write(token, b"p").expect("write"), 1);
-                rt.yield_now().await;
-            }
-            other.join().expect("client");
-        });
-    });
+        },
+    );
 }
 
 /// A read stops at urgent data, and by then the edge for everything that has arrived has been reported.
 #[test]
-fn what_is_behind_urgent_data_is_told_too() {
+fn data_after_urgent_data_is_reported() {
     isolated("net::data_after_urgent_data_is_reported", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
@@ -285,7 +289,7 @@ fn send_urgent(socket: &TcpStream) {
 }
 
 #[test]
-fn what_is_not_read_is_told_again() {
+fn unread_data_is_reported_again() {
     isolated("net::unread_data_is_reported_again", || {
         let dir = data_dir();
         on_one_core(dir.path(), |rt, _| async move {
@@ -323,74 +327,80 @@ fn what_is_not_read_is_told_again() {
 }
 
 #[test]
-fn who_always_has_more_waits_for_all_others() {
-    isolated("net::a_connection_that_is_always_readable_waits_for_all_others", || {
-        let dir = data_dir();
-        on_one_core(dir.path(), |rt, _| async move {
-            let addr = free_addr();
-            let mut net = rt.net(&[addr]).expect("listen");
-            let mut clients = Vec::new();
-            for _ in 0..3 {
-                clients.push(pair(&mut net, addr).await);
-            }
-            for (_, client) in &mut clients {
-                client.write_all(&[1; 1000]).expect("send");
-            }
-            // Each turn has time for one connection.
-            let mut served = Vec::new();
-            for _ in 0..9 {
-                let Event::Ready { token, .. } = next(&mut net).await[0] else {
-                    panic!("nobody connects");
-                };
-                net.read(token, &mut [0; 4]).expect("there is more");
-                served.push(token);
-            }
-            for (token, _) in &clients {
-                let times = served.iter().filter(|one| *one == token).count();
-                assert_eq!(times, 3, "{served:?}");
-            }
-        });
-    });
+fn a_connection_that_is_always_readable_waits_for_all_others() {
+    isolated(
+        "net::a_connection_that_is_always_readable_waits_for_all_others",
+        || {
+            let dir = data_dir();
+            on_one_core(dir.path(), |rt, _| async move {
+                let addr = free_addr();
+                let mut net = rt.net(&[addr]).expect("listen");
+                let mut clients = Vec::new();
+                for _ in 0..3 {
+                    clients.push(pair(&mut net, addr).await);
+                }
+                for (_, client) in &mut clients {
+                    client.write_all(&[1; 1000]).expect("send");
+                }
+                // Each turn has time for one connection.
+                let mut served = Vec::new();
+                for _ in 0..9 {
+                    let Event::Ready { token, .. } = next(&mut net).await[0] else {
+                        panic!("nobody connects");
+                    };
+                    net.read(token, &mut [0; 4]).expect("there is more");
+                    served.push(token);
+                }
+                for (token, _) in &clients {
+                    let times = served.iter().filter(|one| *one == token).count();
+                    assert_eq!(times, 3, "{served:?}");
+                }
+            });
+        },
+    );
 }
 
 /// A connection that has unsent output or is still connecting must not wait for many others whose requests never end.
 #[test]
-fn a_crowd_of_readers_keeps_nobody_else_waiting() {
-    isolated("net::many_readable_connections_do_not_starve_the_others", || {
-        let dir = data_dir();
-        on_one_core(dir.path(), |rt, _| async move {
-            let addr = free_addr();
-            let mut net = rt.net(&[addr]).expect("listen");
-            let mut clients = Vec::new();
-            for _ in 0..4 {
-                clients.push(pair(&mut net, addr).await);
-            }
-            let (slow, _) = clients[3];
-            for (_, client) in &mut clients {
-                client.write_all(&[1; 1000]).expect("send");
-            }
-            assert_eq!(next(&mut net).await.len(), 4);
-            net.set_interest(slow, true, true).expect("both");
-            let newcomer = TcpStream::connect(addr).expect("connect");
-            // Each turn has time for one connection, which has more to say afterwards.
-            let mut served = Vec::new();
-            for _ in 0..12 {
-                let events = next(&mut net).await;
-                assert_eq!(events[0], Event::Accept, "it comes first");
-                let Event::Ready { token, .. } = events[1] else {
-                    panic!("one listener: {events:?}");
-                };
-                net.read(token, &mut [0; 4]).expect("there is more");
-                net.write(token, b"x").expect("there is room");
-                served.push(token);
-            }
-            for (token, _) in &clients {
-                let times = served.iter().filter(|one| *one == token).count();
-                assert_eq!(times, 3, "{served:?}");
-            }
-            drop(newcomer);
-        });
-    });
+fn many_readable_connections_do_not_starve_the_others() {
+    isolated(
+        "net::many_readable_connections_do_not_starve_the_others",
+        || {
+            let dir = data_dir();
+            on_one_core(dir.path(), |rt, _| async move {
+                let addr = free_addr();
+                let mut net = rt.net(&[addr]).expect("listen");
+                let mut clients = Vec::new();
+                for _ in 0..4 {
+                    clients.push(pair(&mut net, addr).await);
+                }
+                let (slow, _) = clients[3];
+                for (_, client) in &mut clients {
+                    client.write_all(&[1; 1000]).expect("send");
+                }
+                assert_eq!(next(&mut net).await.len(), 4);
+                net.set_interest(slow, true, true).expect("both");
+                let newcomer = TcpStream::connect(addr).expect("connect");
+                // Each turn has time for one connection, which has more to say afterwards.
+                let mut served = Vec::new();
+                for _ in 0..12 {
+                    let events = next(&mut net).await;
+                    assert_eq!(events[0], Event::Accept, "it comes first");
+                    let Event::Ready { token, .. } = events[1] else {
+                        panic!("one listener: {events:?}");
+                    };
+                    net.read(token, &mut [0; 4]).expect("there is more");
+                    net.write(token, b"x").expect("there is room");
+                    served.push(token);
+                }
+                for (token, _) in &clients {
+                    let times = served.iter().filter(|one| *one == token).count();
+                    assert_eq!(times, 3, "{served:?}");
+                }
+                drop(newcomer);
+            });
+        },
+    );
 }
 
 #[test]
@@ -567,23 +577,26 @@ fn accepting_can_be_paused_and_ended() {
 }
 
 #[test]
-fn out_of_descriptors_is_an_error_that_passes() {
-    isolated("net::running_out_of_descriptors_is_a_transient_error", || {
-        let dir = data_dir();
-        on_one_core(dir.path(), |rt, _| async move {
-            let addr = free_addr();
-            let mut net = rt.net(&[addr]).expect("listen");
-            let client = TcpStream::connect(addr).expect("connect");
-            assert_eq!(next(&mut net).await, [Event::Accept]);
-            let mut hoard = Vec::new();
-            while let Ok(file) = std::fs::File::open("/dev/null") {
-                hoard.push(file);
-            }
-            let error = net.accept().expect_err("no descriptor is left");
-            assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
-            hoard.clear();
-            assert!(net.accept().expect("accept").is_some());
-            drop(client);
-        });
-    });
+fn running_out_of_descriptors_is_a_transient_error() {
+    isolated(
+        "net::running_out_of_descriptors_is_a_transient_error",
+        || {
+            let dir = data_dir();
+            on_one_core(dir.path(), |rt, _| async move {
+                let addr = free_addr();
+                let mut net = rt.net(&[addr]).expect("listen");
+                let client = TcpStream::connect(addr).expect("connect");
+                assert_eq!(next(&mut net).await, [Event::Accept]);
+                let mut hoard = Vec::new();
+                while let Ok(file) = std::fs::File::open("/dev/null") {
+                    hoard.push(file);
+                }
+                let error = net.accept().expect_err("no descriptor is left");
+                assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
+                hoard.clear();
+                assert!(net.accept().expect("accept").is_some());
+                drop(client);
+            });
+        },
+    );
 }

@@ -12,10 +12,10 @@ use kvstore::rt::uring::{
 };
 use signal_hook::consts::SIGTERM;
 
-use crate::durable::{fill, holds, zeroed};
+use crate::durable::{fill, is_filled_with, zeroed};
 use crate::{
-    command, cpus, data_dir, forbid_io_uring, free_addr, in_child, isolated, on_one_core,
-    succeeded, text, unusable, with_io_uring,
+    assert_succeeded, command, cpus, data_dir, forbid_io_uring, free_addr, in_child, isolated,
+    on_one_core, skip_without_io_uring, text, with_io_uring,
 };
 
 fn holder(error: StartError) -> Holder {
@@ -28,7 +28,7 @@ fn holder(error: StartError) -> Holder {
 }
 
 #[test]
-fn a_second_node_is_told_who_holds_port_and_folder() {
+fn a_second_node_reports_the_holder_of_its_port_and_directory() {
     const NAME: &str = "start::a_second_node_reports_the_holder_of_its_port_and_directory";
     const PLACE: &str = "KVSTORE_TEST_PLACE";
     if in_child(NAME) {
@@ -89,7 +89,7 @@ fn two_nodes_may_have_one_port_on_different_addresses() {
 }
 
 #[test]
-fn a_stranger_on_the_port_is_named_too() {
+fn another_program_on_the_port_is_reported() {
     let stranger = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
     let addr = stranger.local_addr().expect("bound");
     let error = claim_port(&[addr]).map(drop).expect_err("in use");
@@ -116,7 +116,7 @@ fn a_stranger_on_the_port_is_named_too() {
 }
 
 #[test]
-fn an_address_of_another_machine_is_refused() {
+fn an_address_of_another_host_is_refused() {
     let error = claim_port(&["192.0.2.1:8081".parse().expect("an address")])
         .map(drop)
         .expect_err("not ours");
@@ -184,7 +184,7 @@ fn an_impossible_cpu_or_folder_is_an_error_not_a_panic() {
 }
 
 #[test]
-fn the_first_signal_asks_and_a_later_one_insists() {
+fn the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit() {
     const NAME: &str = "start::the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit";
     const PAUSE_MS: &str = "KVSTORE_TEST_PAUSE_MS";
     if in_child(NAME) {
@@ -212,7 +212,7 @@ fn the_first_signal_asks_and_a_later_one_insists() {
 }
 
 #[test]
-fn too_little_lockable_memory_is_named() {
+fn too_little_lockable_memory_is_reported() {
     let Some(output) = with_io_uring("start::too_little_lockable_memory_is_reported", || {
         let limit = std::process::id().to_string();
         let lowered = std::process::Command::new("prlimit")
@@ -242,7 +242,7 @@ fn too_little_lockable_memory_is_named() {
 }
 
 #[test]
-fn a_sandbox_without_io_uring_is_named() {
+fn a_sandbox_without_io_uring_is_reported() {
     for (errno, message) in [
         (
             libc::EPERM,
@@ -268,7 +268,7 @@ fn a_sandbox_without_io_uring_is_named() {
             println!("error: {error}\nhint: {}", error.hint());
             std::process::exit(0);
         }
-        if unusable(name) {
+        if skip_without_io_uring(name) {
             return;
         }
         let output = command(name).env(ERRNO, errno.to_string()).output();
@@ -280,20 +280,22 @@ fn a_sandbox_without_io_uring_is_named() {
 
 /// Durable writes go on without a ring of their own, and this is reported once.
 #[test]
-fn a_second_ring_that_is_refused_is_told_of_once() {
+fn a_refused_second_ring_is_reported_once() {
     let name = "start::a_refused_second_ring_is_reported_once";
     let output = with_io_uring(name, || {
         // That ring has 64 entries; glommio's rings have another size.
         forbid_io_uring(libc::EPERM, Some(64));
         let dir = data_dir();
         on_one_core(dir.path(), |rt, dir| async move {
-            let why = rt.ring_trouble().expect("there is no such ring");
+            let why = rt.ring_error().expect("there is no such ring");
             assert!(why.contains("not permitted"), "{why}");
-            assert_eq!(rt.ring_trouble(), None);
+            assert_eq!(rt.ring_error(), None);
             let file = zeroed(&rt, &dir.join("file"), 1).await;
             fill(&file, 0, 7).await;
-            assert!(holds(&rt, &dir.join("file"), 1, 7).await);
+            assert!(is_filled_with(&rt, &dir.join("file"), 1, 7).await);
         });
     });
-    output.iter().for_each(|output| succeeded(name, output));
+    output
+        .iter()
+        .for_each(|output| assert_succeeded(name, output));
 }

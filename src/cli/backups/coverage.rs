@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::member_list::{MemberList, read_sealed};
+use super::member_list::{MemberList, read_checksummed};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::ring::Ring;
-use crate::node::peer::epoch_file::{self, Kept};
+use crate::node::peer::membership::epoch_file;
+use crate::node::peer::membership::epoch_file::EpochFile;
 
 /// The coverage that the given directories of one cluster have together.
 pub(in crate::cli) struct Coverage {
@@ -30,13 +31,13 @@ impl Coverage {
                 continue;
             };
             clusters.retain(|other| {
-                let is_apart = other.members.is_disjoint(&merged.members);
-                if !is_apart {
+                let is_disjoint = other.members.is_disjoint(&merged.members);
+                if !is_disjoint {
                     merged.members.extend(other.members.iter().cloned());
                     merged.present.extend(other.present.iter().cloned());
                     merged.slices.union(&other.slices);
                 }
-                is_apart
+                is_disjoint
             });
             clusters.push(merged);
         }
@@ -47,9 +48,9 @@ impl Coverage {
         let Some(mut list) = MemberList::read(dir)? else {
             return Ok(None);
         };
-        let kept: Option<Kept> = read_sealed(&dir.join(epoch_file::FILE))?;
+        let stored_epoch: Option<EpochFile> = read_checksummed(&dir.join(epoch_file::FILE))?;
         let mut is_lost = false;
-        if let Some(epoch) = kept.and_then(|kept| kept.epoch) {
+        if let Some(epoch) = stored_epoch.and_then(|stored_epoch| stored_epoch.epoch) {
             // During a membership change, the members of the old configuration still hold all their rows.
             list.topology = epoch.list.topology()?;
             is_lost = epoch.lost.contains(&list.me);
@@ -66,9 +67,9 @@ impl Coverage {
         }))
     }
 
-    /// True if every key in the `wanted` slices is in at least one directory.
-    pub(in crate::cli) fn includes(&self, wanted: &Slices) -> bool {
-        self.absent().is_empty() || wanted.iter().all(|slice| self.slices.contains(slice))
+    /// True if every key in the `required` slices is in at least one directory.
+    pub(in crate::cli) fn includes(&self, required: &Slices) -> bool {
+        self.absent().is_empty() || required.iter().all(|slice| self.slices.contains(slice))
     }
 
     /// Returns the members whose directories were not given.

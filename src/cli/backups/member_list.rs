@@ -5,11 +5,11 @@ use std::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::base::sealed;
+use crate::base::checksummed;
 use crate::base::slices::Slices;
 use crate::cluster::ring::Topology;
-use crate::node::peer::members_file;
-use crate::rt::early;
+use crate::node::peer::membership::members_file;
+use crate::rt::blocking_fs;
 
 /// The cluster configuration in `MEMBERS`, and the place of the directory's own member in it.
 pub(super) struct MemberList {
@@ -26,7 +26,7 @@ pub(super) struct MemberList {
 /// The JSON fields of `MEMBERS` that are needed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Fields {
+struct MembersRecord {
     topology: String,
     me: String,
     decided: bool,
@@ -34,10 +34,10 @@ struct Fields {
 }
 
 /// Reads a checksummed JSON file. Returns `None` if it does not exist. The error names the file.
-pub(super) fn read_sealed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
+pub(super) fn read_checksummed<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
     let named = |why: String| format!("{}: {why}", path.display());
-    let bytes = early::read_small(path).map_err(|error| named(error.to_string()))?;
-    let decoded = bytes.map(|bytes| sealed::decode(&bytes, u32::MAX));
+    let bytes = blocking_fs::read_small(path).map_err(|error| named(error.to_string()))?;
+    let decoded = bytes.map(|bytes| checksummed::decode(&bytes, u32::MAX));
     decoded.transpose().map_err(|bad| named(bad.to_string()))
 }
 
@@ -45,7 +45,8 @@ impl MemberList {
     /// Reads `MEMBERS`. Returns `None` if the directory belongs to a standalone node, or is too old to record a member
     /// list.
     pub(super) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
-        let fields: Fields = read_sealed(&dir.join(members_file::FILE))?.unwrap_or_default();
+        let fields: MembersRecord =
+            read_checksummed(&dir.join(members_file::FILE))?.unwrap_or_default();
         Ok(
             Topology::of_fields(&fields.topology).map(|topology| MemberList {
                 topology,

@@ -15,25 +15,27 @@ pub(super) mod unpack;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use super::stopped::{self, Stopped, failed};
-use super::{StartError, damage};
+use super::StartError;
+use super::offline::offline_dir::{OfflineDir, with_failure_exit};
+use super::offline::{damage_report, offline_dir};
+use crate::base::checksummed;
 use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
-use crate::base::sealed;
-use crate::node::backups::{LABEL, Label};
-use crate::rt::{early, linux, tree};
+use crate::node::shared::backup_files::{BackupLabel, LABEL};
+use crate::rt::{blocking_fs, linux, tree};
 use crate::store::format::shard_dir;
-use crate::store::rescue::{self, Damage, Lost, Writes};
+use crate::store::offline;
+use crate::store::offline::{Damage, Lost, LostWrites};
 /// A message names at most this many nested backups.
 const NESTED_SHOWN: usize = 3;
 
 /// Reads the file `BACKUP` of a directory. Returns `None` if there is none. The error describes what is wrong with the
 /// file.
-pub(super) fn label(dir: &Path) -> Result<Option<Label>, String> {
-    let bytes = early::read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX);
+pub(super) fn read_label(dir: &Path) -> Result<Option<BackupLabel>, String> {
+    let bytes = blocking_fs::read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX);
     let Some(bytes) = bytes.map_err(|error| error.to_string())? else {
         return Ok(None);
     };
-    let label = Label::decode(&bytes).map_err(|bad| bad.to_string())?;
+    let label = BackupLabel::decode(&bytes).map_err(|bad| bad.to_string())?;
     match label.files.iter().find(|(path, _)| !is_plain_path(path)) {
         Some((path, _)) => Err(format!("it lists the path {path:?}, which no backup has")),
         None => Ok(Some(label)),
@@ -55,7 +57,7 @@ pub(super) fn is_unused(dir: &Path) -> bool {
 
 /// Returns the sorted names of the backups and backup sets that are direct subdirectories of `dir`.
 fn nested(dir: &Path) -> Vec<String> {
-    let mut names = early::list(dir).unwrap_or_default();
+    let mut names = blocking_fs::list(dir).unwrap_or_default();
     names.retain(|name| {
         let has = |file: &str| tree::exists(&dir.join(name).join(file));
         is_unused(&dir.join(name)) || has(set::FILE)
@@ -99,7 +101,7 @@ pub(super) fn nested_as_damage(dir: &Path) -> Vec<Damage> {
 /// Returns the finding for a member's backup that is missing from a set. Its content is unknown, so all writes count as
 /// lost.
 pub(super) fn lost_file(path: &str, why: String) -> Damage {
-    let lost = Lost::Writes(Writes {
+    let lost = Lost::Writes(LostWrites {
         first: 1,
         last: None,
         since_ms: None,
@@ -114,7 +116,7 @@ pub(super) fn lost_file(path: &str, why: String) -> Damage {
 }
 
 /// Compares the files of an unused backup with the list in its `BACKUP`. The rows that are lost with a shard's file are
-/// reported separately, by `rescue::check`.
+/// reported separately, by `offline::check`.
 pub(super) fn check_listed_files(dir: &Path) -> Vec<Damage> {
     let damage = |path: &str, why: String| Damage {
         file: path.into(),
@@ -122,7 +124,7 @@ pub(super) fn check_listed_files(dir: &Path) -> Vec<Damage> {
         why,
         lost: Lost::Nothing,
     };
-    let files = match label(dir) {
+    let files = match read_label(dir) {
         Ok(Some(label)) => label.files,
         Ok(None) => return vec![damage(LABEL, "missing".to_owned())],
         Err(why) => return vec![damage(LABEL, why)],
@@ -152,28 +154,30 @@ fn check_listed_file(dir: &Path, path: &str, listed_bytes: u64) -> Result<(), St
         return Ok(());
     }
     // Every file outside `shards/` is one line of JSON with a checksum.
-    let content = early::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
-    let decoded = sealed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
+    let content =
+        blocking_fs::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
+    let decoded =
+        checksummed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
     decoded.map(drop).map_err(|bad| bad.to_string())
 }
 
 /// Reads every file of a member's backup, and describes the first corruption found, if any.
 pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
-    let stopped = Stopped::open(dir)?;
+    let offline = OfflineDir::open(dir)?;
     let listed = check_listed_files(dir);
-    if let Some(damage) = stopped.damages.iter().chain(&listed).next() {
-        return Ok(Some(damage::place(damage)));
+    if let Some(damage) = offline.damages.iter().chain(&listed).next() {
+        return Ok(Some(damage_report::describe_location(damage)));
     }
-    let (owned, identity) = (dir.to_owned(), stopped.identity);
-    stopped::run(dir, None, move |rt| {
+    let (owned, identity) = (dir.to_owned(), offline.identity);
+    offline_dir::run_offline(dir, None, move |rt| {
         let dir = owned.clone();
         async move {
             let mut first = None;
-            for tree in &stopped::contents(&rt, &dir, identity).await?.trees {
+            for tree in &offline_dir::contents(&rt, &dir, identity).await?.trees {
                 let mut note = |damage| first = first.take().or(Some(damage));
-                rescue::check(&rt, tree, &mut note).await?;
+                offline::check(&rt, tree, &mut note).await?;
             }
-            Ok(first.as_ref().map(damage::place))
+            Ok(first.as_ref().map(damage_report::describe_location))
         }
     })
 }
@@ -182,7 +186,7 @@ pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
 pub(super) fn io_failure(path: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| {
         let hint = linux::remedy(error.kind());
-        failed(StartError::new(
+        with_failure_exit(StartError::new(
             format!("{}: {error}", path.display()),
             hint,
         ))

@@ -12,19 +12,25 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction};
 
 use super::member_list::MemberList;
-use super::set::{BackupSet, MemberCopy};
-use super::{check_listed_files, describe_nested, first_damage, io_failure, label, start_command};
-use crate::base::sealed;
-use crate::cli::args::{command_of, is_on, matches, switch, valued};
+use super::set::{BackupSet, MemberBackup};
+use super::{
+    check_listed_files, describe_nested, first_damage, io_failure, read_label, start_command,
+};
+use crate::base::checksummed;
+use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
 use crate::cli::client::progress::Progress;
-use crate::cli::identity::{self, INCOMPLETE, RESTORING};
-use crate::cli::log::{escape, time};
-use crate::cli::stopped::{LOST_AND_FOUND, Stopped, check_apart, failed};
-use crate::cli::{StartError, damage, deliver, help, say};
+use crate::cli::offline::damage_report;
+use crate::cli::offline::offline_dir::{
+    LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit,
+};
+use crate::cli::server::identity;
+use crate::cli::server::identity::{INCOMPLETE, RESTORING};
+use crate::cli::server::log::{escape, format_time};
+use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
-use crate::node::backups::{IDENTITY, LABEL, Label, RESTORED, Restored};
+use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, Restored};
 use crate::remote::split_scheme;
-use crate::rt::{early, linux, tree};
+use crate::rt::{blocking_fs, linux, tree};
 use crate::store::format::shard_dir;
 
 const USAGE: &str = "kvstore restore [-member NAME] [-q] DIR DATA_DIR\n\n\
@@ -41,7 +47,7 @@ const HELP_HINT: &str = "kvstore restore -help";
 const HARMLESS: [&str; 3] = [LOST_AND_FOUND, "LOCK", "node.log"];
 
 /// The parsed arguments of `kvstore restore`.
-struct Request {
+struct RestoreOptions {
     dir: PathBuf,
     data_dir: PathBuf,
     member: Option<String>,
@@ -51,9 +57,9 @@ struct Request {
 /// The member's backup that is to be restored.
 struct Source {
     dir: PathBuf,
-    label: Label,
+    label: BackupLabel,
     /// Its entry in `BACKUPSET`, if it is part of a set.
-    entry: Option<MemberCopy>,
+    entry: Option<MemberBackup>,
 }
 
 /// Runs `kvstore restore` with the arguments that follow the subcommand.
@@ -61,17 +67,17 @@ pub(in crate::cli) fn restore(
     argv: &[String],
     out: &mut dyn Write,
 ) -> Result<ExitCode, StartError> {
-    if let Some(code) = help(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, USAGE, out) {
         return Ok(code);
     }
-    let request = parse(argv)?;
-    let data_dir = &request.data_dir;
+    let options = parse(argv)?;
+    let data_dir = &options.data_dir;
     linux::prepare_process();
-    check_apart(&request.dir, data_dir, HELP_HINT)?;
+    check_disjoint(&options.dir, data_dir, HELP_HINT)?;
     leftovers(data_dir)?;
-    let Source { dir, label, entry } = choose(&request)?;
-    if let Some(place) = first_damage(&dir)? {
-        return Err(damaged(&dir, &place));
+    let Source { dir, label, entry } = choose(&options)?;
+    if let Some(location) = first_damage(&dir)? {
+        return Err(damaged(&dir, &location));
     }
     let list = MemberList::read(&dir).map_err(|why| damaged(&dir, &why))?;
     let replication = label
@@ -79,7 +85,7 @@ pub(in crate::cli) fn restore(
         .or(entry.as_ref().and_then(|it| it.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
-    install(&dir, &label, restored.as_ref(), &request)?;
+    install(&dir, &label, restored.as_ref(), &options)?;
 
     let program = std::env::args_os()
         .next()
@@ -97,25 +103,25 @@ pub(in crate::cli) fn restore(
         true => "N, W and R as they were set, ",
         false => "",
     };
-    request.tell(&format!(
+    options.report(&format!(
         "restored {} as of {} to {}",
         label.member.as_deref().unwrap_or("the node"),
-        time(label.began_ms),
+        format_time(label.began_ms),
         data_dir.display()
     ));
-    request.tell(&format!(
+    options.report(&format!(
         "start it with the command below, and with the settings that are not in the backup, such as {quorums}\
          NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
     ));
-    deliver(out, &format!("{command}\n")).map_err(failed)?;
+    write_output(out, &format!("{command}\n")).map_err(with_failure_exit)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn parse(argv: &[String]) -> Result<Request, StartError> {
+fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
     let refused = |error: &str| StartError::usage(error, HELP_HINT);
-    let member = valued("member").action(ArgAction::Append);
+    let member = value_flag("member").action(ArgAction::Append);
     let dirs = Arg::new("dirs").num_args(0..).action(ArgAction::Append);
-    let matches = matches(&command_of([member, switch("q"), dirs]), argv, HELP_HINT)?;
+    let matches = parse_matches(&command_with([member, switch("q"), dirs]), argv, HELP_HINT)?;
     let values = |name| matches.get_many::<String>(name).unwrap_or_default();
     let [dir, data_dir] = values("dirs").collect::<Vec<_>>()[..] else {
         return Err(refused("restore needs a backup and a new data directory"));
@@ -124,7 +130,7 @@ fn parse(argv: &[String]) -> Result<Request, StartError> {
     if values("member").any(|other| Some(other) != member.as_ref()) {
         return Err(refused("restore takes one -member; run it once for each"));
     }
-    Ok(Request {
+    Ok(RestoreOptions {
         dir: dir.into(),
         data_dir: data_dir.into(),
         member,
@@ -132,41 +138,42 @@ fn parse(argv: &[String]) -> Result<Request, StartError> {
     })
 }
 
-impl Request {
-    fn tell(&self, line: &str) {
+impl RestoreOptions {
+    fn report(&self, line: &str) {
         if !self.quiet {
-            say(&mut io::stderr(), &format!("{}\n", escape(line)));
+            print_to(&mut io::stderr(), &format!("{}\n", escape(line)));
         }
     }
 
     /// True if `-member` is absent or names `member`, either as `host:port` or as a URL.
     fn accepts(&self, member: Option<&str>) -> bool {
-        self.member.as_ref().is_none_or(|wanted| {
-            let authority = wanted.rsplit("//").next().unwrap_or(wanted);
+        self.member.as_ref().is_none_or(|requested| {
+            let authority = requested.rsplit("//").next().unwrap_or(requested);
             member == Some(&ring_name(authority.trim_end_matches('/')))
         })
     }
 }
 
-fn damaged(dir: &Path, place: &str) -> StartError {
+fn damaged(dir: &Path, location: &str) -> StartError {
     StartError::new(
-        format!("{} is damaged: {place}", dir.display()),
+        format!("{} is damaged: {location}", dir.display()),
         "nothing was restored; kvstore check names all damage, and kvstore salvage copies what is left",
     )
 }
 
 /// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
-fn choose(request: &Request) -> Result<Source, StartError> {
-    let entry = match BackupSet::read(&request.dir)? {
-        Some(set) => Some(choose_in_set(request, &set)?),
+fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
+    let entry = match BackupSet::read(&options.dir)? {
+        Some(set) => Some(choose_in_set(options, &set)?),
         None => None,
     };
-    let mut dir = request.dir.clone();
+    let mut dir = options.dir.clone();
     dir.extend(entry.as_ref().map(|entry| &entry.folder));
     let refused =
         |error: String, hint: &str| StartError::usage(format!("{} {error}", dir.display()), hint);
-    let Some(label) = label(&dir).map_err(|why| damaged(&dir, &format!("{LABEL}: {why}")))? else {
-        Stopped::open(&dir)?;
+    let Some(label) = read_label(&dir).map_err(|why| damaged(&dir, &format!("{LABEL}: {why}")))?
+    else {
+        OfflineDir::open(&dir)?;
         let hint = "a node starts on a plain copy of its data directory: cp -a";
         return Err(refused(
             "is a data directory, and no backup".to_owned(),
@@ -187,7 +194,7 @@ fn choose(request: &Request) -> Result<Source, StartError> {
             hint,
         ));
     }
-    if entry.is_none() && !request.accepts(label.member.as_deref()) {
+    if entry.is_none() && !options.accepts(label.member.as_deref()) {
         let member = label.member.as_deref().unwrap_or("a single node");
         return Err(refused(
             format!("is the backup of {member}"),
@@ -199,18 +206,18 @@ fn choose(request: &Request) -> Result<Source, StartError> {
 
 /// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each
 /// host may have been given only its own.
-fn choose_in_set(request: &Request, set: &BackupSet) -> Result<MemberCopy, StartError> {
-    let dir = &request.dir;
-    let (chosen, others): (Vec<_>, Vec<_>) = set.members.iter().partition(|copy| {
+fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBackup, StartError> {
+    let dir = &options.dir;
+    let (chosen, others): (Vec<_>, Vec<_>) = set.members.iter().partition(|entry| {
         // A standalone node has no member name, so it is identified by the address from which it was backed up.
-        let address = ring_name(split_scheme(&copy.url).1);
-        request.accepts(copy.member.as_deref().or(Some(&address)))
-            || request.member.as_ref() == Some(&copy.folder)
+        let address = ring_name(split_scheme(&entry.url).1);
+        options.accepts(entry.member.as_deref().or(Some(&address)))
+            || options.member.as_ref() == Some(&entry.folder)
     });
     let [chosen] = chosen[..] else {
-        let names: Vec<&str> = set.members.iter().map(MemberCopy::name).collect();
-        let error = match &request.member {
-            Some(wanted) => format!("{} has no member {wanted}", dir.display()),
+        let names: Vec<&str> = set.members.iter().map(MemberBackup::name).collect();
+        let error = match &options.member {
+            Some(requested) => format!("{} has no member {requested}", dir.display()),
             None => format!("{} has {} members", dir.display(), names.len()),
         };
         let hint = match &set.members[..] {
@@ -226,9 +233,13 @@ fn choose_in_set(request: &Request, set: &BackupSet) -> Result<MemberCopy, Start
     }
     for other in others {
         let folder = dir.join(&other.folder);
-        let listed = || check_listed_files(&folder).first().map(damage::place);
+        let listed = || {
+            check_listed_files(&folder)
+                .first()
+                .map(damage_report::describe_location)
+        };
         if let Some(why) = other.mismatch(dir).or_else(listed) {
-            request.tell(&format!("warning: {}: {why}", folder.display()));
+            options.report(&format!("warning: {}: {why}", folder.display()));
         }
     }
     Ok(chosen.clone())
@@ -236,14 +247,14 @@ fn choose_in_set(request: &Request, set: &BackupSet) -> Result<MemberCopy, Start
 
 /// Returns the entries that an interrupted restore has left in DATA_DIR. Fails if the directory contains anything else.
 fn leftovers(data_dir: &Path) -> Result<Vec<String>, StartError> {
-    let mut names = early::list(data_dir).map_err(io_failure(data_dir))?;
+    let mut names = blocking_fs::list(data_dir).map_err(io_failure(data_dir))?;
     names.retain(|name| !HARMLESS.contains(&&**name));
     let has_identity = names.iter().any(|name| IDENTITY.contains(&&**name));
     let is_marked = tree::exists(&data_dir.join(INCOMPLETE).join(RESTORING));
     if names.is_empty() || is_marked && !has_identity {
         return Ok(names);
     }
-    let what = match identity::look(data_dir).is_ok_and(|found| found.identity.is_some()) {
+    let what = match identity::inspect(data_dir).is_ok_and(|found| found.identity.is_some()) {
         true => "holds the data of a node",
         false => "is not empty",
     };
@@ -256,17 +267,20 @@ fn leftovers(data_dir: &Path) -> Result<Vec<String>, StartError> {
 /// Copies a verified backup into DATA_DIR.
 fn install(
     source: &Path,
-    label: &Label,
+    label: &BackupLabel,
     restored: Option<&Restored>,
-    request: &Request,
+    options: &RestoreOptions,
 ) -> Result<(), StartError> {
-    let dir = &request.data_dir;
+    let dir = &options.data_dir;
     let failure = io_failure(dir);
     tree::create_dir(dir).map_err(&failure)?;
     let claim = tree::claim(dir);
     if matches!(claim, Ok(None)) {
         let error = format!("another restore is writing {}", dir.display());
-        return Err(failed(StartError::new(error, "wait for its end")));
+        return Err(with_failure_exit(StartError::new(
+            error,
+            "wait for its end",
+        )));
     }
     leftovers(dir)?;
     let marker = dir.join(INCOMPLETE);
@@ -281,19 +295,19 @@ fn install(
     entries.dedup();
     let write = || -> io::Result<()> {
         remove_earlier_attempt(dir)?;
-        copy_files(source, label, request)?;
+        copy_files(source, label, options)?;
         if let Some(restored) = restored {
-            early::replace_small(&dir.join(RESTORED), &sealed::encode(restored))?;
+            blocking_fs::replace_small(&dir.join(RESTORED), &checksummed::encode(restored))?;
         }
         for path in entries.iter().map(|name| dir.join(name)) {
-            tree::own_like(&path, dir)?;
+            tree::chown_like(&path, dir)?;
             tree::sync(&path)?;
         }
-        early::sync_dir(dir)?;
+        blocking_fs::sync_dir(dir)?;
         for name in IDENTITY.iter().rev() {
-            let content = early::read_small(&source.join(name))?;
-            early::replace_small(&dir.join(name), &content.ok_or(io::ErrorKind::NotFound)?)?;
-            tree::own_like(&dir.join(name), dir)?;
+            let content = blocking_fs::read_small(&source.join(name))?;
+            blocking_fs::replace_small(&dir.join(name), &content.ok_or(io::ErrorKind::NotFound)?)?;
+            tree::chown_like(&dir.join(name), dir)?;
         }
         tree::remove(&marker)
     };
@@ -308,13 +322,16 @@ fn install(
 /// may belong to the operator.
 fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     let shards = dir.join("shards");
-    for path in early::list(&shards)?.iter().map(|name| shards.join(name)) {
+    for path in blocking_fs::list(&shards)?
+        .iter()
+        .map(|name| shards.join(name))
+    {
         if !path.ends_with(INCOMPLETE) {
             tree::remove(&path)?;
         }
     }
     // `copy_files` writes `BACKUP` first, so that file lists everything else that may have been written.
-    let listed = label(dir)
+    let listed = read_label(dir)
         .ok()
         .flatten()
         .map(|it| it.files)
@@ -326,11 +343,11 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }
 
-fn copy_files(source: &Path, label: &Label, request: &Request) -> io::Result<()> {
-    let dir = &request.data_dir;
+fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> io::Result<()> {
+    let dir = &options.data_dir;
     tree::copy(&source.join(LABEL), &dir.join(LABEL))?;
     tree::sync(&dir.join(LABEL))?;
-    let mut progress = Progress::start(request.quiet);
+    let mut progress = Progress::start(options.quiet);
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
     for (path, bytes) in &label.files {
         if tree::copy(&source.join(path), &dir.join(path))? != *bytes {

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{io_failure, is_plain_path, label};
-use crate::base::sealed;
+use super::{io_failure, is_plain_path, read_label};
+use crate::base::checksummed;
 use crate::cli::StartError;
-use crate::node::backups::Replication;
-use crate::rt::early;
+use crate::node::shared::backup_files::Replication;
+use crate::rt::blocking_fs;
 
 pub(super) const FILE: &str = "BACKUPSET";
 /// The newest format version of the file.
@@ -19,12 +19,12 @@ const FORMAT: u32 = 1;
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::cli) struct BackupSet {
     format: u32,
-    pub members: Vec<MemberCopy>,
+    pub members: Vec<MemberBackup>,
 }
 
 /// The backup of one member within a set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct MemberCopy {
+pub(in crate::cli) struct MemberBackup {
     /// The member's name, or `None` for a standalone node.
     pub member: Option<String>,
     /// The subdirectory of the set that holds the backup.
@@ -38,7 +38,7 @@ pub(in crate::cli) struct MemberCopy {
 }
 
 impl BackupSet {
-    pub(in crate::cli) fn new(members: Vec<MemberCopy>) -> BackupSet {
+    pub(in crate::cli) fn new(members: Vec<MemberBackup>) -> BackupSet {
         BackupSet {
             format: FORMAT,
             members,
@@ -51,16 +51,16 @@ impl BackupSet {
         if !crate::rt::tree::exists(&path) {
             return Ok(None);
         }
-        let bytes = early::read_small(&path).map_err(io_failure(&path))?;
+        let bytes = blocking_fs::read_small(&path).map_err(io_failure(&path))?;
         let damaged = |why: String| {
             StartError::new(
                 format!("{}: {why}", path.display()),
                 "each folder beside it is the backup of one member, and can be named instead",
             )
         };
-        let set: BackupSet = sealed::decode(&bytes.unwrap_or_default(), FORMAT)
+        let set: BackupSet = checksummed::decode(&bytes.unwrap_or_default(), FORMAT)
             .map_err(|bad| damaged(bad.to_string()))?;
-        let is_below = |it: &MemberCopy| is_plain_path(&it.folder) && !it.folder.contains('/');
+        let is_below = |it: &MemberBackup| is_plain_path(&it.folder) && !it.folder.contains('/');
         match !set.members.is_empty() && set.members.iter().all(is_below) {
             true => Ok(Some(set)),
             false => Err(damaged("it does not list folders of members".to_owned())),
@@ -69,13 +69,13 @@ impl BackupSet {
 
     pub(in crate::cli) fn write(&self, dir: &Path) -> Result<(), StartError> {
         let path = dir.join(FILE);
-        early::replace_small(&path, &sealed::encode(self)).map_err(io_failure(&path))
+        blocking_fs::replace_small(&path, &checksummed::encode(self)).map_err(io_failure(&path))
     }
 }
 
-impl MemberCopy {
+impl MemberBackup {
     /// Returns a directory name for a member that is valid on every file system and is not used by any of `others`.
-    pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberCopy]) -> String {
+    pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberBackup]) -> String {
         let plain = |c: char| match c.is_ascii_alphanumeric() || ".-".contains(c) {
             true => c,
             false => '_',
@@ -95,7 +95,7 @@ impl MemberCopy {
     /// Checks that the subdirectory of the set `dir` holds this backup. Returns the reason if it does not.
     pub(in crate::cli) fn mismatch(&self, dir: &Path) -> Option<String> {
         let name = self.name();
-        match label(&dir.join(&self.folder)) {
+        match read_label(&dir.join(&self.folder)) {
             Ok(Some(label)) if label.member == self.member && label.name == self.backup => None,
             Ok(Some(_)) => Some(format!("it is another backup than the one made of {name}")),
             Ok(None) => Some(format!("the copy of {name} is missing")),

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use super::{io_failure, is_unused, set};
 use crate::cli::StartError;
-use crate::cli::log::time;
-use crate::node::backups::LABEL;
+use crate::cli::server::log::format_time;
+use crate::node::shared::backup_files::LABEL;
 use crate::rt::linux::random_u64;
-use crate::rt::{early, tree};
+use crate::rt::{blocking_fs, tree};
 
 const HIDDEN_PREFIX: &str = ".kvstore-incomplete-";
 /// The symbolic link to the newest set of a rotation.
@@ -73,7 +73,7 @@ fn hidden_name() -> PathBuf {
 
 /// Removes the staging directories that killed runs have left in `parent`. A failure only wastes space.
 fn remove_abandoned(parent: &Path) {
-    let names = early::list(parent).unwrap_or_default();
+    let names = blocking_fs::list(parent).unwrap_or_default();
     for name in names.iter().filter(|name| name.starts_with(HIDDEN_PREFIX)) {
         if let Ok(Some(_claim)) = tree::claim(&parent.join(name)) {
             tree::remove(&parent.join(name)).unwrap_or_default();
@@ -83,7 +83,7 @@ fn remove_abandoned(parent: &Path) {
 
 /// Returns a directory name that sorts by time, such as `2026-12-26T031500.123Z`.
 pub(in crate::cli) fn dated_name(wall_ms: u64) -> String {
-    time(wall_ms).replace(':', "")
+    format_time(wall_ms).replace(':', "")
 }
 
 fn is_dated(name: &str) -> bool {
@@ -93,7 +93,7 @@ fn is_dated(name: &str) -> bool {
 
 /// Returns the names of the complete dated sets in `parent`, oldest first.
 fn dated_sets(parent: &Path) -> Result<Vec<String>, StartError> {
-    let mut names = early::list(parent).map_err(io_failure(parent))?;
+    let mut names = blocking_fs::list(parent).map_err(io_failure(parent))?;
     names.retain(|name| is_dated(name) && tree::exists(&parent.join(name).join(set::FILE)));
     names.sort_unstable();
     Ok(names)
@@ -103,14 +103,16 @@ fn dated_sets(parent: &Path) -> Result<Vec<String>, StartError> {
 /// earlier.
 pub(in crate::cli) fn mark_latest(parent: &Path) -> Result<(), StartError> {
     match dated_sets(parent)?.last() {
-        Some(name) => tree::point(parent, LATEST, name).map_err(io_failure(&parent.join(LATEST))),
+        Some(name) => {
+            tree::replace_symlink(parent, LATEST, name).map_err(io_failure(&parent.join(LATEST)))
+        }
         None => Ok(()),
     }
 }
 
 /// True if a node has been started on a member's backup in this set, which has thereby become a data directory.
 fn is_in_use(set: &Path) -> bool {
-    let folders = early::list(set).unwrap_or_default();
+    let folders = blocking_fs::list(set).unwrap_or_default();
     let mut folders = folders.iter().map(|name| set.join(name));
     folders.any(|folder| tree::exists(&folder.join(LABEL)) && !is_unused(&folder))
 }

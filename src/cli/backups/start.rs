@@ -3,15 +3,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::member_list::{MemberList, read_sealed};
-use super::{describe_nested, is_unused, label, set};
-use crate::base::sealed;
-use crate::cli::settings::{Join, Settings, Source};
-use crate::cli::{StartError, cluster};
-use crate::cluster::quorum::quorums;
-use crate::node::backups::{IDENTITY, RESTORED, Replication, Restored};
-use crate::node::peer::members_file::OTHER_MEMBERS;
-use crate::rt::{early, linux, tree};
+use super::member_list::{MemberList, read_checksummed};
+use super::{describe_nested, is_unused, read_label, set};
+use crate::base::checksummed;
+use crate::cli::StartError;
+use crate::cli::config::cluster;
+use crate::cli::config::settings::{Join, Settings, Source};
+use crate::cluster::quorum::scale_quorums;
+use crate::node::peer::membership::members_file::OTHER_MEMBERS;
+use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
+use crate::rt::{blocking_fs, linux, tree};
 
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
 
@@ -56,7 +57,7 @@ fn restore_settings(
     dir: &Path,
     list: &MemberList,
 ) -> Result<Option<String>, StartError> {
-    let saved: Option<Restored> = read_sealed(&dir.join(RESTORED)).map_err(|why| {
+    let saved: Option<Restored> = read_checksummed(&dir.join(RESTORED)).map_err(|why| {
         let hint = "remove it, and start with the members, N, W, R, zones and virtual nodes of the other members";
         StartError::new(why, hint)
     })?;
@@ -65,17 +66,17 @@ fn restore_settings(
     if saved.is_none() && !list.is_decided && !is_unused(dir) {
         return Ok(None);
     }
-    let (names, own) = members_by_flags(settings)?;
+    let (names, own_name) = members_by_flags(settings)?;
     let has_same_members = names == list.names();
     let are_flags_equal = has_same_members && has_same_placement(settings, list);
     if saved.is_none() && !list.is_decided {
-        return Ok((!are_flags_equal).then(|| flags_win(list)));
+        return Ok((!are_flags_equal).then(|| flags_override_warning(list)));
     }
-    let names_nobody = settings.peers.is_empty() && settings.join == Join::No;
+    let has_no_peers = settings.peers.is_empty() && settings.join == Join::No;
     if !has_same_members {
-        match own == list.me {
-            true if saved.is_some() || names_nobody => settings.peers = list.names(),
-            false if names_nobody => return Ok(Some(flags_win(list))),
+        match own_name == list.me {
+            true if saved.is_some() || has_no_peers => settings.peers = list.names(),
+            false if has_no_peers => return Ok(Some(flags_override_warning(list))),
             _ => {
                 return Err(StartError::new(
                     format!("{OTHER_MEMBERS}: {}", list.names().join(",")),
@@ -104,13 +105,13 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
         sources: Default::default(),
         ..settings.clone()
     };
-    let cluster = cluster::judge_member(&relaxed, true)?.cluster;
+    let cluster = cluster::validate_member(&relaxed, true)?.cluster;
     let cluster = cluster.expect("a node that has voted is never alone");
     let names = cluster.topology.members().iter().map(|it| it.name.clone());
     Ok((names.collect(), cluster.own_name().to_owned()))
 }
 
-fn flags_win(list: &MemberList) -> String {
+fn flags_override_warning(list: &MemberList) -> String {
     let recorded = list.as_settings();
     format!("the flags count, although the backup was made with another configuration: {recorded}")
 }
@@ -122,7 +123,7 @@ fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
         |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
     let mut zones: Vec<_> = settings.zones.iter().map(zone).collect();
     zones.sort_unstable();
-    (settings.replication_factor as usize).min(members) == list.topology.copies()
+    (settings.replication_factor as usize).min(members) == list.topology.replication_factor()
         && settings.virtual_nodes == list.topology.virtual_nodes()
         && zones == list.zones()
 }
@@ -130,10 +131,10 @@ fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
 /// Writes `RESTORED` for a backup that was copied into place without `kvstore restore`. This is needed because the
 /// first start overwrites `MEMBERS`.
 fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
-    let label = label(dir).ok().flatten();
+    let label = read_label(dir).ok().flatten();
     let restored = Restored::new(list.as_settings(), label.and_then(|it| it.replication));
     let path = dir.join(RESTORED);
-    early::replace_small(&path, &sealed::encode(&restored)).map_err(|error| {
+    blocking_fs::replace_small(&path, &checksummed::encode(&restored)).map_err(|error| {
         StartError::new(
             format!("{}: {error}", path.display()),
             linux::remedy(error.kind()),
@@ -146,12 +147,17 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
 /// Otherwise they are adjusted to N in the same way as when a running cluster changes N.
 fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
-    let (flags_n, copies) = (settings.replication_factor as u16, topology.copies() as u16);
+    let (flags_n, effective_n) = (
+        settings.replication_factor as u16,
+        topology.replication_factor() as u16,
+    );
     let n = match recorded {
         Some(recorded) => recorded.n,
         // The member list records only the effective N, which is capped at the number of members.
-        None if topology.copies() == topology.members().len() => flags_n.max(copies),
-        None => copies,
+        None if topology.replication_factor() == topology.members().len() => {
+            flags_n.max(effective_n)
+        }
+        None => effective_n,
     };
     let are_default = QUORUMS
         .iter()
@@ -159,7 +165,7 @@ fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replicatio
     let given = (settings.write_quorum as u16, settings.read_quorum as u16);
     let (w, r) = match recorded {
         Some(recorded) if are_default => (recorded.w, recorded.r),
-        _ => quorums(given, flags_n, n),
+        _ => scale_quorums(given, flags_n, n),
     };
     (settings.write_quorum, settings.read_quorum) = (w.into(), r.into());
     // Treat these quorums like defaults, so that they are lowered instead of rejected while there are too few members.

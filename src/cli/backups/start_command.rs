@@ -1,7 +1,7 @@
 //! Pure. Builds the shell command that starts a node on a restored directory.
 
 use super::member_list::MemberList;
-use crate::node::backups::Replication;
+use crate::node::shared::backup_files::Replication;
 
 /// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
 pub(super) fn for_single_node(program: &str, dir: &str, url: Option<&str>) -> String {
@@ -30,7 +30,7 @@ pub(super) fn for_member(
         None if list.is_decided => {}
         None => settings.push(format!(
             "CLUSTER_REPLICATION_FACTOR={}",
-            list.topology.copies()
+            list.topology.replication_factor()
         )),
     }
     settings.push(format!(

@@ -1,12 +1,12 @@
-//! Incrementally unpacks the tar archive of a backup that a node sends (`node::tar`).
+//! Incrementally unpacks the tar archive of a backup that a node sends (`node::shared::tar`).
 //!
 //! Only what a node writes is accepted: regular files with unique, plain relative paths, followed by the end marker.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use super::{is_plain_path, label};
-use crate::node::backups::{IDENTITY, LABEL};
+use super::{is_plain_path, read_label};
+use crate::node::shared::backup_files::{IDENTITY, LABEL};
 use crate::rt::tree;
 
 const BLOCK_BYTES: usize = 512;
@@ -40,9 +40,9 @@ impl<'a> Unpacker<'a> {
     /// Processes the next bytes of the archive. Fails with `InvalidData` if they are not what a node sends.
     pub(in crate::cli) fn feed(&mut self, mut input: &[u8]) -> io::Result<()> {
         while !input.is_empty() {
-            let mut take = |most: u64| {
+            let mut take = |max: u64| {
                 let taken;
-                (taken, input) = input.split_at(most.min(input.len() as u64) as usize);
+                (taken, input) = input.split_at(max.min(input.len() as u64) as usize);
                 taken
             };
             if let Some((file, left)) = self.file.as_mut().filter(|(_, left)| *left > 0) {
@@ -84,7 +84,7 @@ impl<'a> Unpacker<'a> {
         if self.zero_blocks < END_BLOCKS {
             return Err(invalid("the archive is cut off"));
         }
-        let label = label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
+        let label = read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
         let listed = label
             .iter()
             .flat_map(|it| &it.files)

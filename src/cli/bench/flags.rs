@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Command};
 
+use crate::base::units::parse_seconds;
 use crate::cli::StartError;
-use crate::cli::args::{command_of, switch, valued};
-use crate::cli::units::parse_seconds;
+use crate::cli::args::{command_with, switch, value_flag};
 use crate::load::template::Template;
 
 /// One flag. `value` names its argument in the help text, and is empty for a switch.
@@ -66,7 +66,12 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("A", "types", "", "Accept, unless -H sets it"),
     flag("U", "name", "", "User-Agent, unless -H sets it"),
     flag("a", "user:password", "", "basic authentication"),
-    flag("host", "name", "", "Host header, instead of the host of the URL"),
+    flag(
+        "host",
+        "name",
+        "",
+        "Host header, instead of the host of the URL",
+    ),
     flag(
         "x",
         "host:port",
@@ -111,7 +116,12 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "get, put, delete, scan, batch, mixed or ycsb-a to ycsb-f, instead of the request of the URL",
     ),
-    flag("read-ratio", "percent", "70", "share of gets in the workload mixed"),
+    flag(
+        "read-ratio",
+        "percent",
+        "70",
+        "share of gets in the workload mixed",
+    ),
     flag("keys", "number", "100000", "number of keys of the workload"),
     flag(
         "key-format",
@@ -200,11 +210,11 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("quiet", "", "", "show no progress on standard error"),
 ];
 
-pub(super) const ALL_FLAGS: &str = "kvstore bench -help lists all flags";
+pub(super) const HELP_HINT: &str = "kvstore bench -help lists all flags";
 
 /// Flag names of other load generators and of curl, each with a hint that names the equivalent flag here or says that
 /// there is none.
-const ELSEWHERE: [(&[&str], &str); 13] = [
+const FOREIGN_FLAGS: [(&[&str], &str); 13] = [
     (&["concurrency", "connections"], "did you mean -c?"),
     (&["requests", "number"], "did you mean -n?"),
     (&["method", "request", "X"], "did you mean -m?"),
@@ -223,23 +233,25 @@ const ELSEWHERE: [(&[&str], &str); 13] = [
 /// Returns the hint for an unknown flag. `suggested` comes from clap, and is used only if it is really similar.
 pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
     let typed = typed.trim_start_matches('-');
-    let elsewhere = ELSEWHERE.iter().find(|(names, _)| names.contains(&typed));
+    let foreign = FOREIGN_FLAGS
+        .iter()
+        .find(|(names, _)| names.contains(&typed));
     let is_alike = |flag: &&str| {
         let flag = flag.trim_start_matches('-');
         flag.starts_with(typed) || strsim::damerau_levenshtein(flag, typed) * 3 <= flag.len()
     };
-    match (elsewhere, suggested.filter(is_alike)) {
-        (Some((_, says)), _) => format!("{says} {ALL_FLAGS}"),
-        (None, Some(flag)) => format!("did you mean {flag}? {ALL_FLAGS}"),
-        (None, None) => ALL_FLAGS.to_string(),
+    match (foreign, suggested.filter(is_alike)) {
+        (Some((_, text)), _) => format!("{text} {HELP_HINT}"),
+        (None, Some(flag)) => format!("did you mean {flag}? {HELP_HINT}"),
+        (None, None) => HELP_HINT.to_string(),
     }
 }
 
 /// The upper limit of every count that takes memory: connections, requests in flight on each, and items of a batch.
 const NUMBER_MAX: usize = 1_000_000;
 
-pub(super) fn wrong(name: &str, value: &str, needs: &str) -> StartError {
-    StartError::usage(format!("-{name} {value:?}: {needs}"), ALL_FLAGS)
+pub(super) fn invalid_value(name: &str, value: &str, needs: &str) -> StartError {
+    StartError::usage(format!("-{name} {value:?}: {needs}"), HELP_HINT)
 }
 
 /// The limits for requests per second, both on one connection and in total.
@@ -250,21 +262,21 @@ pub(super) const THREADS_MAX: u64 = 1024;
 
 /// Builds the clap command from the flag table.
 pub(super) fn command() -> Command {
-    command_of(FLAGS.iter().map(|flag| match flag.value {
+    command_with(FLAGS.iter().map(|flag| match flag.value {
         "" => switch(flag.name),
-        _ if flag.name == "H" => valued(flag.name).action(ArgAction::Append),
+        _ if flag.name == "H" => value_flag(flag.name).action(ArgAction::Append),
         // `kvstore verify` calls this flag `-duration`.
-        _ if flag.name == "z" => valued(flag.name).alias("duration"),
-        _ => valued(flag.name),
+        _ if flag.name == "z" => value_flag(flag.name).alias("duration"),
+        _ => value_flag(flag.name),
     }))
     .arg(switch("help"))
     .arg(Arg::new("url").num_args(0..))
 }
 
 /// The flags as clap has split them, with accessors that parse the values and apply the defaults.
-pub(super) struct Given<'a>(pub(super) &'a clap::ArgMatches);
+pub(super) struct RawFlags<'a>(pub(super) &'a clap::ArgMatches);
 
-impl Given<'_> {
+impl RawFlags<'_> {
     pub(super) fn text(&self, name: &str) -> Option<&str> {
         self.0.get_one::<String>(name).map(String::as_str)
     }
@@ -279,7 +291,7 @@ impl Given<'_> {
         match self.text(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(other) => Err(wrong(name, other, "a switch: true or false")),
+            Some(other) => Err(invalid_value(name, other, "a switch: true or false")),
         }
     }
 
@@ -288,16 +300,18 @@ impl Given<'_> {
         name: &str,
     ) -> Result<T, StartError> {
         let value = self.value(name);
-        value.parse().map_err(|needs| wrong(name, value, needs))
+        value
+            .parse()
+            .map_err(|needs| invalid_value(name, value, needs))
     }
 
-    pub(super) fn number(&self, name: &str, least: u64, most: u64) -> Result<u64, StartError> {
+    pub(super) fn number(&self, name: &str, min: u64, max: u64) -> Result<u64, StartError> {
         let value = self.value(name);
         let number = value
             .parse()
             .ok()
-            .filter(|number| (least..=most).contains(number));
-        number.ok_or_else(|| wrong(name, value, &format!("a number from {least} to {most}")))
+            .filter(|number| (min..=max).contains(number));
+        number.ok_or_else(|| invalid_value(name, value, &format!("a number from {min} to {max}")))
     }
 
     pub(super) fn count(&self, name: &str) -> Result<usize, StartError> {
@@ -312,7 +326,7 @@ impl Given<'_> {
         let needs = "a duration such as 500ms, 10s or 1m30s";
         parse_seconds(value)
             .map(Some)
-            .ok_or_else(|| wrong(name, value, needs))
+            .ok_or_else(|| invalid_value(name, value, needs))
     }
 
     /// Returns all values of a flag that may be repeated.
@@ -329,7 +343,8 @@ impl Given<'_> {
             .ok()
             .filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
         let needs = "requests per second, from 0.001 to 1000000000";
-        rate.map(Some).ok_or_else(|| wrong(name, value, needs))
+        rate.map(Some)
+            .ok_or_else(|| invalid_value(name, value, needs))
     }
 }
 
@@ -346,7 +361,7 @@ const PUBLIC_FIELDS: [&str; 7] = [
 
 /// Returns the command line for reports, which may be shared. The password of `-a` is redacted, and so are the values
 /// of all headers except [`PUBLIC_FIELDS`].
-pub(super) fn shareable(argv: &[String]) -> impl Iterator<Item = String> {
+pub(super) fn redacted(argv: &[String]) -> impl Iterator<Item = String> {
     let mut before = "";
     argv.iter().map(move |word| {
         let is_secret = |flag: &str| matches!(flag, "-a" | "--a" | "-H" | "--H");
@@ -406,10 +421,10 @@ pub(super) fn help() -> String {
     text
 }
 
-/// Parses a template. `of` names its place on the command line, for the error message.
-pub(super) fn template(of: &str, text: &str) -> Result<Template, StartError> {
+/// Parses a template. `source` names its place on the command line, for the error message.
+pub(in crate::cli) fn template(source: &str, text: &str) -> Result<Template, StartError> {
     Template::parse(text)
-        .map_err(|(at, why)| StartError::usage(format!("{of}, byte {at}: {why}"), ALL_FLAGS))
+        .map_err(|(at, why)| StartError::usage(format!("{source}, byte {at}: {why}"), HELP_HINT))
 }
 
 #[cfg(test)]
@@ -417,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_do_not_tell_who_asked() {
+    fn credentials_are_redacted_in_reports() {
         for (typed, shown) in [
             ("-a u:p -n 5 h:1", "-a *** -n 5 h:1"),
             ("--a=u:p h:1", "--a=*** h:1"),
@@ -432,14 +447,14 @@ mod tests {
             ("-H content-type:a/b", "-H content-type:a/b"),
         ] {
             let argv: Vec<String> = typed.split(' ').map(str::to_string).collect();
-            let told: Vec<String> = shareable(&argv).collect();
-            assert_eq!(told.join(" "), shown, "{typed}");
+            let actual: Vec<String> = redacted(&argv).collect();
+            assert_eq!(actual.join(" "), shown, "{typed}");
         }
     }
 
     #[test]
     fn hints_lead_to_the_flag_that_was_meant() {
-        for (typed, suggested, says) in [
+        for (typed, suggested, expected) in [
             ("--concurrency", Some("-consistency"), "did you mean -c?"),
             ("-method", Some("-t"), "did you mean -m?"),
             ("--header", Some("-a"), "did you mean -H?"),
@@ -451,12 +466,12 @@ mod tests {
                 "did you mean -consistency?",
             ),
             ("-batch", Some("-batch-size"), "did you mean -batch-size?"),
-            ("-zebra", Some("-rate"), ALL_FLAGS),
+            ("-zebra", Some("-rate"), HELP_HINT),
         ] {
-            let told = hint(typed, suggested);
-            assert!(told.contains(says), "{typed}: {told}");
+            let actual = hint(typed, suggested);
+            assert!(actual.contains(expected), "{typed}: {actual}");
         }
-        assert_eq!(hint("-zebra", Some("-rate")), ALL_FLAGS);
+        assert_eq!(hint("-zebra", Some("-rate")), HELP_HINT);
     }
 
     #[test]

@@ -4,43 +4,47 @@
 //! An optional load phase writes the keys first. During the run, the threads' statistics feed a progress line and the
 //! HdrHistogram log once a second. The text, JSON, CSV and HTML reports are made from the totals at the end.
 
-mod fill;
-mod flags;
-mod machine;
+pub mod compare;
+mod dataset;
+pub(super) mod flags;
+mod host;
+mod options;
 mod reports;
 mod request;
 mod run;
-pub mod url;
-mod wanted;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use self::url::Url;
-use self::wanted::{Bench, Wanted};
-use super::{StartError, compare, say, tls, tokens};
+use self::options::{BenchOptions, Invocation};
+use super::args::url::Url;
+use super::config::{tls, tokens};
+use super::{StartError, print_to};
 use crate::base::hash::KeyHash;
 use crate::base::time::nanos;
 use crate::load::outcome::{Outcome, Run};
-use crate::load::plan::{Act, Plan, Target, Work};
-use crate::load::report::blame;
-use crate::load::tally::{Op, Tally};
+use crate::load::plan::{Plan, Target, Work, WorkloadOp};
+use crate::load::report::bottleneck;
+use crate::load::stats::{Op, RequestStats};
 use crate::load::template::Template;
 use crate::remote::{HTTPS, once, resolve, split_scheme};
 use crate::rt::stop::Stop;
-use crate::rt::{linux, plain};
+use crate::rt::{linux, threaded};
+
+#[doc(hidden)]
+pub use crate::cli::released::in_bench::*;
 
 /// The exit code when more requests have failed than allowed, or no request has completed.
 const EXIT_FAILED: u8 = 3;
 const EXIT_INTERRUPTED: u8 = 130;
 
 /// The timeout of the probe requests that are sent to a target before and after the run.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The share of requests for missing keys above which a warning is printed, because it is unlikely to be intended.
-const MISSING_HIGH: f64 = 0.01;
-const FAREWELL: &str = "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
+const MISSING_WARNING_SHARE: f64 = 0.01;
+const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
 
 /// Runs `kvstore bench` with the arguments that follow `bench`.
 pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
@@ -49,85 +53,88 @@ pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
     {
         return compare::compare(rest, &mut io::stdout());
     }
-    match wanted::parse(argv)? {
-        Bench::Help => {
-            say(&mut io::stdout(), &flags::help());
+    match options::parse(argv)? {
+        Invocation::Help => {
+            print_to(&mut io::stdout(), &flags::help());
             Ok(ExitCode::SUCCESS)
         }
-        Bench::Run(wanted) => measure(*wanted, argv),
+        Invocation::Run(options) => measure(*options, argv),
     }
 }
 
-fn measure(mut wanted: Wanted, argv: &[String]) -> Result<ExitCode, StartError> {
-    wanted.reports.check_files()?;
+fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, StartError> {
+    options.reports.check_files()?;
     let cpus = linux::available_cpus()?.len();
-    tls::trust(wanted.urls.iter().map(|url| &url.authority))?;
-    let (targets, absent) = targets(&wanted)?;
-    for warning in &absent {
-        say(&mut io::stderr(), &format!("warning: {warning}\n"));
+    tls::install_trust(options.urls.iter().map(|url| &url.authority))?;
+    let (targets, unreachable) = targets(&options)?;
+    for warning in &unreachable {
+        print_to(&mut io::stderr(), &format!("warning: {warning}\n"));
     }
-    wanted.plan.targets = targets;
-    wanted.plan.threads = wanted.threads.unwrap_or(cpus).min(wanted.plan.connections);
-    let token = token(&wanted)?;
-    wanted.plan.fields.push_str(&token);
+    options.plan.targets = targets;
+    options.plan.threads = options
+        .threads
+        .unwrap_or(cpus)
+        .min(options.plan.connections);
+    let token = token(&options)?;
+    options.plan.fields.push_str(&token);
     let stop = Stop::default();
-    linux::raise_on_signals(&stop, || {}, FAREWELL).map_err(|error| {
+    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(|error| {
         StartError::new(format!("cannot watch for signals: {error}"), "try again")
     })?;
-    let loaded = match wanted.plan.loaded {
-        true => fill::load(&wanted, &stop),
+    let loaded = match options.plan.loaded {
+        true => dataset::load(&options, &stop),
         false => Ok(()),
     };
-    let ran = loaded.and_then(|()| run_and_report(&wanted, argv, absent, cpus, &stop));
-    let cleaned = match wanted.clean {
-        true => fill::clean(&wanted, ran.as_ref().map_or(0, |of| of.total.keys_end)),
+    let result = loaded.and_then(|()| run_and_report(&options, argv, unreachable, cpus, &stop));
+    let cleaned = match options.clean {
+        true => dataset::clean(&options, result.as_ref().map_or(0, |of| of.total.keys_end)),
         false => Ok(()),
     };
-    let outcome = ran?;
+    let outcome = result?;
     cleaned?;
-    Ok(verdict(&outcome, wanted.max_errors))
+    Ok(exit_code(&outcome, options.max_errors))
 }
 
-/// Runs the plan and writes the reports. `absent` has a warning for each target that does not accept connections.
+/// Runs the plan and writes the reports. `unreachable` has a warning for each target that does not accept connections.
 fn run_and_report(
-    wanted: &Wanted,
+    options: &BenchOptions,
     argv: &[String],
-    absent: Vec<String>,
+    unreachable: Vec<String>,
     cpus: usize,
     stop: &Stop,
 ) -> Result<Outcome, StartError> {
-    let plan = &wanted.plan;
-    let mut machine = machine::here(cpus);
+    let plan = &options.plan;
+    let mut machine = host::describe_host(cpus);
     machine.server_before = health(plan);
-    let mut described = described(wanted, argv);
-    described.began_unix_ms = plain::wall_ms() + plan.warmup.as_millis() as u64;
-    let ran = run::run(plan, &described, stop, run::progress(wanted.quiet, ""))?;
+    let mut run_info = describe_run(options, argv);
+    run_info.began_unix_ms = threaded::wall_ms() + plan.warmup.as_millis() as u64;
+    let result = run::run(plan, &run_info, stop, run::progress(options.quiet, ""))?;
     machine.server_after = health(plan);
     let mut outcome = Outcome {
-        run: described,
+        run: run_info,
         machine,
-        elapsed: ran.elapsed,
-        total: ran.total,
-        seconds: ran.seconds,
-        interrupted: ran.interrupted,
-        warnings: absent,
+        elapsed: result.elapsed,
+        total: result.total,
+        seconds: result.seconds,
+        interrupted: result.interrupted,
+        warnings: unreachable,
     };
-    outcome.warnings.extend(warnings(&outcome, ran.unsent));
+    outcome.warnings.extend(warnings(&outcome, result.unsent));
     let checked = plan.verify.then(|| checked(&outcome.total));
     if checked == Some(0) {
         let warning = "-verify has checked nothing: no value was read";
         outcome.warnings.push(warning.to_string());
     }
-    wanted.reports.write(&outcome, &ran.hlog, checked)?;
+    options.reports.write(&outcome, &result.hlog, checked)?;
     Ok(outcome)
 }
 
 /// Returns the exit code of a finished run. `max_errors` is the allowed percentage of failed requests.
-fn verdict(outcome: &Outcome, max_errors: f64) -> ExitCode {
-    let (ended, failed) = (outcome.total.ended(), outcome.total.failed());
+fn exit_code(outcome: &Outcome, max_errors: f64) -> ExitCode {
+    let (completed, failed) = (outcome.total.ended(), outcome.total.failed());
     if outcome.interrupted {
         ExitCode::from(EXIT_INTERRUPTED)
-    } else if ended == 0 || failed as f64 * 100.0 > ended as f64 * max_errors {
+    } else if completed == 0 || failed as f64 * 100.0 > completed as f64 * max_errors {
         ExitCode::from(EXIT_FAILED)
     } else {
         ExitCode::SUCCESS
@@ -135,49 +142,52 @@ fn verdict(outcome: &Outcome, max_errors: f64) -> ExitCode {
 }
 
 /// Returns the targets that accept connections, and a warning for each of the others. Fails if no target does.
-fn targets(wanted: &Wanted) -> Result<(Vec<Target>, Vec<String>), StartError> {
-    let (mut targets, mut absent) = (Vec::new(), Vec::new());
-    for url in &wanted.urls {
-        match target(url, wanted) {
+fn targets(options: &BenchOptions) -> Result<(Vec<Target>, Vec<String>), StartError> {
+    let (mut targets, mut unreachable) = (Vec::new(), Vec::new());
+    for url in &options.urls {
+        match target(url, options) {
             Ok(target) => targets.push(target),
-            Err(error) => absent.push(error),
+            Err(error) => unreachable.push(error),
         }
     }
-    if targets.is_empty() && !absent.is_empty() {
-        return Err(absent.remove(0));
+    if targets.is_empty() && !unreachable.is_empty() {
+        return Err(unreachable.remove(0));
     }
     let left_out = |why: StartError| format!("{}; it gets no requests", why.error);
-    Ok((targets, absent.into_iter().map(left_out).collect()))
+    Ok((targets, unreachable.into_iter().map(left_out).collect()))
 }
 
-fn target(url: &Url, wanted: &Wanted) -> Result<Target, StartError> {
-    let asked = wanted.proxy.as_ref().unwrap_or(&url.authority);
+fn target(url: &Url, options: &BenchOptions) -> Result<Target, StartError> {
+    let connect_to = options.proxy.as_ref().unwrap_or(&url.authority);
     let (is_secure, authority) = split_scheme(&url.authority);
-    if wanted.proxy.is_some() && (is_secure || split_scheme(asked).0) {
+    if options.proxy.is_some() && (is_secure || split_scheme(connect_to).0) {
         return Err(StartError::usage(
             "-x does not go with https://",
             "name the server itself, without a proxy",
         ));
     }
-    let (scheme, own_port) = if is_secure {
+    let (scheme, default_port) = if is_secure {
         (HTTPS, ":443")
     } else {
         ("", ":80")
     };
-    let host = wanted.host.as_deref().or(authority.strip_suffix(own_port));
+    let host = options
+        .host
+        .as_deref()
+        .or(authority.strip_suffix(default_port));
     let host = format!("{scheme}{}", host.unwrap_or(authority));
-    let addresses = resolve(asked).map_err(|error| {
-        StartError::new(format!("{asked}: {error}"), "is the name spelt right?")
+    let addresses = resolve(connect_to).map_err(|error| {
+        StartError::new(format!("{connect_to}: {error}"), "is the name spelt right?")
     })?;
     let address = once::reachable_as(&host, &addresses).map_err(|error| {
-        let why = format!("no answer from {asked}: {error}");
+        let why = format!("no answer from {connect_to}: {error}");
         StartError::new(
             why,
             tls::hint(&error).unwrap_or("is the server running, and is this its port?"),
         )
     })?;
     // A request to a proxy has the absolute URL as its target (RFC 9112 3.2.2).
-    let path = match &wanted.proxy {
+    let path = match &options.proxy {
         Some(_) => url.path.clone().after(&format!("http://{host}")),
         None => url.path.clone(),
     };
@@ -190,30 +200,30 @@ fn target(url: &Url, wanted: &Wanted) -> Result<Target, StartError> {
 
 /// Returns the `Authorization` header with the token from the environment, or an empty string. The token is sent only
 /// to kvstore nodes. A workload implies such nodes; for any other request, the targets are probed first.
-fn token(wanted: &Wanted) -> Result<String, StartError> {
-    if wanted.authorized {
+fn token(options: &BenchOptions) -> Result<String, StartError> {
+    if options.authorized {
         return Ok(String::new());
     }
-    let Some(shown) = tokens::of_client()? else {
+    let Some(credentials) = tokens::client_authorization()? else {
         return Ok(String::new());
     };
-    if wanted.proxy.is_some() {
+    if options.proxy.is_some() {
         let note = "CLIENT_TOKEN is not sent through a proxy; use -H to authenticate\n";
-        say(&mut io::stderr(), note);
+        print_to(&mut io::stderr(), note);
         return Ok(String::new());
     }
-    let is_other = |target: &&Target| !once::is_node(*target, PATIENCE);
-    if let Work::Spelt { .. } = wanted.plan.work
-        && let Some(other) = wanted.plan.targets.iter().find(is_other)
+    let is_other = |target: &&Target| !once::is_node(*target, PROBE_TIMEOUT);
+    if let Work::Spelt { .. } = options.plan.work
+        && let Some(other) = options.plan.targets.iter().find(is_other)
     {
         let note = format!(
             "{} is not a kvstore node, so CLIENT_TOKEN is not sent; use -H to authenticate there\n",
             other.host
         );
-        say(&mut io::stderr(), &note);
+        print_to(&mut io::stderr(), &note);
         return Ok(String::new());
     }
-    Ok(format!("Authorization: {shown}\r\n"))
+    Ok(format!("Authorization: {credentials}\r\n"))
 }
 
 /// Returns the first target's response to `GET /health`. It is requested only for workloads, which imply kvstore nodes,
@@ -222,21 +232,21 @@ fn health(plan: &Plan) -> String {
     let Work::Mix { .. } = plan.work else {
         return String::new();
     };
-    match once::get(&plan.targets[0], "/health", None, PATIENCE) {
+    match once::get(&plan.targets[0], "/health", None, PROBE_TIMEOUT) {
         Ok((_, body)) => String::from_utf8_lossy(&body).trim().to_string(),
         Err(error) => error.to_string(),
     }
 }
 
-fn described(wanted: &Wanted, argv: &[String]) -> Run {
-    let plan = &wanted.plan;
+fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
+    let plan = &options.plan;
     let words = ["kvstore", "bench"].map(str::to_string);
     let workload = match &plan.work {
         Work::Spelt { method, .. } => method.as_str(),
-        Work::Mix { .. } => wanted.workload.unwrap_or_default(),
+        Work::Mix { .. } => options.workload.unwrap_or_default(),
     };
     Run {
-        command: words.into_iter().chain(flags::shareable(argv)).collect(),
+        command: words.into_iter().chain(flags::redacted(argv)).collect(),
         targets: plan
             .targets
             .iter()
@@ -251,13 +261,13 @@ fn described(wanted: &Wanted, argv: &[String]) -> Run {
         requests: plan.requests,
         duration_ns: plan.duration.map(nanos),
         began_unix_ms: 0,
-        settings: settings(wanted),
+        settings: settings(options),
     }
 }
 
 /// Returns the settings that [`Run`] has no fields for, and that must be equal for two runs to be comparable.
-fn settings(wanted: &Wanted) -> BTreeMap<String, String> {
-    let plan = &wanted.plan;
+fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
+    let plan = &options.plan;
     let space = plan.work.space();
     let mut settings = vec![
         ("disable-keepalive", (!plan.keep_alive).to_string()),
@@ -266,7 +276,7 @@ fn settings(wanted: &Wanted) -> BTreeMap<String, String> {
     ];
     if let Work::Spelt { body, .. } = &plan.work {
         let path = |url: &Url| String::from_utf8_lossy(&url.path.source()).into_owned();
-        let paths: Vec<String> = wanted.urls.iter().map(path).collect();
+        let paths: Vec<String> = options.urls.iter().map(path).collect();
         let hash = |body: &Template| KeyHash::of(&body.source()).token();
         let body = body.as_ref().map(hash);
         settings.extend([
@@ -285,15 +295,18 @@ fn settings(wanted: &Wanted) -> BTreeMap<String, String> {
             ("value-size", space.values.sizes().to_string()),
             ("consistency", level.unwrap_or("unset").to_string()),
         ]);
-        let share = |act: Act| acts.iter().find(|(of, _)| *of == act).map(|of| of.1);
-        if share(Act::Batch).is_some() {
+        let share = |act: WorkloadOp| acts.iter().find(|(of, _)| *of == act).map(|of| of.1);
+        if share(WorkloadOp::Batch).is_some() {
             settings.push(("batch-size", space.batch_items.to_string()));
         }
-        if share(Act::Scan).is_some() {
+        if share(WorkloadOp::Scan).is_some() {
             settings.push(("scan-len", space.scan_rows.to_string()));
         }
-        if wanted.workload == Some("mixed") {
-            settings.push(("read-ratio", share(Act::Get).unwrap_or(0).to_string()));
+        if options.workload == Some("mixed") {
+            settings.push((
+                "read-ratio",
+                share(WorkloadOp::Get).unwrap_or(0).to_string(),
+            ));
         }
     }
     let named = settings.into_iter();
@@ -315,9 +328,9 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
             outcome.elapsed.as_secs_f64()
         ));
     }
-    warnings.extend(blame::warnings(total, unsent));
+    warnings.extend(bottleneck::warnings(total, unsent));
     let missing: u64 = total.ops().map(|(_, of)| of.missing).sum();
-    if missing as f64 > total.ended() as f64 * MISSING_HIGH {
+    if missing as f64 > total.ended() as f64 * MISSING_WARNING_SHARE {
         warnings.push(format!(
             "{missing} of {} requests were for keys that do not exist: -load writes them first; after a -load, they \
              were deleted or lost",
@@ -335,7 +348,7 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
 }
 
 /// Returns the number of values that were read, which `-verify` has compared with the written ones.
-fn checked(total: &Tally) -> u64 {
+fn checked(total: &RequestStats) -> u64 {
     let gets = total.op(Op::Get);
     let gets = gets.map_or(0, |of| of.ended - of.failed - of.missing);
     gets + total.op(Op::Scan).map_or(0, |of| of.items)
@@ -368,43 +381,43 @@ mod tests {
         let gone = port_of(&listen());
         let targets_of = |urls: &[&str]| {
             let argv: Vec<String> = urls.iter().map(|url| (*url).to_string()).collect();
-            match wanted::parse(&argv) {
-                Ok(Bench::Run(wanted)) => targets(&wanted),
+            match options::parse(&argv) {
+                Ok(Invocation::Run(options)) => targets(&options),
                 other => panic!("{other:?}"),
             }
         };
-        let (targets, absent) = targets_of(&[&gone, &there]).unwrap();
+        let (targets, unreachable) = targets_of(&[&gone, &there]).unwrap();
         assert_eq!((targets.len(), &targets[0].host), (1, &there));
-        assert!(absent[0].starts_with(&format!("no answer from {gone}: ")));
+        assert!(unreachable[0].starts_with(&format!("no answer from {gone}: ")));
         let refused = targets_of(&[&gone, &gone]).unwrap_err();
         assert!(refused.error.starts_with("no answer from"), "{refused:?}");
     }
 
     #[test]
-    fn a_part_of_a_run_does_not_pass_for_the_whole() {
+    fn an_interrupted_run_gets_a_warning() {
         let mut outcome = Outcome {
             elapsed: Duration::from_millis(1_200),
             ..Outcome::default()
         };
-        let told = |outcome: &Outcome| warnings(outcome, 0).join("\n");
-        assert!(!told(&outcome).contains("interrupted"));
+        let warning_text = |outcome: &Outcome| warnings(outcome, 0).join("\n");
+        assert!(!warning_text(&outcome).contains("interrupted"));
         outcome.interrupted = true;
-        assert!(told(&outcome).contains("interrupted after 1.2 s"));
+        assert!(warning_text(&outcome).contains("interrupted after 1.2 s"));
     }
 
     #[test]
-    fn what_a_run_depends_on_is_kept_for_comparisons() {
-        let kept = |line: &str| {
+    fn settings_that_affect_results_are_recorded_in_the_report() {
+        let settings_of = |line: &str| {
             let argv: Vec<String> = line.split(' ').map(str::to_string).collect();
-            match wanted::parse(&argv) {
-                Ok(Bench::Run(wanted)) => settings(&wanted),
+            match options::parse(&argv) {
+                Ok(Invocation::Run(options)) => settings(&options),
                 other => panic!("{other:?}"),
             }
         };
-        let few = kept("-workload mixed -read-ratio 20 -keys 10 -value-size 10 h:1");
+        let few = settings_of("-workload mixed -read-ratio 20 -keys 10 -value-size 10 h:1");
         assert_eq!((&*few["keys"], &*few["value-size"]), ("10", "10"));
         assert_eq!((&*few["read-ratio"], &*few["dist"]), ("20", "uniform"));
-        assert!(!few.contains_key("scan-len") && !kept("h:1").contains_key("keys"));
+        assert!(!few.contains_key("scan-len") && !settings_of("h:1").contains_key("keys"));
         for (a, b, differ) in [
             ("h:1/a", "h:1/b?c={{seq}}", &["URL"][..]),
             ("-d x h:1", "-d y h:1", &["body"]),
@@ -415,7 +428,7 @@ mod tests {
                 &["URL", "awake", "key-format"],
             ),
         ] {
-            let (a, b) = (kept(a), kept(b));
+            let (a, b) = (settings_of(a), settings_of(b));
             let names = a.keys().filter(|name| a[*name] != b[*name]);
             assert_eq!(names.collect::<Vec<_>>(), differ);
         }

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::Path;
 
-use super::flags::{Given, wrong};
-use crate::cli::{StartError, deliver};
+use super::flags::{RawFlags, invalid_value};
+use crate::cli::{StartError, write_output};
 use crate::load::outcome::Outcome;
 use crate::load::report::{csv, html, json, text};
-use crate::rt::early;
+use crate::rt::blocking_fs;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ReportFormat {
     Text,
     Json,
     Csv,
@@ -19,35 +19,35 @@ enum Kind {
 }
 
 /// The flags that name report files.
-const FILES: [(&str, Kind); 4] = [
-    ("json", Kind::Json),
-    ("csv", Kind::Csv),
-    ("hdr", Kind::Hdr),
-    ("html", Kind::Html),
+const FILES: [(&str, ReportFormat); 4] = [
+    ("json", ReportFormat::Json),
+    ("csv", ReportFormat::Csv),
+    ("hdr", ReportFormat::Hdr),
+    ("html", ReportFormat::Html),
 ];
 
 /// The reports a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reports {
     /// The format of the report on standard output.
-    printed: Kind,
+    printed: ReportFormat,
     /// The flag, format and path of each report file.
-    files: Vec<(&'static str, Kind, String)>,
+    files: Vec<(&'static str, ReportFormat, String)>,
 }
 
 impl Reports {
     /// Reads the report flags. The path `-` means standard output.
-    pub(super) fn of(given: &Given<'_>) -> Result<Reports, StartError> {
-        let mut printed = match given.text("o") {
+    pub(super) fn from_flags(raw: &RawFlags<'_>) -> Result<Reports, StartError> {
+        let mut printed = match raw.text("o") {
             None => None,
-            Some("text") => Some(Kind::Text),
-            Some("csv") => Some(Kind::Csv),
-            Some("json") => Some(Kind::Json),
-            Some(other) => return Err(wrong("o", other, "text, csv or json")),
+            Some("text") => Some(ReportFormat::Text),
+            Some("csv") => Some(ReportFormat::Csv),
+            Some("json") => Some(ReportFormat::Json),
+            Some(other) => return Err(invalid_value("o", other, "text, csv or json")),
         };
         let mut files = Vec::new();
         for (flag, kind) in FILES {
-            match given.text(flag) {
+            match raw.text(flag) {
                 Some("-") if printed.replace(kind).is_some_and(|other| other != kind) => {
                     return Err(StartError::usage(
                         format!("-{flag} - is one report too many for standard output"),
@@ -58,14 +58,14 @@ impl Reports {
                 Some(path) => files.push((flag, kind, path.to_string())),
             }
         }
-        let printed = printed.unwrap_or(Kind::Text);
+        let printed = printed.unwrap_or(ReportFormat::Text);
         Ok(Reports { printed, files })
     }
 
     /// Checks, before anything is measured, that the files can be written.
     pub(super) fn check_files(&self) -> Result<(), StartError> {
         for (flag, _, path) in &self.files {
-            early::check_named(Path::new(path)).map_err(|error| {
+            blocking_fs::check_named(Path::new(path)).map_err(|error| {
                 StartError::new(
                     format!("-{flag} {path}: cannot be written: {error}"),
                     "name a file in a folder that exists",
@@ -83,15 +83,15 @@ impl Reports {
         checked: Option<u64>,
     ) -> Result<(), StartError> {
         let mut printed = report(self.printed, outcome, hlog);
-        if let (Kind::Text, Some(checked)) = (self.printed, checked) {
+        if let (ReportFormat::Text, Some(checked)) = (self.printed, checked) {
             let verified = format!("Verified:\t{checked} values are as they were written\n\n");
             printed.push_str(&verified);
         }
         // The files are written even if standard output fails, for example because it is redirected to a full disk.
-        let delivered = deliver(&mut io::stdout(), &printed);
+        let delivered = write_output(&mut io::stdout(), &printed);
         for (_, kind, path) in &self.files {
             let text = report(*kind, outcome, hlog);
-            early::write_named(Path::new(path), text.as_bytes()).map_err(|error| {
+            blocking_fs::write_named(Path::new(path), text.as_bytes()).map_err(|error| {
                 let error = format!("cannot write {path}: {error}");
                 StartError::new(error, "the summary above is valid; is the disk full?")
             })?;
@@ -100,20 +100,20 @@ impl Reports {
     }
 }
 
-fn report(kind: Kind, outcome: &Outcome, hlog: &[u8]) -> String {
+fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8]) -> String {
     match kind {
-        Kind::Text => text::text(outcome),
-        Kind::Json => json::json(outcome),
-        Kind::Csv => csv::csv(outcome),
-        Kind::Hdr => String::from_utf8_lossy(hlog).into_owned(),
-        Kind::Html => html::html(outcome),
+        ReportFormat::Text => text::text(outcome),
+        ReportFormat::Json => json::json(outcome),
+        ReportFormat::Csv => csv::csv(outcome),
+        ReportFormat::Hdr => String::from_utf8_lossy(hlog).into_owned(),
+        ReportFormat::Html => html::html(outcome),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::rewrite;
+    use crate::cli::args::normalize_flags;
     use crate::cli::bench::flags::command;
 
     #[test]
@@ -121,20 +121,20 @@ mod tests {
         let reports = |line: &str| {
             let argv: Vec<String> = line.split(' ').map(str::to_string).collect();
             let command = command();
-            let argv = rewrite(&command, &argv);
+            let argv = normalize_flags(&command, &argv);
             let matches = command.try_get_matches_from(argv).unwrap();
-            Reports::of(&Given(&matches)).map_err(|refused| refused.error)
+            Reports::from_flags(&RawFlags(&matches)).map_err(|refused| refused.error)
         };
-        let of = |printed, files: &[(&'static str, Kind)]| {
+        let of = |printed, files: &[(&'static str, ReportFormat)]| {
             let files = files.iter();
             let files = files.map(|(flag, kind)| (*flag, *kind, "a".to_string()));
             let files = files.collect();
             Ok(Reports { printed, files })
         };
-        let csv = ("csv", Kind::Csv);
-        assert_eq!(reports("-json - -csv a h"), of(Kind::Json, &[csv]));
-        assert_eq!(reports("-hdr=- h"), of(Kind::Hdr, &[]));
-        assert_eq!(reports("-csv a h"), of(Kind::Text, &[csv]));
+        let csv = ("csv", ReportFormat::Csv);
+        assert_eq!(reports("-json - -csv a h"), of(ReportFormat::Json, &[csv]));
+        assert_eq!(reports("-hdr=- h"), of(ReportFormat::Hdr, &[]));
+        assert_eq!(reports("-csv a h"), of(ReportFormat::Text, &[csv]));
         let refused = reports("-json - -csv - h").unwrap_err();
         assert!(refused.contains("one report too many"), "{refused}");
     }

@@ -3,26 +3,26 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::cli::{StartError, say};
-use crate::load::drive::{self, Told};
+use crate::cli::{StartError, print_to};
+use crate::load::drive::{self, ThreadReport};
 use crate::load::outcome::{Run, Second};
 use crate::load::plan::Plan;
 use crate::load::report::hlog::Hlog;
 use crate::load::report::live;
 use crate::load::report::recorder::Recorder;
-use crate::load::tally::Tally;
-use crate::rt::plain::Clock;
+use crate::load::stats::RequestStats;
 use crate::rt::stop::Stop;
+use crate::rt::threaded::Clock;
 
 /// The delay from the start of the threads to the first request, so that all threads begin together.
 const HEAD_START: Duration = Duration::from_millis(20);
 
 /// The measurements of a run.
-pub(super) struct Ran {
+pub(super) struct RunResult {
     pub(super) elapsed: Duration,
     /// True if `stop` was raised before the end.
     pub(super) interrupted: bool,
-    pub(super) total: Tally,
+    pub(super) total: RequestStats,
     pub(super) seconds: Vec<Second>,
     /// The HdrHistogram interval log.
     pub(super) hlog: Vec<u8>,
@@ -33,8 +33,8 @@ pub(super) struct Ran {
 /// A callback that shows a progress line in place of the previous one.
 pub(super) type Progress = Box<dyn FnMut(&str)>;
 
-/// Returns a callback that shows progress only on a terminal. `what` is the prefix of each line.
-pub(super) fn progress(quiet: bool, what: &'static str) -> Progress {
+/// Returns a callback that shows progress only on a terminal. `prefix` is the prefix of each line.
+pub(super) fn progress(quiet: bool, prefix: &'static str) -> Progress {
     if quiet || !io::stderr().is_terminal() {
         return Box::new(|_| {});
     }
@@ -42,51 +42,51 @@ pub(super) fn progress(quiet: bool, what: &'static str) -> Progress {
     Box::new(move |line| {
         let text = match line {
             "" => "\r\x1b[K".to_string(),
-            line => format!("\r{what}{line}\x1b[K"),
+            line => format!("\r{prefix}{line}\x1b[K"),
         };
-        say(&mut io::stderr(), &text);
+        print_to(&mut io::stderr(), &text);
     })
 }
 
 /// Runs the plan until all requests are answered or `stop` is raised.
 pub(super) fn run(
     plan: &Plan,
-    described: &Run,
+    run_info: &Run,
     stop: &Stop,
     mut show: Progress,
-) -> Result<Ran, StartError> {
+) -> Result<RunResult, StartError> {
     let clock = Clock::start();
     let start = clock.now() + HEAD_START;
     let measured_from = start + plan.warmup;
     let mut recorder = Recorder::new(plan.threads);
     let mut bytes = Vec::new();
-    let mut hlog = Hlog::begin(described, &mut bytes);
-    let (mut last_ended, mut all_unsent, mut failed, mut failure) = (measured_from, 0, 0, None);
-    let mut tell = |complete: Vec<(u32, Tally)>| {
+    let mut hlog = Hlog::begin(run_info, &mut bytes);
+    let (mut last_completed, mut all_unsent, mut failed, mut failure) = (measured_from, 0, 0, None);
+    let mut report_seconds = |complete: Vec<(u32, RequestStats)>| {
         for (second, tally) in complete {
             hlog.second(second, &tally, &mut bytes);
             failed += tally.failed();
             show(&live::line(&Second::of(second, &tally), failed));
         }
     };
-    drive::run(plan, clock, start, stop, |told| match told {
-        Told::Second {
+    drive::run(plan, clock, start, stop, |message| match message {
+        ThreadReport::Second {
             thread,
             second,
             tally,
-        } => tell(recorder.take(thread, second, &tally)),
-        Told::Done {
+        } => report_seconds(recorder.take(thread, second, &tally)),
+        ThreadReport::Done {
             thread,
             second,
             tally,
             last,
             unsent,
         } => {
-            tell(recorder.end(thread, second, &tally));
-            last_ended = last_ended.max(last);
+            report_seconds(recorder.end(thread, second, &tally));
+            last_completed = last_completed.max(last);
             all_unsent += unsent;
         }
-        Told::Failed(error) => failure = Some(error),
+        ThreadReport::Failed(error) => failure = Some(error),
     });
     let interrupted = stop.is_raised().then(|| clock.now() - measured_from);
     show("");
@@ -97,10 +97,11 @@ pub(super) fn run(
             "fewer -c, or raise the limit of open files (ulimit -n)",
         ));
     }
-    let least = interrupted.unwrap_or_else(|| planned(plan.duration, plan.requests, plan.rate));
+    let elapsed_min =
+        interrupted.unwrap_or_else(|| planned(plan.duration, plan.requests, plan.rate));
     let recorded = recorder.finish();
-    Ok(Ran {
-        elapsed: (last_ended - measured_from).max(least),
+    Ok(RunResult {
+        elapsed: (last_completed - measured_from).max(elapsed_min),
         interrupted: interrupted.is_some(),
         total: recorded.total,
         seconds: recorded.seconds,
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_at_a_low_rate_is_as_long_as_it_was_to_be() {
+    fn a_run_at_a_low_rate_lasts_its_planned_duration() {
         let ten = Duration::from_secs(10);
         assert_eq!(planned(Some(ten), None, Some(0.5)), ten);
         assert_eq!(planned(None, Some(5), Some(0.5)), ten);

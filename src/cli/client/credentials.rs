@@ -1,7 +1,8 @@
 //! The token that a command sends, and the certificate authorities that it trusts. Their files may be replaced while
 //! the command runs.
 
-use crate::cli::{StartError, tls, tokens};
+use crate::cli::StartError;
+use crate::cli::config::{tls, tokens};
 use crate::remote::Request;
 
 pub(super) struct Credentials {
@@ -17,11 +18,11 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn read(urls: &[String]) -> Result<Credentials, StartError> {
-        tls::trust(urls)?;
+        tls::install_trust(urls)?;
         Ok(Credentials {
             urls: urls.to_vec(),
             is_admin: false,
-            authorization: tokens::of_client()?,
+            authorization: tokens::client_authorization()?,
             previous: None,
         })
     }
@@ -35,17 +36,17 @@ impl Credentials {
 
     fn read_token(&self) -> Result<Option<String>, StartError> {
         let admin = if self.is_admin {
-            tokens::of_admin()?
+            tokens::admin_authorization()?
         } else {
             None
         };
-        Ok(admin.or(tokens::of_client()?))
+        Ok(admin.or(tokens::client_authorization()?))
     }
 
     /// Reloads the files, and returns true if the token has changed. An unusable file may be in the middle of being
     /// replaced, so its previous content stays in use.
-    pub(super) fn read_again(&mut self) -> bool {
-        tls::trust(&self.urls).unwrap_or_default();
+    pub(super) fn reload(&mut self) -> bool {
+        tls::install_trust(&self.urls).unwrap_or_default();
         match self.read_token() {
             Ok(token) if token != self.authorization => {
                 self.previous = std::mem::replace(&mut self.authorization, token);
@@ -58,7 +59,7 @@ impl Credentials {
     /// Switches to a newer token, or else to the previous one, after a node has rejected the current token. Returns
     /// false if there is no other token.
     pub(super) fn switch_token(&mut self) -> bool {
-        if self.read_again() {
+        if self.reload() {
             return true;
         }
         let Some(previous) = self.previous.take() else {

@@ -6,24 +6,28 @@ use std::cmp::Ordering;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use super::flags::{How, Range};
-use super::lines::{self, Line};
+use super::flags::{CommonOptions, Range};
+use super::ndjson::ExportLine;
 use super::nodes::Nodes;
 use super::pages::Pages;
 use super::progress::Progress;
-use super::{not_done, print, warn};
+use super::{ndjson, not_done, print, warn};
 use crate::base::hash::KeyHash;
 use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::Row;
 use crate::base::slices::{Slice, Slices};
 use crate::cli::StartError;
-use crate::cli::backups::{self, coverage::Coverage, set::BackupSet};
-use crate::cli::stopped::{self, Stopped};
-use crate::node::client::rows::{put_last_line, put_line};
-use crate::rt::early::Appended;
+use crate::cli::backups::coverage::Coverage;
+use crate::cli::backups::set::BackupSet;
+use crate::cli::backups::{self};
+use crate::cli::offline::offline_dir;
+use crate::cli::offline::offline_dir::OfflineDir;
+use crate::node::api::response::row_format::{put_last_line, put_line};
+use crate::rt::blocking_fs::AppendFile;
 use crate::rt::{Rt, linux};
 use crate::store::format::Owner;
-use crate::store::rescue::{self, Tree};
+use crate::store::offline;
+use crate::store::offline::ShardFiles;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Export {
@@ -40,20 +44,20 @@ pub(super) struct Export {
 
 /// The destination of an export: standard output, or the file of `-continue`.
 struct Output {
-    file: Option<(PathBuf, Appended)>,
+    file: Option<(PathBuf, AppendFile)>,
     /// The number of rows that the file already had.
     rows_before: u64,
     progress: Progress,
 }
 
-const CHECK: &str = "kvstore check names all damage, and kvstore salvage copies what is left";
+const CHECK_HINT: &str = "kvstore check names all damage, and kvstore salvage copies what is left";
 
-pub(super) fn export(mut export: Export, how: How) -> Result<(), StartError> {
-    let quiet = how.quiet;
+pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), StartError> {
+    let quiet = options.quiet;
     if !export.dirs.is_empty() {
         return from_dirs(export, quiet).map_err(not_done);
     }
-    let mut nodes = Nodes::new(how)?.for_bulk();
+    let mut nodes = Nodes::new(options)?.for_bulk();
     let mut output = Output::open(&mut export, quiet)?;
     let mut pages = Pages::new(&export.range, None, false);
     loop {
@@ -76,18 +80,18 @@ pub(super) fn export(mut export: Export, how: How) -> Result<(), StartError> {
 fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     linux::prepare_process();
     let dirs = member_dirs(&export.dirs, quiet)?;
-    let held = dirs.iter().map(|dir| Stopped::open(dir));
-    let held = held.collect::<Result<Vec<_>, _>>()?;
+    let locked = dirs.iter().map(|dir| OfflineDir::open(dir));
+    let locked = locked.collect::<Result<Vec<_>, _>>()?;
     let mut trees = Vec::new();
-    for Stopped { dir, identity, .. } in &held {
+    for OfflineDir { dir, identity, .. } in &locked {
         let Some(identity) = identity else {
             let error = format!(
                 "{} has no good NODE: it is damaged, or a backup that is not whole",
                 dir.display()
             );
-            return Err(StartError::new(error, CHECK));
+            return Err(StartError::new(error, CHECK_HINT));
         };
-        trees.extend((0..identity.shards).map(|shard| Tree {
+        trees.extend((0..identity.shards).map(|shard| ShardFiles {
             dir: dir.clone(),
             below: PathBuf::new(),
             owner: Owner {
@@ -101,7 +105,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
         .as_of_backup
         .then(|| earliest_backup_ms(&dirs))
         .transpose()?;
-    stopped::run(&held[0].dir, None, move |rt| {
+    offline_dir::run_offline(&locked[0].dir, None, move |rt| {
         let (export, trees) = (export.clone(), trees.clone());
         let now_ms = backup_ms.unwrap_or_else(|| rt.wall_ms());
         async move { Ok(from_trees(&rt, &trees, export, now_ms, quiet).await) }
@@ -117,15 +121,15 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
             continue;
         };
         let before = dirs.len();
-        for copy in &set.members {
-            match copy.mismatch(dir) {
-                None => dirs.push(dir.join(&copy.folder)),
+        for member in &set.members {
+            match member.mismatch(dir) {
+                None => dirs.push(dir.join(&member.folder)),
                 Some(why) => warn(quiet, &format!("{}: {why}", dir.display())),
             }
         }
         if dirs.len() == before {
             let error = format!("{} has the copy of no member", dir.display());
-            return Err(StartError::new(error, CHECK));
+            return Err(StartError::new(error, CHECK_HINT));
         }
     }
     Ok(dirs)
@@ -134,13 +138,13 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
 /// Fails if a requested key may be in none of the directories. The check comes before the first row, because
 /// `-continue` would treat the rows as the beginning of a complete export.
 fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), StartError> {
-    const PARTIAL: &str = "-partial prints the rows that these directories have";
+    const PARTIAL_HINT: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
         Ok(clusters) => clusters,
         Err(_) if export.partial => return Ok(()),
         Err(why) => {
             let error = format!("it is unknown which members these directories are: {why}");
-            return Err(StartError::new(error, PARTIAL));
+            return Err(StartError::new(error, PARTIAL_HINT));
         }
     };
     let requested = requested_slices(&export.range);
@@ -149,7 +153,10 @@ fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), 
         if !export.partial && !cluster.includes(&requested) {
             return Err(StartError::new(
                 format!("this reads {share}, and some of the keys may be in none of them"),
-                format!("add a -dir for {}; {PARTIAL}", cluster.absent().join(", ")),
+                format!(
+                    "add a -dir for {}; {PARTIAL_HINT}",
+                    cluster.absent().join(", ")
+                ),
             ));
         }
         warn(
@@ -180,7 +187,7 @@ fn requested_slices(
 fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     let mut earliest = u64::MAX;
     for dir in dirs {
-        let Ok(Some(label)) = backups::label(dir) else {
+        let Ok(Some(label)) = backups::read_label(dir) else {
             let error = format!(
                 "{} has no intact file BACKUP, which says when it was made",
                 dir.display()
@@ -195,7 +202,7 @@ fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
 /// Exports the live rows of the given shards. Expiry times are compared with `now_ms`.
 async fn from_trees(
     rt: &Rt,
-    trees: &[Tree],
+    trees: &[ShardFiles],
     mut export: Export,
     now_ms: u64,
     quiet: bool,
@@ -204,7 +211,7 @@ async fn from_trees(
     let Range {
         prefix, start, end, ..
     } = &export.range;
-    let (mut text, mut rows, mut is_read) = (Vec::new(), 0, Ok(true));
+    let (mut text, mut rows, mut is_output_open) = (Vec::new(), 0, Ok(true));
     let mut take = |row: Row<'_>| {
         if !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
@@ -214,14 +221,14 @@ async fn from_trees(
             rows += 1;
         }
         if text.len() >= SCAN_BUFFER_BYTES {
-            is_read = output.add(&text, std::mem::take(&mut rows));
+            is_output_open = output.add(&text, std::mem::take(&mut rows));
             text.clear();
         }
-        is_read == Ok(true)
+        is_output_open == Ok(true)
     };
-    let read = rescue::rows(rt, trees, start.max(prefix), &mut take).await;
-    read.map_err(|error| StartError::new(error.to_string(), CHECK))?;
-    match is_read? && output.add(&text, rows)? {
+    let read = offline::rows(rt, trees, start.max(prefix), &mut take).await;
+    read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
+    match is_output_open? && output.add(&text, rows)? {
         true => output.end(),
         false => Ok(()),
     }
@@ -251,7 +258,7 @@ impl Output {
         match &mut self.file {
             None if print(text)? => {}
             None => return Ok(false),
-            Some((path, file)) => file.add(text).map_err(|error| {
+            Some((path, file)) => file.append(text).map_err(|error| {
                 not_done(StartError::new(
                     format!("{}: {error}", path.display()),
                     "is the disk full?",
@@ -261,7 +268,7 @@ impl Output {
         let last = text
             .rsplit(|byte| *byte == b'\n')
             .nth(1)
-            .and_then(lines::key);
+            .and_then(ndjson::key);
         self.progress
             .add(rows, text.len(), &last.unwrap_or_default());
         Ok(true)
@@ -279,25 +286,25 @@ impl Output {
 
 /// Opens an interrupted export, truncates an incomplete last line, and returns the number of rows. `start` is raised to
 /// the first key that the file lacks.
-fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(Appended, u64)> {
-    let file = Appended::open(path)?;
+fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)> {
+    let file = AppendFile::open(path)?;
     let mut input = BufReader::new(file.content());
     let (mut line, mut last, mut rows, mut bytes) = (Vec::new(), String::new(), 0, 0);
-    while lines::read(&mut input, &mut line)? && !lines::is_torn(&line) {
-        let why = match lines::parse(&line) {
-            Ok(Line::Row(_) | Line::End(_)) if !line.ends_with(b"\n") => break,
-            Ok(Line::Row(row)) if row.key > last => {
+    while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
+        let why = match ndjson::parse(&line) {
+            Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
+            Ok(ExportLine::Row(row)) if row.key > last => {
                 (last, rows, bytes) = (row.key, rows + 1, bytes + line.len() as u64);
                 continue;
             }
-            Ok(Line::End(_)) => "this export is complete".into(),
+            Ok(ExportLine::End(_)) => "this export is complete".into(),
             Ok(_) => "an export has a row in each line, in the order of their keys".into(),
             Err(why) => why,
         };
         return Err(std::io::Error::other(format!("line {}: {why}", rows + 1)));
     }
     drop(input);
-    file.cut(bytes)?;
+    file.truncate(bytes)?;
     *start = std::mem::take(start).max((last + "\0").into_bytes());
     Ok((file, rows))
 }

@@ -10,55 +10,58 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::flags::How;
+use super::flags::CommonOptions;
 use super::nodes::Nodes;
-use super::{NOT_DONE, agrees, print, warn};
+use super::{NOT_DONE, confirm, print, warn};
 use crate::base::units::show_bytes;
-use crate::cli::{StartError, log};
-use crate::cluster::change::{Order, Transfer};
+use crate::cli::StartError;
+use crate::cli::server::log;
+use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch::CANCEL;
 use crate::http::request::Method;
 use crate::remote::Request;
-use crate::rt::plain::Clock;
+use crate::rt::threaded::Clock;
 
 /// The pause between two polls of a running change, and between retries of a request that must wait.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of polls spent waiting for a member that is up but has not yet stored the final epoch.
-const LOOKS_AT_END_MAX: u32 = 40;
+const FINAL_POLLS_MAX: u32 = 40;
 /// The minimum time between two progress lines: on a terminal, and elsewhere.
-const TELL_EVERY: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
+const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 
 /// The action of `kvstore cluster`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Members {
+pub(super) enum ClusterAction {
     Show {
         json: bool,
     },
     /// Changes the membership. `yes` skips the confirmation, and `waits` waits until the change is complete.
     Change {
-        order: Box<Order>,
+        change: Box<ChangeRequest>,
         yes: bool,
         waits: bool,
     },
     Cancel,
 }
 
-pub(super) fn members(act: Members, how: How) -> Result<(), StartError> {
-    let mut talk = Talk {
-        quiet: how.quiet,
-        nodes: Nodes::new(how)?.for_admin()?,
+pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(), StartError> {
+    let mut client = AdminClient {
+        quiet: options.quiet,
+        nodes: Nodes::new(options)?.for_admin()?,
     };
-    match act {
-        Members::Show { json: true } => {
-            print(format!("{:#}\n", talk.look_at_member()?).as_bytes()).map(drop)
+    match action {
+        ClusterAction::Show { json: true } => {
+            print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop)
         }
-        Members::Show { json: false } => print(table(&talk.look_at_member()?).as_bytes()).map(drop),
-        Members::Change { order, yes, waits } => talk.change(&order, yes, waits),
-        Members::Cancel => {
-            talk.look_at_member()?;
-            let decided = talk.ask(Request::new(Method::Delete, "/cluster"))?;
+        ClusterAction::Show { json: false } => {
+            print(table(&client.fetch_member_status()?).as_bytes()).map(drop)
+        }
+        ClusterAction::Change { change, yes, waits } => client.run_change(&change, yes, waits),
+        ClusterAction::Cancel => {
+            client.fetch_member_status()?;
+            let decided = client.call(Request::new(Method::Delete, "/cluster"))?;
             let what = text(&decided["what"]);
-            talk.say(&format!(
+            client.print_line(&format!(
                 "epoch {}: \"{}\" is cancelled; the members are those of before",
                 decided["epoch"],
                 what.trim_start_matches(CANCEL)
@@ -68,13 +71,13 @@ pub(super) fn members(act: Members, how: How) -> Result<(), StartError> {
 }
 
 /// A client of the `/cluster` endpoint, which authenticates with the admin token.
-struct Talk {
+struct AdminClient {
     nodes: Nodes,
     quiet: bool,
 }
 
-impl Talk {
-    fn say(&self, line: &str) -> Result<(), StartError> {
+impl AdminClient {
+    fn print_line(&self, line: &str) -> Result<(), StartError> {
         match self.quiet {
             true => Ok(()),
             false => print(format!("{line}\n").as_bytes()).map(drop),
@@ -82,20 +85,20 @@ impl Talk {
     }
 
     /// Sends a request and returns the JSON response. Retries for as long as the node answers `change_later`.
-    fn ask(&mut self, request: Request) -> Result<Value, StartError> {
+    fn call(&mut self, request: Request) -> Result<Value, StartError> {
         let mut waited_for = String::new();
         loop {
-            let (node, answered) = self.nodes.ask_once(request.clone())?;
-            let told: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
-            let message = text(&told["message"]);
-            let hint = match (answered.status, told["error"].as_str()) {
-                (200 | 202, _) if told["epoch"].is_u64() => return Ok(told),
+            let (node, response) = self.nodes.request_once(request.clone())?;
+            let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            let message = text(&json["message"]);
+            let hint = match (response.status, json["error"].as_str()) {
+                (200 | 202, _) if json["epoch"].is_u64() => return Ok(json),
                 (_, Some("change_later")) => {
                     if message != waited_for {
                         warn(self.quiet, &format!("{message}; waiting for that"));
                     }
                     waited_for = message;
-                    self.nodes.rest(LOOK_EVERY);
+                    self.nodes.sleep(POLL_INTERVAL);
                     continue;
                 }
                 (_, Some("bad_order")) => {
@@ -120,65 +123,71 @@ impl Talk {
         }
     }
 
-    fn look(&mut self) -> Result<Value, StartError> {
-        self.ask(Request::new(Method::Get, "/cluster"))
+    fn fetch_status(&mut self) -> Result<Value, StartError> {
+        self.call(Request::new(Method::Get, "/cluster"))
     }
 
-    /// Like [`Talk::look`], but skips nodes that are not members as long as there are other URLs.
-    fn look_at_member(&mut self) -> Result<Value, StartError> {
-        for _ in 1..self.nodes.how().nodes.len() {
-            let status = self.look()?;
+    /// Like [`AdminClient::fetch_status`], but skips nodes that are not members as long as there are other URLs.
+    fn fetch_member_status(&mut self) -> Result<Value, StartError> {
+        for _ in 1..self.nodes.options().nodes.len() {
+            let status = self.fetch_status()?;
             if !status["not_member"].is_string() {
                 return Ok(status);
             }
-            self.nodes.turn_to_next();
+            self.nodes.switch_to_next();
         }
-        self.look()
+        self.fetch_status()
     }
 
-    fn order(&mut self, order: &Order) -> Result<Value, StartError> {
+    fn post_change(&mut self, change: &ChangeRequest) -> Result<Value, StartError> {
         let mut request = Request::new(Method::Post, "/cluster");
-        request.body = serde_json::to_vec(order).ok();
-        self.ask(request)
+        request.body = serde_json::to_vec(change).ok();
+        self.call(request)
     }
 
-    fn change(&mut self, order: &Order, yes: bool, waits: bool) -> Result<(), StartError> {
-        let before = self.look_at_member()?;
-        let plan = self.order(&Order {
+    fn run_change(
+        &mut self,
+        change: &ChangeRequest,
+        yes: bool,
+        waits: bool,
+    ) -> Result<(), StartError> {
+        let before = self.fetch_member_status()?;
+        let plan = self.post_change(&ChangeRequest {
             dry_run: true,
-            ..order.clone()
+            ..change.clone()
         })?;
         plan_lines(&plan)
             .iter()
-            .try_for_each(|line| self.say(line))?;
-        if order.dry_run {
+            .try_for_each(|line| self.print_line(line))?;
+        if change.dry_run {
             return Ok(());
         }
         let question = format!(
             "writes that only {} has are lost. Go on",
-            order.lost.join(" and ")
+            change.lost.join(" and ")
         );
-        if !order.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !agrees(&question) {
+        if !change.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !confirm(&question)
+        {
             return Err(StartError::new(
                 "nothing was changed",
                 "answer y to continue, or use -yes to skip the question",
             ));
         }
-        let decided = self.order(order)?;
+        let decided = self.post_change(change)?;
         let epoch = decided["epoch"].as_u64().unwrap_or(0);
-        self.say(&format!(
+        self.print_line(&format!(
             "epoch {epoch}: moving. kvstore cluster shows it, kvstore cluster cancel ends it; Ctrl-C does not"
         ))?;
         if !waits {
             return Ok(());
         }
         let clock = Clock::start();
-        let calm = self.follow(epoch, clock)?;
-        let (number, last) = (&calm["epoch"], text(&calm["last_change"]));
+        let stable = self.await_change(epoch, clock)?;
+        let (number, last) = (&stable["epoch"], text(&stable["last_change"]));
         let is_member = |name: &String| {
-            names(&calm).any(|member| member == crate::cluster::ring::ring_name(name))
+            names(&stable).any(|member| member == crate::cluster::ring::ring_name(name))
         };
-        let is_done = order.newcomers().all(is_member) && !order.remove.iter().any(is_member);
+        let is_done = change.joining_nodes().all(is_member) && !change.remove.iter().any(is_member);
         if !is_done || *number == epoch + 1 && last.starts_with(CANCEL) {
             return Err(StartError::new(
                 format!(
@@ -188,27 +197,27 @@ impl Talk {
                 "the members are those of before",
             ));
         }
-        let gone = names(&before).filter(|name| !is_member(name) && !order.lost.contains(name));
+        let gone = names(&before).filter(|name| !is_member(name) && !change.lost.contains(name));
         let gone: String = gone
             .map(|name| format!("; {name} may be stopped"))
             .collect();
-        self.say(&format!(
+        self.print_line(&format!(
             "epoch {number}: done after {}{gone}",
-            span(Duration::from_nanos(clock.now().0))
+            format_duration(Duration::from_nanos(clock.now().0))
         ))
     }
 
     /// Prints the progress of a change. Returns the cluster status once a majority of the members, and all that are up,
     /// have stored an epoch after `epoch`. Until then the previous members may still be needed for votes or requests.
-    fn follow(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
-        let (every, mut told_at) = (
-            TELL_EVERY[usize::from(!std::io::stdout().is_terminal())],
+    fn await_change(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
+        let (interval, mut printed_at) = (
+            PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())],
             clock.now(),
         );
-        let mut looks_at_end = 0;
+        let mut final_polls = 0;
         loop {
-            self.nodes.rest(LOOK_EVERY);
-            let now = match self.look() {
+            self.nodes.sleep(POLL_INTERVAL);
+            let now = match self.fetch_status() {
                 Ok(now) => now,
                 Err(failure) if failure.exit == NOT_DONE => {
                     return Err(StartError {
@@ -220,22 +229,23 @@ impl Talk {
                 Err(failure) => return Err(failure),
             };
             // The polled node may crash or leave the cluster, so the other members are added as fallbacks.
-            self.nodes.know(names(&now), now["not_member"].is_string());
-            let has_it = |member: &&Value| member["epoch"].as_u64() > Some(epoch);
-            let members = all(&now["members"]);
-            let lags = |member: &Value| member["state"] == "up" && !has_it(&member);
-            let is_known = 2 * members.iter().filter(has_it).count() > members.len();
-            looks_at_end += u32::from(has_it(&&now) && is_known);
-            if looks_at_end > 0 && !members.iter().any(lags) || looks_at_end > LOOKS_AT_END_MAX {
+            self.nodes
+                .add_nodes(names(&now), now["not_member"].is_string());
+            let has_later_epoch = |member: &&Value| member["epoch"].as_u64() > Some(epoch);
+            let members = elements(&now["members"]);
+            let lags = |member: &Value| member["state"] == "up" && !has_later_epoch(&member);
+            let has_majority = 2 * members.iter().filter(has_later_epoch).count() > members.len();
+            final_polls += u32::from(has_later_epoch(&&now) && has_majority);
+            if final_polls > 0 && !members.iter().any(lags) || final_polls > FINAL_POLLS_MAX {
                 // Gives requests that were routed by the joint epoch time to finish.
-                self.nodes.rest(LOOK_EVERY);
+                self.nodes.sleep(POLL_INTERVAL);
                 return Ok(now);
             }
-            if now["change"].is_object() && clock.now() >= told_at + every {
-                told_at = clock.now();
-                self.say(&format!(
+            if now["change"].is_object() && clock.now() >= printed_at + interval {
+                printed_at = clock.now();
+                self.print_line(&format!(
                     " {}",
-                    progress(&now, Some(Duration::from_nanos(told_at.0)))
+                    progress(&now, Some(Duration::from_nanos(printed_at.0)))
                 ))?;
             }
         }
@@ -247,19 +257,19 @@ fn text(value: &Value) -> String {
     log::escape(value.as_str().unwrap_or_default()).to_string()
 }
 
-fn all(value: &Value) -> &[Value] {
+fn elements(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn names(cluster: &Value) -> impl Iterator<Item = String> {
-    all(&cluster["members"])
+    elements(&cluster["members"])
         .iter()
         .map(|member| text(&member["name"]))
 }
 
-fn span(span: Duration) -> String {
-    match span.as_secs() {
-        0..10 => format!("{:.1} s", span.as_secs_f64()),
+fn format_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        0..10 => format!("{:.1} s", duration.as_secs_f64()),
         seconds @ 10..60 => format!("{seconds} s"),
         seconds @ 60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
         seconds => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
@@ -293,8 +303,8 @@ fn plan_lines(plan: &Value) -> Vec<String> {
     transfers.chunk_by(|a, b| a.to == b.to).map(line).collect()
 }
 
-/// Formats the progress of the running change. `took` is how long it has been running, if that is known.
-fn progress(cluster: &Value, took: Option<Duration>) -> String {
+/// Formats the progress of the running change. `elapsed` is how long it has been running, if that is known.
+fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
     let change = &cluster["change"];
     let (bytes, left) = (
         change["bytes"].as_u64().unwrap_or(0),
@@ -310,17 +320,17 @@ fn progress(cluster: &Value, took: Option<Duration>) -> String {
         format!("{percent} %"),
         format!("{} of {}", show_bytes(moved), show_bytes(bytes)),
     ];
-    if let Some(took) = took.filter(|_| moved > 0) {
-        let rate = moved as f64 / took.as_secs_f64();
+    if let Some(elapsed) = elapsed.filter(|_| moved > 0) {
+        let rate = moved as f64 / elapsed.as_secs_f64();
         parts.push(format!("{}/s", show_bytes(rate as u64)));
         parts.extend(
             Duration::try_from_secs_f64(left as f64 / rate)
-                .map(|rest| format!("{} left", span(rest))),
+                .map(|remaining| format!("{} left", format_duration(remaining))),
         );
     }
-    let waits: Vec<String> = all(&change["waits_for"]).iter().map(text).collect();
+    let waits: Vec<String> = elements(&change["waits_for"]).iter().map(text).collect();
     parts.extend((!waits.is_empty()).then(|| format!("still to come from {}", waits.join(", "))));
-    for member in all(&cluster["members"]) {
+    for member in elements(&cluster["members"]) {
         match (text(&member["state"]), text(&member["status"])) {
             (state, _) if state != "up" => {
                 parts.push(format!("{} is {state}", text(&member["name"])))
@@ -338,8 +348,8 @@ fn progress(cluster: &Value, took: Option<Duration>) -> String {
 }
 
 fn table(cluster: &Value) -> String {
-    let members = all(&cluster["members"]);
-    let doing = match cluster["change"].is_object() {
+    let members = elements(&cluster["members"]);
+    let activity = match cluster["change"].is_object() {
         true => format!(
             "moving: {}\n {}",
             text(&cluster["change"]["what"]),
@@ -354,7 +364,7 @@ fn table(cluster: &Value) -> String {
         (true, _) => return format!("{}\n", text(&cluster["not_member"])),
         (_, true) => return "this node runs alone; to add others, start it with -join, and -peers naming itself\n".to_owned(),
         _ => format!(
-            "epoch {}: {}, {} of each key, W={} R={}, {} virtual nodes; {doing}\n",
+            "epoch {}: {}, {} of each key, W={} R={}, {} virtual nodes; {activity}\n",
             cluster["epoch"],
             count(members.len() as u64, "member", "members"),
             count(cluster["n"].as_u64().unwrap_or(0), "copy", "copies"),

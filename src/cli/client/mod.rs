@@ -1,6 +1,6 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del` and
 //! `scan` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints changes, and
-//! `cluster` changes the membership.
+//! `config::cluster` changes the membership.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -12,17 +12,17 @@
 //! - 3: not done, because the request was refused or no node answered.
 //! - 4: unknown outcome. The write may or may not have been applied.
 
-mod answer;
 mod backup;
 mod credentials;
 mod export;
 mod flags;
 mod import;
-pub(super) mod lines;
 mod members;
+pub(super) mod ndjson;
 mod nodes;
 mod pages;
 pub(super) mod progress;
+mod response;
 mod usage;
 mod watch;
 
@@ -31,10 +31,10 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::process::ExitCode;
 
-use self::flags::{Act, Asked, How, Range, Terms};
+use self::flags::{Action, CommonOptions, Invocation, Range, WriteOptions};
 use self::nodes::{Nodes, put_parameter};
 use self::pages::Pages;
-use super::{StartError, deliver_bytes, say};
+use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::{IMPORT_BATCH_ROWS, VALUE_BYTES_MAX};
 use crate::base::version::Version;
 use crate::http::request::Method;
@@ -87,7 +87,7 @@ impl Command {
         }
     }
 
-    fn named(word: &OsStr) -> Option<Command> {
+    fn from_name(word: &OsStr) -> Option<Command> {
         Command::ALL
             .into_iter()
             .find(|command| word == command.name())
@@ -97,72 +97,74 @@ impl Command {
 /// Returns the client command that `argv` begins with, if any, and the arguments after it.
 pub(super) fn command(argv: &[OsString]) -> Option<(Command, &[OsString])> {
     let (word, rest) = argv.split_first()?;
-    Some((Command::named(word)?, rest))
+    Some((Command::from_name(word)?, rest))
 }
 
 /// Runs a command with the arguments after its name.
 pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, StartError> {
     // If standard input is redirected, a word that is also a file name is a host: `kvstore import db1 < db1`.
     let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
-    let (act, how) = match flags::parse(command, argv, is_input_file)? {
-        Asked::Help => {
+    let (action, options) = match flags::parse(command, argv, is_input_file)? {
+        Invocation::Help => {
             print(usage::usage(command).as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
-        Asked::Do(act, how) => (act, how),
+        Invocation::Run(action, options) => (action, options),
     };
-    let quiet = how.quiet;
-    match perform(act, how) {
+    let quiet = options.quiet;
+    match perform(action, options) {
         Err(failure) if quiet && failure.exit != USAGE => Ok(ExitCode::from(failure.exit)),
         done => done.map(ExitCode::from),
     }
 }
 
 /// Performs the action and returns the exit code.
-fn perform(act: Act, how: How) -> Result<u8, StartError> {
-    let quiet = how.quiet;
-    match act {
-        Act::Get {
+fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
+    let quiet = options.quiet;
+    match action {
+        Action::Get {
             key,
             version,
             after,
-        } => return get(&mut Nodes::new(how)?, &key, version, after),
-        Act::Put {
+        } => return get(&mut Nodes::new(options)?, &key, version, after),
+        Action::Put {
             key,
             value,
-            terms,
+            write_options,
             version,
         } => {
-            let mut nodes = Nodes::new(how)?;
-            let value = value.map_or_else(|| typed(quiet), Ok)?;
-            let answered = nodes.put(&key, value, terms)?;
+            let mut nodes = Nodes::new(options)?;
+            let value = value.map_or_else(|| read_value_from_stdin(quiet), Ok)?;
+            let response = nodes.put(&key, value, write_options)?;
             if version {
-                print(spelt(answered.version).as_bytes())?;
+                print(version_line(response.version).as_bytes())?;
             }
         }
-        Act::Delete(keys, terms) => delete(&mut Nodes::new(how)?, &keys, terms)?,
-        Act::DeletePrefix { prefix, yes } => {
-            delete_prefix(&mut Nodes::new(how)?, prefix, yes, quiet)?
+        Action::Delete(keys, write_options) => {
+            delete(&mut Nodes::new(options)?, &keys, write_options)?
         }
-        Act::Scan {
+        Action::DeletePrefix { prefix, yes } => {
+            delete_prefix(&mut Nodes::new(options)?, prefix, yes, quiet)?
+        }
+        Action::Scan {
             range,
             rows_max,
             keys,
-        } => scan(&mut Nodes::new(how)?, &range, rows_max, keys)?,
-        Act::Watch(watch) => watch::watch(watch, &mut Nodes::new(how)?, quiet)?,
-        Act::Export(export) => export::export(export, how)?,
-        Act::Import(import) => import::import(&import, &how)?,
-        Act::Members(act) => members::members(act, how)?,
-        Act::Backup(backup) => backup::backup(&backup, how)?,
+        } => scan(&mut Nodes::new(options)?, &range, rows_max, keys)?,
+        Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
+        Action::Export(export) => export::export(export, options)?,
+        Action::Import(import) => import::import(&import, &options)?,
+        Action::Members(action) => members::members(action, options)?,
+        Action::Backup(backup) => backup::backup(&backup, options)?,
     }
     Ok(DONE)
 }
 
 fn warn(quiet: bool, text: &str) {
     if !quiet {
-        say(
+        print_to(
             &mut std::io::stderr(),
-            &format!("warning: {}\n", super::log::escape(text)),
+            &format!("warning: {}\n", super::server::log::escape(text)),
         );
     }
 }
@@ -177,7 +179,7 @@ fn not_done(failure: StartError) -> StartError {
 
 /// Writes to standard output. Returns false if the reader has closed it.
 fn print(bytes: &[u8]) -> Result<bool, StartError> {
-    deliver_bytes(&mut std::io::stdout(), bytes).map_err(not_done)
+    write_output_bytes(&mut std::io::stdout(), bytes).map_err(not_done)
 }
 
 /// Prints the value or version of a key, and returns the exit code. With `-version`, a missing key prints `absent`.
@@ -190,7 +192,7 @@ fn get(
     let after = after.map(|after| after.to_string());
     let mut target = "/get".to_owned();
     put_parameter(&mut target, "key", key);
-    let answered = match nodes.read(target, after.as_deref()) {
+    let response = match nodes.read(target, after.as_deref()) {
         Err(failure) if failure.exit == NOT_FOUND && version => {
             return print(b"absent\n").map(|_| NOT_FOUND);
         }
@@ -198,28 +200,28 @@ fn get(
             let error = format!("{:?} has no value", String::from_utf8_lossy(key));
             return Err(StartError { error, ..failure });
         }
-        answered => answered?,
+        response => response?,
     };
-    let mut shown = answered.body;
+    let mut output = response.body;
     if version {
-        shown = spelt(answered.version).into_bytes();
+        output = version_line(response.version).into_bytes();
     } else if std::io::stdout().is_terminal() {
-        shown.push(b'\n');
+        output.push(b'\n');
     }
-    print(&shown).map(|_| DONE)
+    print(&output).map(|_| DONE)
 }
 
-fn spelt(version: Option<Version>) -> String {
+fn version_line(version: Option<Version>) -> String {
     version.map_or_else(String::new, |version| format!("{version}\n"))
 }
 
 /// Reads the value from standard input. Reading stops at the size limit, because the input may be endless.
-fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
+fn read_value_from_stdin(quiet: bool) -> Result<Vec<u8>, StartError> {
     let mut value = Vec::new();
     let input = std::io::stdin().lock();
     if !quiet && input.is_terminal() {
         let hint = "hint: type the value; Ctrl-D at the beginning of a line ends it\n";
-        say(&mut std::io::stderr(), hint);
+        print_to(&mut std::io::stderr(), hint);
     }
     let read = input
         .take(VALUE_BYTES_MAX as u64 + 1)
@@ -227,7 +229,7 @@ fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     let refused = |error: String| not_done(StartError::new(error, "nothing was stored"));
     match read {
         Err(error) => Err(refused(format!("cannot read standard input: {error}"))),
-        Ok(many) if many > VALUE_BYTES_MAX => Err(refused(format!(
+        Ok(length) if length > VALUE_BYTES_MAX => Err(refused(format!(
             "the value on standard input is longer than {} MiB",
             VALUE_BYTES_MAX >> 20
         ))),
@@ -235,18 +237,22 @@ fn typed(quiet: bool) -> Result<Vec<u8>, StartError> {
     }
 }
 
-fn delete(nodes: &mut Nodes, keys: &[Vec<u8>], terms: Terms) -> Result<(), StartError> {
+fn delete(
+    nodes: &mut Nodes,
+    keys: &[Vec<u8>],
+    write_options: WriteOptions,
+) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
         let mut target = "/delete".to_owned();
         put_parameter(&mut target, "key", key);
-        let deleted = nodes.write(Method::Post, target, None, terms);
-        deleted.map_err(after_deleting(at, keys.len()))?;
+        let deleted = nodes.write(Method::Post, target, None, write_options);
+        deleted.map_err(with_deleted_count(at, keys.len()))?;
     }
     Ok(())
 }
 
 /// Returns a function that adds to a failure's hint how many keys had already been deleted.
-fn after_deleting(done: usize, all: usize) -> impl FnOnce(StartError) -> StartError {
+fn with_deleted_count(done: usize, all: usize) -> impl FnOnce(StartError) -> StartError {
     move |failure| match done {
         0 => failure,
         _ => StartError {
@@ -271,22 +277,22 @@ fn delete_prefix(
     let keys = keys_to_delete(nodes, &range, quiet)?;
     let count = match keys.len() {
         1 => "1 key".to_owned(),
-        many => format!("{many} keys"),
+        number => format!("{number} keys"),
     };
     if !yes
         && !keys.is_empty()
         && std::io::stdin().is_terminal()
-        && !agrees(&format!("delete {count}"))
+        && !confirm(&format!("delete {count}"))
     {
         return Err(not_done(StartError::new(
             "nothing was deleted",
             "answer y to delete them, or use -yes to skip the question",
         )));
     }
-    for (at, some) in keys.chunks(IMPORT_BATCH_ROWS).enumerate() {
+    for (at, chunk) in keys.chunks(IMPORT_BATCH_ROWS).enumerate() {
         let item = |key| serde_json::json!({"key": key, "delete": true});
-        let deleted = nodes.batch(&some.iter().map(item).collect::<Vec<_>>());
-        deleted.map_err(after_deleting(at * IMPORT_BATCH_ROWS, keys.len()))?;
+        let deleted = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>());
+        deleted.map_err(with_deleted_count(at * IMPORT_BATCH_ROWS, keys.len()))?;
     }
     match quiet {
         true => Ok(()),
@@ -310,11 +316,11 @@ fn keys_to_delete(
         Ok(keys)
     };
     let pages = || Pages::new(range, None, true);
-    if nodes.how().r.is_some() {
+    if nodes.options().r.is_some() {
         return list(nodes, pages());
     }
     let status = match nodes.cluster_status() {
-        Err(failure) if !nodes.has_heard() => return Err(failure),
+        Err(failure) if !nodes.has_reached_node() => return Err(failure),
         // The first release has no `/cluster` endpoint.
         status => status.unwrap_or_default(),
     };
@@ -333,8 +339,8 @@ fn keys_to_delete(
 }
 
 /// Asks a yes-or-no question on standard error. Returns true only if the user answers yes.
-fn agrees(question: &str) -> bool {
-    say(&mut std::io::stderr(), &format!("{question}? [y/N] "));
+fn confirm(question: &str) -> bool {
+    print_to(&mut std::io::stderr(), &format!("{question}? [y/N] "));
     let mut answer = String::new();
     let read = std::io::stdin().read_line(&mut answer);
     let answer = answer.trim().to_ascii_lowercase();

@@ -7,100 +7,108 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::answer::{Kind, after_doubt, is_declined, judge, may_go_on, silence};
 use super::credentials::Credentials;
-use super::flags::{How, Terms, nodes};
+use super::flags::{CommonOptions, WriteOptions, parse_node_list};
+use super::response::{
+    RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over,
+    no_response_error,
+};
 use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
-use crate::base::limits::WATCH_BEAT;
-use crate::cli::{StartError, status};
+use crate::base::limits::WATCH_HEARTBEAT;
+use crate::cli::StartError;
+use crate::cli::commands::status;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
-use crate::remote::line::{Answered, Line, Trouble};
+use crate::remote::connection::{ClientError, Connection, Response};
 use crate::remote::{Request, Server, resolve};
 use crate::rt::linux::random_u64;
-use crate::rt::plain::Clock;
+use crate::rt::threaded::Clock;
 use crate::rt::tls::is_tls_failure;
 
 /// The initial and the maximum backoff before a request is retried.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(super) struct Nodes {
-    how: How,
+    options: CommonOptions,
     /// The index of the node that gets the next request.
-    at: usize,
+    node_index: usize,
     /// The address at which the current node has answered.
-    found: Option<Server>,
-    line: Line,
+    server: Option<Server>,
+    connection: Connection,
     /// See [`Nodes::for_bulk`].
     is_bulk: bool,
     /// True once any node has answered.
-    has_heard: bool,
+    has_reached_node: bool,
     credentials: Credentials,
 }
 
 impl Nodes {
-    pub(super) fn new(how: How) -> Result<Nodes, StartError> {
-        let line = Line::new(Clock::start());
-        let how = with_nodes(how)?;
+    pub(super) fn new(options: CommonOptions) -> Result<Nodes, StartError> {
+        let connection = Connection::new(Clock::start());
+        let options = with_default_nodes(options)?;
         Ok(Nodes {
-            credentials: Credentials::read(&how.nodes)?,
-            how,
+            credentials: Credentials::read(&options.nodes)?,
+            options,
             is_bulk: false,
-            has_heard: false,
-            at: 0,
-            found: None,
-            line: line
+            has_reached_node: false,
+            node_index: 0,
+            server: None,
+            connection: connection
                 .map_err(|error| not_done(StartError::new(error.to_string(), "ulimit -n")))?,
         })
     }
 
     /// Returns a separate client for each node. These clients do not fail over.
-    pub(super) fn each(how: How) -> Result<Vec<Nodes>, StartError> {
-        let how = with_nodes(how)?;
-        how.nodes.iter().map(|url| Nodes::only(&how, url)).collect()
+    pub(super) fn per_node(options: CommonOptions) -> Result<Vec<Nodes>, StartError> {
+        let options = with_default_nodes(options)?;
+        options
+            .nodes
+            .iter()
+            .map(|url| Nodes::for_node(&options, url))
+            .collect()
     }
 
-    /// Returns a client that contacts only `url`, which need not be one of the nodes in `how`.
-    pub(super) fn only(how: &How, url: &str) -> Result<Nodes, StartError> {
-        let mut nodes = Nodes::new(How {
+    /// Returns a client that contacts only `url`, which need not be one of the nodes in `options`.
+    pub(super) fn for_node(options: &CommonOptions, url: &str) -> Result<Nodes, StartError> {
+        let mut nodes = Nodes::new(CommonOptions {
             nodes: vec![url.to_owned()],
-            ..how.clone()
+            ..options.clone()
         })?;
-        if how.nodes.iter().any(|named| named == url) {
-            nodes.credentials = Credentials::read(&how.nodes)?;
+        if options.nodes.iter().any(|named| named == url) {
+            nodes.credentials = Credentials::read(&options.nodes)?;
         }
         Ok(nodes)
     }
 
     /// Returns the common options. If the command line names no nodes, the nodes come from the settings.
-    pub(super) fn how(&self) -> &How {
-        &self.how
+    pub(super) fn options(&self) -> &CommonOptions {
+        &self.options
     }
 
     /// True once any node has answered.
-    pub(super) fn has_heard(&self) -> bool {
-        self.has_heard
+    pub(super) fn has_reached_node(&self) -> bool {
+        self.has_reached_node
     }
 
     /// Returns the node that answered last, which also gets the next request.
     pub(super) fn current(&self) -> &str {
-        &self.how.nodes[self.at]
+        &self.options.nodes[self.node_index]
     }
 
     /// Returns the response to `GET /cluster`, preferring a node that is a member.
     pub(super) fn cluster_status(&mut self) -> Result<Value, StartError> {
-        let mut tries_left = self.how.nodes.len();
+        let mut tries_left = self.options.nodes.len();
         loop {
-            let answered = self.ask(Request::new(Method::Get, "/cluster"), Kind::Read)?;
-            let status: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
+            let response = self.call(Request::new(Method::Get, "/cluster"), RequestKind::Read)?;
+            let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
             tries_left -= 1;
             if !status["not_member"].is_string() || tries_left == 0 {
                 return Ok(status);
             }
-            self.turn_to_next();
+            self.switch_to_next();
         }
     }
 
@@ -110,19 +118,22 @@ impl Nodes {
         target: String,
         take: &mut dyn FnMut(&[u8]) -> Result<(), StartError>,
     ) -> Result<(), StartError> {
-        self.line.stream_download();
+        self.connection.stream_download();
         take(
             &self
-                .ask(Request::new(Method::Get, target), Kind::Read)?
+                .call(Request::new(Method::Get, target), RequestKind::Read)?
                 .body,
         )?;
-        while self.line.is_mid_answer() {
-            let piece = self.line.more_lines(self.how.patience).map_err(|error| {
-                not_done(StartError::new(
-                    format!("the download from {} broke off: {error}", self.current()),
-                    "kvstore status shows how the nodes are",
-                ))
-            })?;
+        while self.connection.is_mid_response() {
+            let piece = self
+                .connection
+                .more_lines(self.options.timeout)
+                .map_err(|error| {
+                    not_done(StartError::new(
+                        format!("the download from {} broke off: {error}", self.current()),
+                        "kvstore status shows how the nodes are",
+                    ))
+                })?;
             take(&piece)?;
         }
         Ok(())
@@ -145,32 +156,35 @@ impl Nodes {
         })
     }
 
-    /// Adds nodes to fail over to. If `turns` is true, also switches to the next node.
-    pub(super) fn know(&mut self, names: impl Iterator<Item = String>, turns: bool) {
+    /// Adds nodes to fail over to. If `should_switch` is true, also switches to the next node.
+    pub(super) fn add_nodes(&mut self, names: impl Iterator<Item = String>, should_switch: bool) {
         for name in names {
-            if !self.how.nodes.contains(&name) {
-                self.how.nodes.push(name);
+            if !self.options.nodes.contains(&name) {
+                self.options.nodes.push(name);
             }
         }
-        if turns {
-            self.turn_to_next();
+        if should_switch {
+            self.switch_to_next();
         }
     }
 
     /// Sleeps for `pause`. An error only ends the sleep early.
-    pub(super) fn rest(&mut self, pause: Duration) {
-        self.line.rest(pause).unwrap_or_default();
+    pub(super) fn sleep(&mut self, pause: Duration) {
+        self.connection.wait_idle(pause).unwrap_or_default();
     }
 
     /// Sends a request without retries, and returns the node that answered and its response, whatever the status.
-    pub(super) fn ask_once(&mut self, request: Request) -> Result<(&str, Answered), StartError> {
+    pub(super) fn request_once(
+        &mut self,
+        request: Request,
+    ) -> Result<(&str, Response), StartError> {
         let kind = if request.method == Method::Get {
-            Kind::Read
+            RequestKind::Read
         } else {
-            Kind::Write
+            RequestKind::Write
         };
-        let answered = self
-            .hear(&mut accepting_json(request), kind, &mut false)
+        let response = self
+            .send_with_failover(&mut accepting_json(request), kind, &mut false)
             .map_err(|failure| match failure.exit {
                 UNKNOWN => StartError::new(
                     failure.error,
@@ -178,7 +192,7 @@ impl Nodes {
                 ),
                 _ => failure,
             })?;
-        Ok((&self.how.nodes[self.at], answered))
+        Ok((&self.options.nodes[self.node_index], response))
     }
 
     /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version.
@@ -186,21 +200,21 @@ impl Nodes {
         &mut self,
         target: String,
         after: Option<&str>,
-    ) -> Result<Answered, StartError> {
-        let target = self.with_copies(target, "r", self.how.r);
+    ) -> Result<Response, StartError> {
+        let target = self.with_consistency(target, "r", self.options.r);
         let request = Request::new(Method::Get, target).with("X-KV-After", after);
-        self.ask(request, Kind::Read)
+        self.call(request, RequestKind::Read)
     }
 
     pub(super) fn put(
         &mut self,
         key: &[u8],
         value: Vec<u8>,
-        terms: Terms,
-    ) -> Result<Answered, StartError> {
+        write_options: WriteOptions,
+    ) -> Result<Response, StartError> {
         let mut target = "/kv/".to_owned();
         put_query_value(&mut target, key);
-        self.write(Method::Put, target, Some(value), terms)
+        self.write(Method::Put, target, Some(value), write_options)
     }
 
     pub(super) fn write(
@@ -208,22 +222,25 @@ impl Nodes {
         method: Method,
         mut target: String,
         body: Option<Vec<u8>>,
-        terms: Terms,
-    ) -> Result<Answered, StartError> {
-        if let Some(ttl) = terms.ttl {
-            put_parameter(&mut target, "ttl", spelt_ttl(ttl).as_bytes());
+        write_options: WriteOptions,
+    ) -> Result<Response, StartError> {
+        if let Some(ttl) = write_options.ttl {
+            put_parameter(&mut target, "ttl", format_ttl(ttl).as_bytes());
         }
-        let mark = terms.condition.map(|condition| {
+        let idempotency_key = write_options.condition.map(|condition| {
             put_parameter(&mut target, "if", condition.to_string().as_bytes());
             format!("{:016x}{:016x}", random_u64(), random_u64())
         });
-        let mut request = Request::new(method, self.with_copies(target, "w", self.how.w));
+        let mut request = Request::new(method, self.with_consistency(target, "w", self.options.w));
         request.body = body;
-        let kind = match terms.condition {
-            Some(Condition::Is(_)) => Kind::WriteOnce,
-            _ => Kind::Write,
+        let kind = match write_options.condition {
+            Some(Condition::Is(_)) => RequestKind::IdempotentWrite,
+            _ => RequestKind::Write,
         };
-        self.ask(request.with("Idempotency-Key", mark.as_deref()), kind)
+        self.call(
+            request.with("Idempotency-Key", idempotency_key.as_deref()),
+            kind,
+        )
     }
 
     /// Sends the items of a batch, if there are any.
@@ -237,15 +254,15 @@ impl Nodes {
             Method::Post,
             "/batch".to_owned(),
             Some(body),
-            Terms::default(),
+            WriteOptions::default(),
         )
         .map(drop)
     }
 
     /// Adds the consistency level to `target`: the given replica count or, in a bulk operation, a quorum.
-    fn with_copies(&self, mut target: String, name: &str, copies: Option<u8>) -> String {
-        match copies {
-            Some(copies) => put_parameter(&mut target, name, copies.to_string().as_bytes()),
+    fn with_consistency(&self, mut target: String, name: &str, replicas: Option<u8>) -> String {
+        match replicas {
+            Some(replicas) => put_parameter(&mut target, name, replicas.to_string().as_bytes()),
             None if self.is_bulk => put_parameter(&mut target, "consistency", b"quorum"),
             None => {}
         }
@@ -253,46 +270,53 @@ impl Nodes {
     }
 
     /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
-    pub(super) fn ask(&mut self, request: Request, kind: Kind) -> Result<Answered, StartError> {
+    pub(super) fn call(
+        &mut self,
+        request: Request,
+        kind: RequestKind,
+    ) -> Result<Response, StartError> {
         let mut request = accepting_json(request);
-        let (clock, mut pause, mut deadline) = (Clock::start(), PAUSE_MIN, None);
-        let mut is_in_doubt = false;
+        let (clock, mut pause, mut deadline) = (Clock::start(), BACKOFF_MIN, None);
+        let mut may_be_applied = false;
         loop {
-            let heard = self.hear(&mut request, kind, &mut is_in_doubt);
-            let may_pass = match &heard {
-                Ok(answered) => matches!(answered.status, 502..=504),
+            let received = self.send_with_failover(&mut request, kind, &mut may_be_applied);
+            let is_transient = match &received {
+                Ok(response) => matches!(response.status, 502..=504),
                 // If no node has ever answered, the address is probably wrong, so the request is not retried.
-                Err(_) => self.has_heard || is_in_doubt,
+                Err(_) => self.has_reached_node || may_be_applied,
             };
-            let is_refused = heard.is_ok();
-            let failure = match heard.and_then(|it| judge(it, kind, &self.how.nodes[self.at])) {
-                Ok(answered) => return Ok(answered),
+            let is_refused = received.is_ok();
+            let failure = match received
+                .and_then(|it| check_response(it, kind, &self.options.nodes[self.node_index]))
+            {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let deadline = *deadline.get_or_insert(clock.now() + self.how.patience);
-            if !self.is_bulk || !may_pass || clock.now() >= deadline {
+            let deadline = *deadline.get_or_insert(clock.now() + self.options.timeout);
+            if !self.is_bulk || !is_transient || clock.now() >= deadline {
                 // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
-                let is_told = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
-                return Err(if is_in_doubt && !is_told {
-                    after_doubt(failure)
+                let is_conclusive =
+                    failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
+                return Err(if may_be_applied && !is_conclusive {
+                    after_unknown_outcome(failure)
                 } else {
                     failure
                 });
             }
-            is_in_doubt |= failure.exit == UNKNOWN;
+            may_be_applied |= failure.exit == UNKNOWN;
             if is_refused {
-                self.turn_to_next();
+                self.switch_to_next();
             }
-            self.rest(pause);
-            pause = PAUSE_MAX.min(pause * 2);
+            self.sleep(pause);
+            pause = BACKOFF_MAX.min(pause * 2);
         }
     }
 
     /// Requests an endless response stream, and returns its first lines.
     pub(super) fn open_stream(&mut self, target: String) -> Result<Vec<u8>, StartError> {
-        self.line.stream();
+        self.connection.stream();
         Ok(self
-            .ask(Request::new(Method::Get, target), Kind::Read)?
+            .call(Request::new(Method::Get, target), RequestKind::Read)?
             .body)
     }
 
@@ -304,98 +328,104 @@ impl Nodes {
         report: impl Fn(&StartError),
     ) -> Result<Vec<u8>, StartError> {
         let mut request = accepting_json(Request::new(Method::Get, target));
-        let (mut pause, mut reported) = (PAUSE_MIN, BTreeSet::new());
+        let (mut pause, mut reported) = (BACKOFF_MIN, BTreeSet::new());
         loop {
-            self.line.hang_up();
-            self.rest(pause);
-            pause = PAUSE_MAX.min(pause * 2);
+            self.connection.close();
+            self.sleep(pause);
+            pause = BACKOFF_MAX.min(pause * 2);
             // The nodes are tried one at a time, so that each node's failure is reported.
             let node = self.current().to_owned();
-            let failure = match self.ask_one(&node, &mut request) {
-                Ok(answered) => {
-                    let may_pass = matches!(answered.status, 502..=504);
-                    match judge(answered, Kind::Read, &node) {
-                        Err(failure) if may_pass => failure,
-                        judged => return Ok(judged?.body),
+            let failure = match self.send_authorized(&node, &mut request) {
+                Ok(response) => {
+                    let is_transient = matches!(response.status, 502..=504);
+                    match check_response(response, RequestKind::Read, &node) {
+                        Err(failure) if is_transient => failure,
+                        checked => return Ok(checked?.body),
                     }
                 }
-                Err(trouble) => silence(&trouble, Kind::Read, &node),
+                Err(client_error) => no_response_error(&client_error, RequestKind::Read, &node),
             };
             if reported.insert(failure.error.clone()) {
                 report(&failure);
             }
-            self.turn_to_next();
+            self.switch_to_next();
         }
     }
 
     /// Returns the next lines of the open stream, or the reason why it has ended.
     pub(super) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
-        let lines = self.line.more_lines(WATCH_BEAT + self.how.patience);
-        lines.map_err(|error| format!("{}: {error}", self.how.nodes[self.at]))
+        let lines = self
+            .connection
+            .more_lines(WATCH_HEARTBEAT + self.options.timeout);
+        lines.map_err(|error| format!("{}: {error}", self.options.nodes[self.node_index]))
     }
 
-    pub(super) fn turn_to_next(&mut self) {
-        self.found = None;
-        self.at = (self.at + 1) % self.how.nodes.len();
+    pub(super) fn switch_to_next(&mut self) {
+        self.server = None;
+        self.node_index = (self.node_index + 1) % self.options.nodes.len();
     }
 
     /// Returns a response, whatever its status. If a node does not answer or declines the request, the next node is
-    /// tried, where that is safe. Sets `is_in_doubt` if a write was sent and got no response.
-    fn hear(
+    /// tried, where that is safe. Sets `may_be_applied` if a write was sent and got no response.
+    fn send_with_failover(
         &mut self,
         request: &mut Request,
-        kind: Kind,
-        is_in_doubt: &mut bool,
-    ) -> Result<Answered, StartError> {
-        let (mut asked, mut declined) = (Vec::new(), None);
+        kind: RequestKind,
+        may_be_applied: &mut bool,
+    ) -> Result<Response, StartError> {
+        let (mut tried, mut declined) = (Vec::new(), None);
         loop {
             let node = self.current().to_owned();
-            let is_last = asked.len() + 1 == self.how.nodes.len();
-            let outcome = self.ask_one(&node, request);
-            asked.push(node);
-            let trouble = match outcome {
-                Ok(answered) if is_last || !is_declined(&answered, kind) => return Ok(answered),
-                Ok(answered) => {
-                    declined = Some((self.at, answered));
-                    self.turn_to_next();
+            let is_last = tried.len() + 1 == self.options.nodes.len();
+            let outcome = self.send_authorized(&node, request);
+            tried.push(node);
+            let client_error = match outcome {
+                Ok(response) if is_last || !is_declined(&response, kind) => return Ok(response),
+                Ok(response) => {
+                    declined = Some((self.node_index, response));
+                    self.switch_to_next();
                     continue;
                 }
-                Err(trouble) => trouble,
+                Err(client_error) => client_error,
             };
-            *is_in_doubt |= trouble.sent && kind != Kind::Read;
-            self.turn_to_next();
-            if is_last || !may_go_on(&trouble, kind) {
+            *may_be_applied |= client_error.sent && kind != RequestKind::Read;
+            self.switch_to_next();
+            if is_last || !may_fail_over(&client_error, kind) {
                 // One node's 503 is more informative than another's silence, unless the silent node may have applied
                 // the write.
-                let Some((at, answered)) = declined.filter(|_| !*is_in_doubt) else {
-                    return Err(silence(&trouble, kind, &asked.join(", ")));
+                let Some((node_index, response)) = declined.filter(|_| !*may_be_applied) else {
+                    return Err(no_response_error(&client_error, kind, &tried.join(", ")));
                 };
-                self.at = at;
-                return Ok(answered);
+                self.node_index = node_index;
+                return Ok(response);
             }
         }
     }
 
     /// Sends a request to one node. During a token rotation, a request that gets a 401 is repeated with the other
     /// token.
-    fn ask_one(&mut self, node: &str, request: &mut Request) -> Result<Answered, Trouble> {
-        let is_connected = (self.found.as_ref()).is_some_and(|it| self.line.is_open_to(it));
+    fn send_authorized(
+        &mut self,
+        node: &str,
+        request: &mut Request,
+    ) -> Result<Response, ClientError> {
+        let is_connected = (self.server.as_ref()).is_some_and(|it| self.connection.is_open_to(it));
         if !is_connected {
-            self.credentials.read_again();
+            self.credentials.reload();
         }
         self.credentials.authorize(request);
-        let answered = self.send(node, request)?;
-        if answered.status != 401 || !self.credentials.switch_token() {
-            return Ok(answered);
+        let response = self.send(node, request)?;
+        if response.status != 401 || !self.credentials.switch_token() {
+            return Ok(response);
         }
         self.credentials.authorize(request);
         self.send(node, request)
     }
 
     /// Sends a request to one node, trying each of its addresses until any bytes could be sent.
-    fn send(&mut self, node: &str, request: &Request) -> Result<Answered, Trouble> {
-        let unsent = |error| Trouble { sent: false, error };
-        let servers: Vec<Server> = match &self.found {
+    fn send(&mut self, node: &str, request: &Request) -> Result<Response, ClientError> {
+        let unsent = |error| ClientError { sent: false, error };
+        let servers: Vec<Server> = match &self.server {
             Some(server) => vec![server.clone()],
             None => {
                 let addresses = resolve(node).map_err(unsent)?;
@@ -408,15 +438,15 @@ impl Nodes {
         };
         let mut why = unsent(ErrorKind::AddrNotAvailable.into());
         for server in servers {
-            match self.line.ask(&server, request, self.how.patience) {
-                Ok(answered) => {
-                    (self.found, self.has_heard) = (Some(server), true);
-                    return Ok(answered);
+            match self.connection.send(&server, request, self.options.timeout) {
+                Ok(response) => {
+                    (self.server, self.has_reached_node) = (Some(server), true);
+                    return Ok(response);
                 }
-                Err(trouble) if trouble.sent || is_tls_failure(&trouble.error) => {
-                    return Err(trouble);
+                Err(client_error) if client_error.sent || is_tls_failure(&client_error.error) => {
+                    return Err(client_error);
                 }
-                Err(trouble) => why = trouble,
+                Err(client_error) => why = client_error,
             }
         }
         Err(why)
@@ -427,7 +457,7 @@ fn accepting_json(request: Request) -> Request {
     request.with("Accept", Some("application/json"))
 }
 
-pub(super) fn spelt_ttl(ttl: Duration) -> String {
+pub(super) fn format_ttl(ttl: Duration) -> String {
     format!("{}ms", ttl.as_millis())
 }
 
@@ -440,16 +470,16 @@ pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
 }
 
 /// Fills in the nodes from the settings (`KVSTORE_URL`, or else the local node) if the command line names none.
-fn with_nodes(mut how: How) -> Result<How, StartError> {
-    if how.nodes.is_empty() {
-        let settings = status::settings_around()?;
-        how.nodes = match &settings.url {
-            Some(urls) => nodes(urls).map_err(|refused| StartError {
+fn with_default_nodes(mut options: CommonOptions) -> Result<CommonOptions, StartError> {
+    if options.nodes.is_empty() {
+        let settings = status::local_settings()?;
+        options.nodes = match &settings.url {
+            Some(urls) => parse_node_list(urls).map_err(|refused| StartError {
                 error: format!("KVSTORE_URL: {}", refused.error),
                 ..refused
             })?,
-            None => vec![status::node_of(&settings)],
+            None => vec![status::local_node_address(&settings)],
         };
     }
-    Ok(how)
+    Ok(options)
 }

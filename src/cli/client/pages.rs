@@ -2,7 +2,7 @@
 
 use super::flags::Range;
 use super::nodes::{Nodes, put_parameter};
-use super::{lines, not_done};
+use super::{ndjson, not_done};
 use crate::cli::StartError;
 use crate::http::client::put_query_value;
 
@@ -27,17 +27,17 @@ pub(super) struct Page {
 impl Pages {
     /// Starts a scan. If `keys` is true, the values are left out.
     pub(super) fn new(range: &Range, rows_max: Option<u64>, keys: bool) -> Pages {
-        let mut ends = [("start", &range.start), ("end", &range.end)];
+        let mut bounds = [("start", &range.start), ("end", &range.end)];
         if range.reverse {
-            ends.reverse();
+            bounds.reverse();
         }
-        let [moving, fixed] = ends;
+        let [advancing, fixed] = bounds;
         let mut target = format!("/scan?format=ndjson&keys={keys}&reverse={}", range.reverse);
-        for (name, value) in [("prefix", &range.prefix), fixed, (moving.0, &Vec::new())] {
+        for (name, value) in [("prefix", &range.prefix), fixed, (advancing.0, &Vec::new())] {
             put_parameter(&mut target, name, value);
         }
         let mut next = String::new();
-        put_query_value(&mut next, moving.1);
+        put_query_value(&mut next, advancing.1);
         Pages {
             target,
             next: Some(next),
@@ -57,13 +57,13 @@ impl Pages {
             return Ok(None);
         };
         let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
-        let answered = nodes.read(format!("{}{next}&limit={rows_max}", self.target), None)?;
-        let body = lines::escape_separators(&answered.body).into_owned();
-        let mut text = String::from_utf8(body).map_err(|_| no_page())?;
-        self.next = answered.next;
+        let response = nodes.read(format!("{}{next}&limit={rows_max}", self.target), None)?;
+        let body = ndjson::escape_separators(&response.body).into_owned();
+        let mut text = String::from_utf8(body).map_err(|_| malformed_page())?;
+        self.next = response.next;
         if self.next.is_none() {
             // The last page must have the end line. Otherwise a proxy has dropped `X-Kv-Next`, and rows are missing.
-            text.truncate(text.rfind("{\"end\":true,").ok_or_else(no_page)?);
+            text.truncate(text.rfind("{\"end\":true,").ok_or_else(malformed_page)?);
         }
         let rows = text.lines().count() as u64;
         self.rows_left -= rows.min(self.rows_left);
@@ -75,7 +75,7 @@ impl Page {
     pub(super) fn keys(&self) -> Result<Vec<String>, StartError> {
         self.text
             .lines()
-            .map(|line| lines::key(line.as_bytes()).ok_or_else(no_page))
+            .map(|line| ndjson::key(line.as_bytes()).ok_or_else(malformed_page))
             .collect()
     }
 
@@ -83,7 +83,9 @@ impl Page {
         let mut text = String::with_capacity(self.text.len());
         for line in self.text.lines() {
             text.extend([
-                line.rsplit_once(",\"version\":").ok_or_else(no_page)?.0,
+                line.rsplit_once(",\"version\":")
+                    .ok_or_else(malformed_page)?
+                    .0,
                 "}\n",
             ]);
         }
@@ -91,7 +93,7 @@ impl Page {
     }
 }
 
-fn no_page() -> StartError {
+fn malformed_page() -> StartError {
     not_done(StartError::new(
         "the response to a scan is malformed",
         "a proxy must pass on the body and X-Kv-Next as they are",

@@ -4,8 +4,8 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::cli::say;
-use crate::rt::plain::Clock;
+use crate::cli::print_to;
+use crate::rt::threaded::Clock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of characters shown of a key. With more, the line would not fit a terminal.
@@ -15,9 +15,9 @@ pub(in crate::cli) struct Progress {
     quiet: bool,
     clock: Clock,
     /// When progress was last printed.
-    told: Instant,
+    printed_at: Instant,
     /// True if the cursor is at the end of a progress line that will be overwritten.
-    is_open: bool,
+    has_open_line: bool,
     pub(super) rows: u64,
     bytes: u64,
 }
@@ -27,8 +27,8 @@ impl Progress {
         Progress {
             quiet,
             clock: Clock::start(),
-            told: Instant(0),
-            is_open: false,
+            printed_at: Instant(0),
+            has_open_line: false,
             rows: 0,
             bytes: 0,
         }
@@ -40,7 +40,7 @@ impl Progress {
         self.bytes += bytes as u64;
         if self.is_due() {
             let key: String = key.escape_debug().take(KEY_CHARS_SHOWN).collect();
-            self.step(&format!("{}, at {key}", self.sums()));
+            self.step(&format!("{}, at {key}", self.totals()));
         }
     }
 
@@ -55,31 +55,32 @@ impl Progress {
     }
 
     fn is_due(&self) -> bool {
-        !self.quiet && self.clock.now() >= self.told + INTERVAL
+        !self.quiet && self.clock.now() >= self.printed_at + INTERVAL
     }
 
     /// Prints a progress line immediately.
     pub(super) fn step(&mut self, line: &str) {
         if !self.quiet {
-            self.wipe();
-            (self.told, self.is_open) = (self.clock.now(), std::io::stderr().is_terminal());
-            let end = if self.is_open { "" } else { "\n" };
-            say(&mut std::io::stderr(), &format!("{line}{end}"));
+            self.clear_line();
+            (self.printed_at, self.has_open_line) =
+                (self.clock.now(), std::io::stderr().is_terminal());
+            let end = if self.has_open_line { "" } else { "\n" };
+            print_to(&mut std::io::stderr(), &format!("{line}{end}"));
         }
     }
 
     /// Prints the final line: the verb `done`, the totals, and the suffix `more`.
     pub(in crate::cli) fn end(&mut self, done: &str, more: &str) {
-        self.wipe();
+        self.clear_line();
         if !self.quiet {
-            say(
+            print_to(
                 &mut std::io::stderr(),
-                &format!("{done} {}{more}\n", self.sums()),
+                &format!("{done} {}{more}\n", self.totals()),
             );
         }
     }
 
-    fn sums(&self) -> String {
+    fn totals(&self) -> String {
         let rate = self.rows as f64 / self.clock.now().since(Instant(0)).as_secs_f64();
         let rows = if self.rows == 1 { "row" } else { "rows" };
         format!(
@@ -89,9 +90,9 @@ impl Progress {
         )
     }
 
-    fn wipe(&mut self) {
-        if std::mem::take(&mut self.is_open) {
-            say(&mut std::io::stderr(), "\r\x1b[K");
+    fn clear_line(&mut self) {
+        if std::mem::take(&mut self.has_open_line) {
+            print_to(&mut std::io::stderr(), "\r\x1b[K");
         }
     }
 }
@@ -99,7 +100,7 @@ impl Progress {
 impl Drop for Progress {
     /// Clears the progress line, so that an error message starts on an empty line.
     fn drop(&mut self) {
-        self.wipe();
+        self.clear_line();
     }
 }
 

@@ -5,16 +5,16 @@ use super::Command;
 /// Returns the complete help text of a command.
 pub(super) fn usage(command: Command) -> String {
     let common = match command {
-        Command::Export | Command::Import | Command::Backup => BULK,
-        Command::Watch => ENDLESS,
+        Command::Export | Command::Import | Command::Backup => BULK_OPTIONS,
+        Command::Watch => WATCH_OPTIONS,
         Command::Cluster => "",
-        _ => COMMON,
+        _ => COMMON_OPTIONS,
     };
-    format!("Usage: {}\n{common}", own(command))
+    format!("Usage: {}\n{common}", specific_usage(command))
 }
 
 /// Returns the part of the help text that is specific to the command.
-fn own(command: Command) -> &'static str {
+fn specific_usage(command: Command) -> &'static str {
     match command {
         Command::Get => {
             "kvstore get [flags] KEY\n\n\
@@ -62,7 +62,7 @@ const WATCH: &str = "kvstore watch [flags] [PREFIX]\n\n\
     \x20 -state no     do not print the current keys first\n\
     \x20 -after NEXT   resume from the last \"next\" token that an earlier run printed\n";
 
-const ENDLESS: &str = "\
+const WATCH_OPTIONS: &str = "\
     \x20 -url U[,U]    nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]\n\
     \x20 -timeout 5s   how long to wait for an overdue line before reconnecting\n\
     \x20 -q            print no warnings, errors or hints\n\n\
@@ -119,14 +119,14 @@ const CLUSTER: &str = "kvstore cluster [flags]\n       \
     The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.\n\n\
     Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached";
 
-const BULK: &str = "\
+const BULK_OPTIONS: &str = "\
     \x20 -url U[,U]    the same as URL.. [KVSTORE_URL, or the node that is configured here]\n\
     \x20 -timeout 60s  how long to wait for an answer; export and import also retry a failed request for this long\n\
     \x20 -q            print no progress, errors or hints; check the exit code\n\n\
     The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.\n\n\
     Exit codes: 0 done, 2 usage, 3 not done or only partly done, 4 unknown: the last request may have been applied\n";
 
-const COMMON: &str = "\
+const COMMON_OPTIONS: &str = "\
     \x20 -url U[,U]    nodes to connect to [KVSTORE_URL, or the node that is configured here]. If one is silent or answers\n\
     \x20               503, the next is tried; for a write, only if it was certainly not applied or -if names a version\n\
     \x20 -w N          number of replicas that must store a write [the node's setting]\n\

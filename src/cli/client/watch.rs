@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::lines::escape_separators;
+use super::ndjson::escape_separators;
 use super::nodes::{Nodes, put_parameter};
 use super::{print, warn};
 use crate::cli::StartError;
@@ -20,10 +20,10 @@ pub(super) struct Watch {
 
 /// Runs until standard output is closed, or a node refuses the watch for a reason that is not transient.
 pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
-    let mut heard = Ok(nodes.open_stream(watch.target())?);
+    let mut received = Ok(nodes.open_stream(watch.target())?);
     loop {
         let why = loop {
-            let lines = match heard {
+            let lines = match received {
                 Ok(lines) => lines,
                 Err(why) => break why,
             };
@@ -31,14 +31,14 @@ pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<
             if !print(&escape_separators(shown))? {
                 return Ok(());
             }
-            heard = error.map_or_else(|| nodes.more_lines(), Err);
+            received = error.map_or_else(|| nodes.more_lines(), Err);
         };
         warn(quiet, &format!("the stream has ended: {why}; trying again"));
         let report = |failure: &StartError| {
             let StartError { error, hint, .. } = failure;
             warn(quiet, &format!("{error}; trying again ({hint})"));
         };
-        heard = Ok(nodes.reopen_stream(watch.target(), report)?);
+        received = Ok(nodes.reopen_stream(watch.target(), report)?);
     }
 }
 
@@ -68,11 +68,11 @@ impl Watch {
             .filter(|line| line.ends_with(b"\n"))
         {
             if !line.starts_with(b"{\"key\":") {
-                let told: Value = serde_json::from_slice(line).unwrap_or_default();
-                if let Some(message) = told["message"].as_str() {
+                let json: Value = serde_json::from_slice(line).unwrap_or_default();
+                if let Some(message) = json["message"].as_str() {
                     return (&lines[..shown], Some(message.to_owned()));
                 }
-                if let Some(next) = told["next"].as_str() {
+                if let Some(next) = json["next"].as_str() {
                     self.after = next.into();
                 }
             }

@@ -1,7 +1,7 @@
 //! Tests of the planning of membership changes: the plans, and the text of each refusal.
 
 use super::*;
-use crate::cluster::epoch::spelt;
+use crate::cluster::epoch::format_node_id;
 use crate::cluster::ring::{Member, Ring, Topology};
 
 const GB: u64 = 1 << 30;
@@ -11,7 +11,7 @@ fn node(name: &str) -> u128 {
 }
 
 /// Returns a stable cluster of three members with 12 GB each, and the node `d:1`, which is waiting to join.
-fn calm() -> (Epoch, Reports) {
+fn stable_cluster() -> (Epoch, Reports) {
     let members = ["a:1", "b:1", "c:1"].map(|name| Member {
         name: name.to_owned(),
         zone: String::new(),
@@ -26,7 +26,7 @@ fn calm() -> (Epoch, Reports) {
         let is_member = name != "d:1";
         let data_bytes = u64::from(is_member) * 12 * GB;
         let report = Report {
-            node: spelt(node(name)),
+            node: format_node_id(node(name)),
             era: 7,
             is_member,
             is_free: !is_member,
@@ -39,26 +39,28 @@ fn calm() -> (Epoch, Reports) {
     (epoch, ["a:1", "b:1", "c:1", "d:1"].map(report).into())
 }
 
-fn planned((epoch, reports): &(Epoch, Reports), order: &str) -> Result<Plan, Declined> {
+fn planned((epoch, reports): &(Epoch, Reports), request: &str) -> Result<Plan, ChangeError> {
     plan(
         epoch,
-        &serde_json::from_str::<Order>(order).unwrap().spelt()?,
+        &serde_json::from_str::<ChangeRequest>(request)
+            .unwrap()
+            .normalized()?,
         reports,
     )
 }
 
 fn with(name: &str, change: impl FnOnce(&mut Report)) -> (Epoch, Reports) {
-    let (epoch, mut reports) = calm();
+    let (epoch, mut reports) = stable_cluster();
     change(reports.get_mut(name).unwrap().as_mut().unwrap());
     (epoch, reports)
 }
 
 fn without(names: &[&str], may_be_old: bool) -> (Epoch, Reports) {
-    let (epoch, mut reports) = calm();
+    let (epoch, mut reports) = stable_cluster();
     for name in names {
         reports.insert(
             (*name).to_owned(),
-            Err(Silence {
+            Err(ReportFailure {
                 why: "it does not answer".to_owned(),
                 may_be_old,
             }),
@@ -71,10 +73,13 @@ const ADD: &str = r#"{"add":["D:1"]}"#;
 
 #[test]
 fn refusals_say_what_to_do() {
-    let moving = (planned(&calm(), ADD).unwrap().epoch, calm().1);
-    for (cluster, order, words) in [
+    let joint = (
+        planned(&stable_cluster(), ADD).unwrap().epoch,
+        stable_cluster().1,
+    );
+    for (cluster, request, words) in [
         (
-            moving,
+            joint,
             ADD,
             "epoch 1 is moving: add d:1; wait for it or cancel it",
         ),
@@ -129,16 +134,16 @@ fn refusals_say_what_to_do() {
             "a:1 writes with W=3, N=2 could never satisfy it",
         ),
     ] {
-        let declined = format!("{:?}", planned(&cluster, order).expect_err(order));
-        assert!(declined.contains(words), "{order}: {declined}");
+        let error = format!("{:?}", planned(&cluster, request).expect_err(request));
+        assert!(error.contains(words), "{request}: {error}");
     }
     let tight = with("d:1", |it| it.free_bytes = Some(GB));
     assert!(planned(&tight, r#"{"add":["d:1"],"force":true}"#).is_ok());
 }
 
 #[test]
-fn orders_that_make_no_sense_are_refused() {
-    for (order, words) in [
+fn invalid_requests_are_refused() {
+    for (request, words) in [
         (
             r#"{"replace":{"c:1":"c:1"}}"#,
             "c:1 answers with the data directory that it had",
@@ -168,16 +173,19 @@ fn orders_that_make_no_sense_are_refused() {
         ),
         ("{}", "nothing to do"),
     ] {
-        let declined = format!("{:?}", planned(&calm(), order).expect_err(order));
-        assert!(declined.contains(words), "{order}: {declined}");
+        let error = format!(
+            "{:?}",
+            planned(&stable_cluster(), request).expect_err(request)
+        );
+        assert!(error.contains(words), "{request}: {error}");
     }
 }
 
 #[test]
-fn who_takes_a_place_gets_the_rows_of_that_member_alone() {
+fn a_replacement_gets_only_the_rows_of_its_predecessor() {
     let Plan {
         epoch, transfers, ..
-    } = planned(&calm(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
+    } = planned(&stable_cluster(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
     let (from, to) = ("c:1".to_owned(), "d:1".to_owned());
     assert_eq!(
         transfers,
@@ -193,15 +201,21 @@ fn who_takes_a_place_gets_the_rows_of_that_member_alone() {
     assert_eq!(Ring::new(&old), Ring::new(&new));
     assert_eq!(Topology::of_fields(&new.fields()), Some(new));
     assert_eq!(
-        epoch.members().map(|seat| seat.number).collect::<Vec<_>>(),
+        epoch
+            .members()
+            .map(|member| member.number)
+            .collect::<Vec<_>>(),
         [0, 1, 2, 3]
     );
 }
 
 #[test]
-fn a_slice_comes_back_only_when_its_old_rows_are_gone() {
-    let (_, mut reports) = calm();
-    let mut four = planned(&calm(), ADD).unwrap().epoch.ended(true);
+fn a_slice_is_regained_only_after_its_cleanup() {
+    let (_, mut reports) = stable_cluster();
+    let mut four = planned(&stable_cluster(), ADD)
+        .unwrap()
+        .epoch
+        .next_stable(true);
     for report in reports.values_mut().flatten() {
         (report.number, report.is_member) = (four.number, true);
     }
@@ -216,11 +230,14 @@ fn a_slice_comes_back_only_when_its_old_rows_are_gone() {
     unclean.get_mut("a:1").unwrap().as_mut().unwrap().unclean = Slices::ALL;
     assert!(matches!(
         planned(&(four.clone(), unclean), remove),
-        Err(Declined::NotYet(_))
+        Err(ChangeError::NotYet(_))
     ));
     // In epoch 0, no node knows which leftover rows the others have.
     four.number = 0;
-    four.list.seats.iter_mut().for_each(|seat| seat.since = 0);
+    four.list
+        .seats
+        .iter_mut()
+        .for_each(|member| member.since = 0);
     reports
         .values_mut()
         .flatten()

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::golden;
-use crate::base::planted::HANDOFF_BUGS;
+use crate::base::injected_bugs::HANDOFF_BUGS;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
@@ -16,7 +16,7 @@ fn at(seconds: f64) -> Instant {
     Instant((seconds * 1e9).round() as u64)
 }
 
-fn spell(step: Step) -> String {
+fn format_step(step: Step) -> String {
     match step {
         Step::Idle { until: None } => "idle".into(),
         Step::Idle { until: Some(until) } => format!("idle until {}", until.0 as f64 / 1e9),
@@ -26,7 +26,7 @@ fn spell(step: Step) -> String {
 }
 
 /// Applies a line `SECONDS WORD [NUMBER..]` to the handoff, and returns the result as text.
-fn tell(handoff: &mut Handoff, line: &str) -> String {
+fn apply_line(handoff: &mut Handoff, line: &str) -> String {
     let words: Vec<&str> = line.split_whitespace().collect();
     let number = |at: usize| words[at].parse::<u64>().expect("a number");
     let now = at(words[0].parse().expect("seconds"));
@@ -34,8 +34,8 @@ fn tell(handoff: &mut Handoff, line: &str) -> String {
         // `relay` offers a hint for a slice that this node does not replicate.
         "offer" | "relay" => {
             let held = words[1] == "offer";
-            let verdict = handoff.offer(now, slice(number(2) as usize), number(3), held);
-            return format!("{verdict:?}").to_lowercase();
+            let decision = handoff.offer(now, slice(number(2) as usize), number(3), held);
+            return format!("{decision:?}").to_lowercase();
         }
         "restore" => {
             let mut dirty = Slices::NONE;
@@ -58,19 +58,19 @@ fn tell(handoff: &mut Handoff, line: &str) -> String {
         "tick" => Event::Tick,
         other => panic!("no such event: {other}"),
     };
-    spell(handoff.on(now, event))
+    format_step(handoff.on(now, event))
 }
 
-fn answer(lines: &[&str]) -> String {
+fn run_scenario(lines: &[&str]) -> String {
     let mut handoff = Handoff::new(BYTES_MAX);
     let mut out = String::new();
     for line in lines {
-        let answer = tell(&mut handoff, line);
+        let result = apply_line(&mut handoff, line);
         let numbers = |slices: &Slices| slices.iter().map(Slice::index).collect::<Vec<_>>();
-        let (pending, dirty) = (handoff.pending(), numbers(handoff.marked()));
+        let (pending, dirty) = (handoff.pending(), numbers(handoff.dirty_slices()));
         write!(
             out,
-            "{line:<20} {answer:<20} pending {pending} dirty {dirty:?}"
+            "{line:<20} {result:<20} pending {pending} dirty {dirty:?}"
         )
         .expect("a string takes all");
         if let Some(pass) = handoff.pass() {
@@ -82,31 +82,31 @@ fn answer(lines: &[&str]) -> String {
 }
 
 #[test]
-fn golden_stories() {
-    golden::check_stories("hints", answer);
+fn golden_scenarios() {
+    golden::check_cases("hints", run_scenario);
 }
 
 const KEYS: u16 = 40;
 
 /// A model of a shard with its hint log and its driver, and of a target that fails at random.
-struct World {
+struct Model {
     rng: fastrand::Rng,
     handoff: Handoff,
     now: Instant,
     up: bool,
-    gone_since: Option<Instant>,
+    down_since: Option<Instant>,
     /// The newest version of each key on this node. The next field has the same for the target.
     rows: BTreeMap<u16, u32>,
     target: BTreeMap<u16, u32>,
     log: VecDeque<Hint>,
     /// The slices of the driver's current pass, and the key after which it continues.
-    walk: Option<(Slices, Option<u16>)>,
+    scan: Option<(Slices, Option<u16>)>,
     /// The request that the last step has started.
-    flight: Option<Flight>,
+    in_flight: Option<ModelRequest>,
     /// True if rows are occasionally unreadable.
-    rots: bool,
+    has_read_errors: bool,
     /// The longest time for which work may be delayed.
-    patience: Duration,
+    delay_max: Duration,
     passes: usize,
     examined: usize,
 }
@@ -118,7 +118,7 @@ struct Hint {
     bytes: u64,
 }
 
-enum Flight {
+enum ModelRequest {
     Batch(Vec<Hint>),
     Page {
         rows: Vec<(u16, u32)>,
@@ -131,21 +131,21 @@ fn slice_of(key: u16) -> Slice {
     slice(usize::from(key) % 7 * 500)
 }
 
-impl World {
-    fn new(seed: u64) -> World {
-        World {
+impl Model {
+    fn new(seed: u64) -> Model {
+        Model {
             rng: fastrand::Rng::with_seed(seed),
             handoff: Handoff::new(BYTES_MAX),
             now: Instant(0),
             up: false,
-            gone_since: None,
+            down_since: None,
             rows: BTreeMap::new(),
             target: BTreeMap::new(),
             log: VecDeque::new(),
-            walk: None,
-            flight: None,
-            rots: false,
-            patience: REPLAY_DELAY_MAX,
+            scan: None,
+            in_flight: None,
+            has_read_errors: false,
+            delay_max: REPLAY_DELAY_MAX,
             passes: 0,
             examined: 0,
         }
@@ -156,18 +156,18 @@ impl World {
     }
 
     /// Makes a write that reaches every replica except the target.
-    fn miss(&mut self) {
+    fn missed_write(&mut self) {
         let key = self.rng.u16(..KEYS);
         let newest = self.rows.entry(key).or_default();
         *newest += 1;
         let version = *newest;
         let bytes = self.rng.u64(1..9000);
-        let gone = !self.up && self.now - *self.gone_since.get_or_insert(self.now) > OUTAGE_MAX;
+        let gone = !self.up && self.now - *self.down_since.get_or_insert(self.now) > OUTAGE_MAX;
         let held = self.rng.u8(..4) > 0;
         let gone = gone && held;
         let fits = self.pending() + bytes <= BYTES_MAX;
         match self.handoff.offer(self.now, slice_of(key), bytes, held) {
-            Verdict::Keep => {
+            HintDecision::Keep => {
                 assert!(fits && !gone);
                 self.log.push_back(Hint {
                     key,
@@ -175,15 +175,15 @@ impl World {
                     bytes,
                 });
             }
-            Verdict::Overflow => assert!(gone || !fits),
+            HintDecision::Overflow => assert!(gone || !fits),
         }
     }
 
     /// Makes a write whose hint cannot be stored.
-    fn lose(&mut self) {
+    fn write_with_lost_hint(&mut self) {
         let key = self.rng.u16(..KEYS);
         *self.rows.entry(key).or_default() += 1;
-        self.handoff.mark(slice_of(key));
+        self.handoff.mark_dirty(slice_of(key));
     }
 
     fn store(&mut self, key: u16, version: u32) {
@@ -194,7 +194,7 @@ impl World {
     /// Reads one page of the pass, as the driver does.
     fn read_page(&mut self, rows_max: usize) {
         let begin = || (self.handoff.pass().expect("a pass").clone(), None);
-        let (slices, after) = self.walk.clone().unwrap_or_else(|| {
+        let (slices, after) = self.scan.clone().unwrap_or_else(|| {
             self.passes += 1;
             begin()
         });
@@ -211,12 +211,12 @@ impl World {
                 break;
             }
         }
-        self.walk = Some((slices, after));
-        let damaged = self.rots && self.rng.u8(..8) == 0;
+        self.scan = Some((slices, after));
+        let damaged = self.has_read_errors && self.rng.u8(..8) == 0;
         if damaged {
             rows.clear();
         }
-        self.flight = Some(Flight::Page {
+        self.in_flight = Some(ModelRequest::Page {
             rows,
             resume,
             damaged,
@@ -224,14 +224,14 @@ impl World {
     }
 
     /// Returns the target's reply to the request in flight.
-    fn answer(&mut self, fails: bool) -> Event {
+    fn reply(&mut self, fails: bool) -> Event {
         // A request that fails may have been applied in part.
-        let kept = |rng: &mut fastrand::Rng| !fails || rng.bool();
-        match self.flight.take() {
+        let is_applied = |rng: &mut fastrand::Rng| !fails || rng.bool();
+        match self.in_flight.take() {
             None => Event::Tick,
-            Some(Flight::Batch(hints)) => {
+            Some(ModelRequest::Batch(hints)) => {
                 for hint in &hints {
-                    if kept(&mut self.rng) {
+                    if is_applied(&mut self.rng) {
                         self.store(hint.key, hint.version);
                     }
                 }
@@ -245,7 +245,7 @@ impl World {
                     },
                 }
             }
-            Some(Flight::Page {
+            Some(ModelRequest::Page {
                 rows,
                 resume,
                 damaged,
@@ -253,14 +253,14 @@ impl World {
                 // Unreadable rows are not sent, so there is no request that could fail.
                 let fails = fails && !damaged;
                 for &(key, version) in &rows {
-                    if kept(&mut self.rng) {
+                    if is_applied(&mut self.rng) {
                         self.store(key, version);
                     }
                 }
                 if fails {
                     return Event::Failed;
                 }
-                self.walk = match (self.walk.take(), resume) {
+                self.scan = match (self.scan.take(), resume) {
                     (Some((slices, _)), Some(_)) => Some((slices, resume)),
                     _ => None,
                 };
@@ -278,38 +278,38 @@ impl World {
 
     fn on(&mut self, event: Event) {
         match event {
-            Event::Up => (self.up, self.gone_since) = (true, None),
+            Event::Up => (self.up, self.down_since) = (true, None),
             Event::Down => {
                 self.up = false;
-                self.gone_since.get_or_insert(self.now);
+                self.down_since.get_or_insert(self.now);
             }
             _ => {}
         }
         let step = self.handoff.on(self.now, event);
         if !matches!(step, Step::Idle { .. }) {
             assert!(self.up, "{step:?} to a target that is Down");
-            assert!(self.flight.is_none(), "{step:?} beside another");
+            assert!(self.in_flight.is_none(), "{step:?} beside another");
         }
         match step {
             Step::Idle { until } => {
-                let work = !self.log.is_empty() || !self.handoff.marked().is_empty();
-                if self.up && self.flight.is_none() && work {
+                let work = !self.log.is_empty() || !self.handoff.dirty_slices().is_empty();
+                if self.up && self.in_flight.is_none() && work {
                     let until = until.expect("work waits for a time");
-                    let latest = self.now + self.patience;
+                    let latest = self.now + self.delay_max;
                     assert!(until > self.now && until <= latest, "{until:?}");
                 }
             }
             Step::Replay { bytes_max } => {
                 assert!((WINDOW_BYTES_MIN..=WINDOW_BYTES_MAX).contains(&bytes_max));
-                let mut room = u64::from(bytes_max);
+                let mut bytes_left = u64::from(bytes_max);
                 let fitting = self.log.iter().take_while(|hint| {
-                    let fits = hint.bytes <= room;
-                    room = room.saturating_sub(hint.bytes);
+                    let fits = hint.bytes <= bytes_left;
+                    bytes_left = bytes_left.saturating_sub(hint.bytes);
                     fits
                 });
                 let count = fitting.count().max(1).min(self.log.len());
                 let hints = self.log.iter().take(count).copied().collect();
-                self.flight = Some(Flight::Batch(hints));
+                self.in_flight = Some(ModelRequest::Batch(hints));
             }
             Step::Page { bytes_max } => {
                 assert!((WINDOW_BYTES_MIN..=WINDOW_BYTES_MAX).contains(&bytes_max));
@@ -328,7 +328,7 @@ impl World {
             let hinted = |hint: &Hint| hint.key == key && hint.version == version;
             let known = held == version
                 || self.log.iter().any(hinted)
-                || self.handoff.marked().contains(slice_of(key));
+                || self.handoff.dirty_slices().contains(slice_of(key));
             assert!(
                 known,
                 "seed {seed}: key {key} version {version} is forgotten"
@@ -339,27 +339,27 @@ impl World {
     /// Stops all failures, and checks that all work completes.
     fn finish(&mut self, seed: u64) {
         self.on(Event::Up);
-        self.rots = false;
+        self.has_read_errors = false;
         // Slices with unreadable rows are retried after the delay.
         for pause in [Duration::ZERO, DAMAGE_RETRY_MAX] {
             self.now = self.now + pause;
             for _ in 0..400 {
                 self.now = self.now + Duration::from_secs(1);
-                let event = self.answer(false);
+                let event = self.reply(false);
                 self.on(event);
                 self.check(seed);
             }
         }
         assert!(self.log.is_empty(), "seed {seed}");
-        assert!(self.handoff.marked().is_empty(), "seed {seed}");
+        assert!(self.handoff.dirty_slices().is_empty(), "seed {seed}");
     }
 }
 
 /// With hints, lost hints, outages, failures and time in any order, at most one batch or page is in flight, no missed
 /// write is forgotten, and all work completes in the end.
 #[test]
-fn nothing_is_forgotten_and_everything_ends() {
-    let counts = anything_goes(0..2000);
+fn no_missed_write_is_forgotten_and_all_work_completes() {
+    let counts = run_model(0..2000);
     let (overflows, passes, resumed) = counts;
     assert!(
         overflows > 1000 && passes > 1000 && resumed > 100,
@@ -368,50 +368,50 @@ fn nothing_is_forgotten_and_everything_ends() {
 }
 
 #[test]
-fn planted_bugs_are_caught() {
+fn injected_bugs_are_caught() {
     for bug in HANDOFF_BUGS {
-        planted::plant(Some(bug));
-        let seen = (0..2000)
-            .find(|seed| std::panic::catch_unwind(|| anything_goes(*seed..seed + 1)).is_err());
-        planted::plant(None);
+        injected_bugs::inject(Some(bug));
+        let seen =
+            (0..2000).find(|seed| std::panic::catch_unwind(|| run_model(*seed..seed + 1)).is_err());
+        injected_bugs::inject(None);
         assert!(seen.is_some(), "nobody sees {bug:?}");
     }
 }
 
 /// Runs the model for each seed. Returns how many slices were left dirty, how many passes ran, and how often a pass was
 /// interrupted.
-fn anything_goes(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
+fn run_model(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
     let (mut overflows, mut passes, mut resumed) = (0, 0, 0);
     for seed in seeds {
-        let mut world = World::new(seed);
+        let mut model = Model::new(seed);
         if seed % 2 == 0 {
-            (world.rots, world.patience) = (true, DAMAGE_RETRY_MAX);
+            (model.has_read_errors, model.delay_max) = (true, DAMAGE_RETRY_MAX);
         }
-        for _ in 0..world.rng.usize(1..300) {
-            let far = if world.rng.u8(0..40) == 0 { 20_000 } else { 3 };
-            let step = Duration::from_millis(world.rng.u64(0..far * 1000));
-            world.now = world.now + step;
-            match world.rng.u8(0..10) {
-                0..3 => world.miss(),
-                3 if world.rng.bool() => world.lose(),
-                4 => world.on(Event::Up),
-                5 if world.rng.bool() => {
-                    world.on(Event::Down);
-                    let midway = matches!(&world.walk, Some((_, Some(_))));
+        for _ in 0..model.rng.usize(1..300) {
+            let far = if model.rng.u8(0..40) == 0 { 20_000 } else { 3 };
+            let step = Duration::from_millis(model.rng.u64(0..far * 1000));
+            model.now = model.now + step;
+            match model.rng.u8(0..10) {
+                0..3 => model.missed_write(),
+                3 if model.rng.bool() => model.write_with_lost_hint(),
+                4 => model.on(Event::Up),
+                5 if model.rng.bool() => {
+                    model.on(Event::Down);
+                    let midway = matches!(&model.scan, Some((_, Some(_))));
                     resumed += usize::from(midway);
                 }
-                6 => world.on(Event::Tick),
+                6 => model.on(Event::Tick),
                 _ => {
-                    let fails = !world.up || world.rng.u8(0..4) == 0;
-                    let event = world.answer(fails);
-                    world.on(event);
+                    let fails = !model.up || model.rng.u8(0..4) == 0;
+                    let event = model.reply(fails);
+                    model.on(event);
                 }
             }
-            world.check(seed);
+            model.check(seed);
         }
-        overflows += world.handoff.marked().len();
-        world.finish(seed);
-        passes += world.passes;
+        overflows += model.handoff.dirty_slices().len();
+        model.finish(seed);
+        passes += model.passes;
     }
     (overflows, passes, resumed)
 }
@@ -419,54 +419,58 @@ fn anything_goes(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
 /// One scan of a shard covers all its dirty slices.
 #[test]
 fn a_pass_examines_each_row_once_however_many_slices_are_dirty() {
-    let mut world = World::new(1);
-    world.rows = (0..10_000).map(|key| (key, 1)).collect();
-    world.handoff.restore(0, &Slices::ALL);
-    world.on(Event::Up);
-    while world.flight.is_some() {
-        assert_eq!(world.handoff.marked(), &Slices::ALL, "none before the end");
-        let event = world.answer(false);
-        world.on(event);
+    let mut model = Model::new(1);
+    model.rows = (0..10_000).map(|key| (key, 1)).collect();
+    model.handoff.restore(0, &Slices::ALL);
+    model.on(Event::Up);
+    while model.in_flight.is_some() {
+        assert_eq!(
+            model.handoff.dirty_slices(),
+            &Slices::ALL,
+            "none before the end"
+        );
+        let event = model.reply(false);
+        model.on(event);
     }
-    assert!(world.handoff.marked().is_empty());
-    assert_eq!((world.passes, world.examined), (1, 10_000));
-    assert_eq!(world.target, world.rows);
+    assert!(model.handoff.dirty_slices().is_empty());
+    assert_eq!((model.passes, model.examined), (1, 10_000));
+    assert_eq!(model.target, model.rows);
 }
 
 /// A pass resumes where it was interrupted, and slices that become dirty meanwhile wait for the next pass.
 #[test]
-fn a_pass_outlives_the_targets_absence() {
-    let mut world = World::new(2);
-    world.rows = (0..1000).map(|key| (key, 1)).collect();
-    world.handoff.restore(0, &Slices::ALL);
-    world.on(Event::Up);
+fn a_pass_resumes_after_an_outage_of_the_target() {
+    let mut model = Model::new(2);
+    model.rows = (0..1000).map(|key| (key, 1)).collect();
+    model.handoff.restore(0, &Slices::ALL);
+    model.on(Event::Up);
     for _ in 0..50 {
-        let event = world.answer(false);
-        world.on(event);
+        let event = model.reply(false);
+        model.on(event);
     }
-    let done = world.target.len();
-    world.on(Event::Down);
-    let event = world.answer(true);
-    world.on(event);
+    let done = model.target.len();
+    model.on(Event::Down);
+    let event = model.reply(true);
+    model.on(event);
     // Write a key that the pass has already covered.
-    world.rows.insert(0, 2);
-    world.handoff.mark(slice_of(0));
-    world.check(2);
-    world.finish(2);
-    assert_eq!((done > 40, world.passes), (true, 2));
-    let again = world
+    model.rows.insert(0, 2);
+    model.handoff.mark_dirty(slice_of(0));
+    model.check(2);
+    model.finish(2);
+    assert_eq!((done > 40, model.passes), (true, 2));
+    let again = model
         .rows
         .keys()
         .filter(|key| slice_of(**key) == slice_of(0));
     // The second pass scans all rows again, and each interruption costs a page.
     let expected = 1000 + 1000;
     assert!(
-        (expected..expected + 10).contains(&world.examined),
+        (expected..expected + 10).contains(&model.examined),
         "{}",
-        world.examined
+        model.examined
     );
     assert!(again.count() > 100);
-    assert_eq!(world.target, world.rows);
+    assert_eq!(model.target, model.rows);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::*;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use std::collections::BTreeMap;
 
-type Held = BTreeMap<Vec<u8>, OwnedEntry>;
+type StreamRows = BTreeMap<Vec<u8>, OwnedEntry>;
 
 /// Parses rows: `a3` is the key a with version 3, and `a3!` is a tombstone with that version.
 fn rows(text: &str) -> Rows {
@@ -29,12 +29,15 @@ fn key(text: &str) -> Option<Box<[u8]>> {
 
 fn merge_of(streams: usize) -> Merge {
     let mut merge = Merge::new(streams);
-    assert_eq!(wanted(&mut merge), (0..streams).collect::<Vec<_>>());
+    assert_eq!(
+        requested_streams(&mut merge),
+        (0..streams).collect::<Vec<_>>()
+    );
     merge
 }
 
-fn wanted(merge: &mut Merge) -> Vec<usize> {
-    let mut streams: Vec<usize> = std::iter::from_fn(|| merge.wanted())
+fn requested_streams(merge: &mut Merge) -> Vec<usize> {
+    let mut streams: Vec<usize> = std::iter::from_fn(|| merge.next_page_request())
         .map(|(stream, _)| stream)
         .collect();
     streams.sort_unstable();
@@ -58,14 +61,14 @@ fn all(merge: &mut Merge) -> String {
 }
 
 #[test]
-fn a_row_leaves_only_when_every_stream_has_spoken() {
+fn a_row_is_emitted_only_when_every_stream_has_examined_its_key() {
     let mut merge = merge_of(2);
     assert_eq!(merge.add(1, rows("b1 d1"), key("d")), Ok(()));
     assert_eq!(all(&mut merge), "..");
     assert_eq!(merge.add(0, rows("a1 e1"), None), Ok(()));
     assert_eq!(all(&mut merge), "a1 b1 d1 ..");
-    assert_eq!(merge.wanted(), Some((1, key("d"))));
-    assert_eq!(merge.wanted(), None);
+    assert_eq!(merge.next_page_request(), Some((1, key("d"))));
+    assert_eq!(merge.next_page_request(), None);
     assert_eq!(merge.add(1, rows(""), None), Ok(()));
     assert!(!merge.is_exhausted());
     assert_eq!(all(&mut merge), "e1 end");
@@ -73,7 +76,7 @@ fn a_row_leaves_only_when_every_stream_has_spoken() {
 }
 
 #[test]
-fn no_streams_are_the_end() {
+fn a_merge_without_streams_is_done() {
     let mut merge = merge_of(0);
     assert_eq!(merge.next(), Next::Done);
     assert!(merge.is_exhausted());
@@ -81,14 +84,14 @@ fn no_streams_are_the_end() {
 
 /// Tests the example in the documentation of the merge module.
 #[test]
-fn an_empty_page_lets_pass_what_it_has_examined() {
+fn an_empty_page_releases_the_keys_it_has_examined() {
     let mut merge = merge_of(3);
     assert_eq!(merge.add(0, rows("a3 c1"), key("c")), Ok(()));
     assert_eq!(merge.add(1, rows("a2 b4"), key("k")), Ok(()));
     assert_eq!(all(&mut merge), "..");
     assert_eq!(merge.add(2, rows(""), key("h")), Ok(()));
     assert_eq!(all(&mut merge), "a3 b4 c1 ..");
-    assert_eq!(wanted(&mut merge), [0, 1, 2]);
+    assert_eq!(requested_streams(&mut merge), [0, 1, 2]);
     assert_eq!(merge.add(0, rows("i1"), None), Ok(()));
     assert_eq!(all(&mut merge), "..", "i is past h");
     assert_eq!(merge.add(2, rows(""), key("i")), Ok(()));
@@ -96,7 +99,7 @@ fn an_empty_page_lets_pass_what_it_has_examined() {
 }
 
 #[test]
-fn a_tombstone_hides_what_is_older_wherever_it_lies() {
+fn a_tombstone_hides_older_rows_in_any_stream() {
     let mut merge = merge_of(3);
     assert_eq!(merge.add(0, rows("a1 b1 c2!"), None), Ok(()));
     assert_eq!(merge.add(1, rows("a2! b1! d1"), None), Ok(()));
@@ -107,56 +110,68 @@ fn a_tombstone_hides_what_is_older_wherever_it_lies() {
 
 /// The next page is requested while the last row of the current page is still waiting, and only once.
 #[test]
-fn a_page_is_wanted_when_the_last_row_enters_the_merge() {
+fn a_page_is_requested_when_the_last_row_enters_the_merge() {
     let mut merge = merge_of(2);
     assert_eq!(merge.add(0, rows("a1 b1 c1"), key("c")), Ok(()));
     assert_eq!(merge.add(1, rows("d1 e1"), key("e")), Ok(()));
-    assert_eq!(wanted(&mut merge), [0; 0]);
+    assert_eq!(requested_streams(&mut merge), [0; 0]);
     assert!(matches!(merge.next(), Next::Row(..)));
-    assert_eq!(wanted(&mut merge), [0; 0]);
+    assert_eq!(requested_streams(&mut merge), [0; 0]);
     assert!(matches!(merge.next(), Next::Row(..)));
-    assert_eq!(merge.wanted(), Some((0, key("c"))));
+    assert_eq!(merge.next_page_request(), Some((0, key("c"))));
     assert!(matches!(merge.next(), Next::Row(..)));
-    assert_eq!(wanted(&mut merge), [0; 0]);
+    assert_eq!(requested_streams(&mut merge), [0; 0]);
     assert_eq!(merge.next(), Next::Blocked);
 }
 
 #[test]
-fn a_page_that_answers_nothing_asked_is_refused() {
+fn unrequested_and_invalid_pages_are_rejected() {
     let mut merge = Merge::new(1);
-    assert_eq!(merge.add(0, rows("a1"), None), Err(Disorder), "not taken");
-    assert_eq!(wanted(&mut merge), [0]);
-    assert_eq!(merge.add(1, rows(""), None), Err(Disorder), "no stream 1");
-    assert_eq!(merge.add(0, rows("b1 a1"), None), Err(Disorder));
-    assert_eq!(merge.add(0, rows("a1 a2"), None), Err(Disorder));
-    assert_eq!(merge.add(0, rows("a1 c1"), key("b")), Err(Disorder));
+    assert_eq!(
+        merge.add(0, rows("a1"), None),
+        Err(InvalidPage),
+        "not taken"
+    );
+    assert_eq!(requested_streams(&mut merge), [0]);
+    assert_eq!(
+        merge.add(1, rows(""), None),
+        Err(InvalidPage),
+        "no stream 1"
+    );
+    assert_eq!(merge.add(0, rows("b1 a1"), None), Err(InvalidPage));
+    assert_eq!(merge.add(0, rows("a1 a2"), None), Err(InvalidPage));
+    assert_eq!(merge.add(0, rows("a1 c1"), key("b")), Err(InvalidPage));
     assert_eq!(merge.add(0, rows("a1"), key("b")), Ok(()));
-    assert_eq!(wanted(&mut merge), [0]);
-    assert_eq!(merge.add(0, rows("b1"), None), Err(Disorder), "shown");
-    assert_eq!(merge.add(0, rows(""), key("b")), Err(Disorder), "no step");
+    assert_eq!(requested_streams(&mut merge), [0]);
+    assert_eq!(merge.add(0, rows("b1"), None), Err(InvalidPage), "shown");
+    assert_eq!(
+        merge.add(0, rows(""), key("b")),
+        Err(InvalidPage),
+        "no step"
+    );
     assert_eq!(merge.add(0, rows(""), key("c")), Ok(()));
-    assert_eq!(wanted(&mut merge), [0]);
+    assert_eq!(requested_streams(&mut merge), [0]);
     assert_eq!(merge.add(0, rows(""), None), Ok(()));
-    assert_eq!(merge.add(0, rows(""), None), Err(Disorder), "has ended");
+    assert_eq!(merge.add(0, rows(""), None), Err(InvalidPage), "has ended");
     assert_eq!(all(&mut merge), "a1 end");
 }
 
 /// Returns streams with random versions of random keys. Some rows are tombstones, some are stale, and some streams lack
 /// a key.
-fn random_streams(rng: &mut fastrand::Rng) -> Vec<Held> {
-    let mut streams: Vec<Held> = (0..rng.usize(1..9)).map(|_| Held::new()).collect();
+fn random_streams(rng: &mut fastrand::Rng) -> Vec<StreamRows> {
+    let mut streams: Vec<StreamRows> = (0..rng.usize(1..9)).map(|_| StreamRows::new()).collect();
     for _ in 0..rng.usize(0..60) {
         let key = format!("k{:03}", rng.u16(0..200)).into_bytes();
         // Rows with the same version are equal in all streams, with rare exceptions.
         let newest = rng.u64(1..5);
-        for held in &mut streams {
+        for stored in &mut streams {
             if rng.u8(0..3) == 0 {
                 continue;
             }
             let hlc = rng.u64(1..=newest);
             let value = format!("{hlc}{}", rng.u8(0..20) / 19);
             let dead = (hlc + u64::from(key[3])).is_multiple_of(3);
-            held.insert(key.clone(), entry(hlc, (!dead).then_some(&value)));
+            stored.insert(key.clone(), entry(hlc, (!dead).then_some(&value)));
         }
     }
     streams
@@ -165,10 +180,10 @@ fn random_streams(rng: &mut fastrand::Rng) -> Vec<Held> {
 /// Returns the next page of a stream: zero or more rows, and a resume key that lies before the next row.
 fn random_page(
     rng: &mut fastrand::Rng,
-    held: &Held,
+    stored: &StreamRows,
     after: Option<&[u8]>,
 ) -> (Rows, Option<Box<[u8]>>) {
-    let left: Vec<(&Vec<u8>, &OwnedEntry)> = held
+    let left: Vec<(&Vec<u8>, &OwnedEntry)> = stored
         .iter()
         .filter(|(key, _)| after.is_none_or(|after| key.as_slice() > after))
         .collect();
@@ -193,12 +208,12 @@ fn random_page(
 }
 
 /// Returns the expected result: the newest row of each key over all streams, unless it is a tombstone.
-fn model(streams: &[Held]) -> Vec<OwnedRow> {
-    let mut newest = Held::new();
+fn model(streams: &[StreamRows]) -> Vec<OwnedRow> {
+    let mut newest = StreamRows::new();
     for (key, entry) in streams.iter().flatten() {
-        let held = newest.entry(key.clone()).or_insert_with(|| entry.clone());
-        if entry.as_entry().order(&held.as_entry()) == Ordering::Greater {
-            held.clone_from(entry);
+        let stored = newest.entry(key.clone()).or_insert_with(|| entry.clone());
+        if entry.as_entry().order(&stored.as_entry()) == Ordering::Greater {
+            stored.clone_from(entry);
         }
     }
     newest.retain(|_, entry| entry.as_entry().value().is_some());
@@ -212,21 +227,21 @@ fn model(streams: &[Held]) -> Vec<OwnedRow> {
 /// The rows that a failed stream has returned still count, whether or not they were emitted, and no range is waited for
 /// twice.
 #[test]
-fn others_read_on_where_a_lost_stream_has_stopped() {
+fn new_streams_continue_where_a_failed_stream_stopped() {
     let mut merge = merge_of(2);
     assert_eq!(merge.add(0, rows("a1 c1"), key("d")), Ok(()));
     assert_eq!(merge.add(1, rows("b1 e1"), None), Ok(()));
     assert!(matches!(merge.next(), Next::Row(row) if row.key == b"a"));
-    assert_eq!(wanted(&mut merge), [0]);
+    assert_eq!(requested_streams(&mut merge), [0]);
     assert!(!merge.has_ended(0) && merge.has_ended(1));
     let after = merge.examined(0).map(Box::<[u8]>::from);
     assert_eq!(after, key("d"));
-    merge.give_up(0);
+    merge.abandon(0);
     merge.extend(2, after.as_deref());
-    assert_eq!(merge.add(0, rows("d1"), None), Err(Disorder), "too late");
+    assert_eq!(merge.add(0, rows("d1"), None), Err(InvalidPage), "too late");
     assert_eq!(all(&mut merge), "b1 c1 ..");
-    assert_eq!(merge.wanted(), Some((3, key("d"))));
-    assert_eq!(merge.wanted(), Some((2, key("d"))));
+    assert_eq!(merge.next_page_request(), Some((3, key("d"))));
+    assert_eq!(merge.next_page_request(), Some((2, key("d"))));
     assert_eq!(merge.add(2, rows("e2!"), None), Ok(()));
     assert_eq!(merge.add(3, rows("f1"), None), Ok(()));
     assert_eq!(all(&mut merge), "f1 end");
@@ -241,20 +256,21 @@ fn merges_to_the_model_in_any_order_of_arrival() {
         let streams = random_streams(&mut rng);
         let mut merge = Merge::new(streams.len());
         let mut in_flight = Vec::new();
-        let mut heard: Vec<Option<Vec<u8>>> = vec![None; streams.len()];
+        let mut examined: Vec<Option<Vec<u8>>> = vec![None; streams.len()];
         let mut ended = vec![false; streams.len()];
         let mut got = Vec::new();
         loop {
-            in_flight.extend(std::iter::from_fn(|| merge.wanted()));
+            in_flight.extend(std::iter::from_fn(|| merge.next_page_request()));
             if rng.bool() || in_flight.is_empty() {
                 match merge.next() {
                     Next::Done => break,
                     Next::Blocked => {
-                        in_flight.extend(std::iter::from_fn(|| merge.wanted()));
+                        in_flight.extend(std::iter::from_fn(|| merge.next_page_request()));
                         assert!(!in_flight.is_empty(), "seed {seed}: for ever");
                     }
                     Next::Row(row) => {
-                        let known = |at: usize| ended[at] || heard[at].as_deref() >= Some(row.key);
+                        let known =
+                            |at: usize| ended[at] || examined[at].as_deref() >= Some(row.key);
                         assert!(
                             (0..streams.len()).all(known),
                             "seed {seed}: {row:?} too early"
@@ -268,10 +284,10 @@ fn merges_to_the_model_in_any_order_of_arrival() {
                 continue;
             }
             let (at, after) = in_flight.swap_remove(rng.usize(0..in_flight.len()));
-            assert_eq!(after.as_deref(), heard[at].as_deref(), "seed {seed}");
+            assert_eq!(after.as_deref(), examined[at].as_deref(), "seed {seed}");
             let (rows, resume) = random_page(&mut rng, &streams[at], after.as_deref());
             ended[at] = resume.is_none();
-            heard[at] = resume.as_deref().map(<[u8]>::to_vec);
+            examined[at] = resume.as_deref().map(<[u8]>::to_vec);
             assert_eq!(merge.add(at, rows, resume), Ok(()), "seed {seed}");
         }
         assert!(merge.is_exhausted());

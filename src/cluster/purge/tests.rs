@@ -125,7 +125,7 @@ fn a_pass_of_another_epoch_or_from_before_the_start_does_not_count() {
 }
 
 #[test]
-fn the_stored_limit_holds_while_a_member_is_silent_and_falls_when_one_reports_less() {
+fn the_limit_survives_a_silent_member_and_falls_on_a_lower_report() {
     let mut node = Node::new(all_at(900), false);
     node.peers[0].report = report(None, 990);
     node.peers[1].is_down = true;
@@ -138,7 +138,7 @@ fn the_stored_limit_holds_while_a_member_is_silent_and_falls_when_one_reports_le
 }
 
 #[test]
-fn a_node_that_returns_claims_no_purge_before_it_has_heard_the_members_that_are_up() {
+fn a_restarted_node_does_not_purge_before_all_live_members_report() {
     let mut node = Node::new(all_at(900), false);
     node.step(1_001);
     assert_eq!(node.stored.purged_ms, 0);
@@ -153,7 +153,7 @@ fn a_node_that_returns_claims_no_purge_before_it_has_heard_the_members_that_are_
 }
 
 #[test]
-fn a_clock_that_is_in_doubt_leaves_no_trace() {
+fn an_unconfirmed_clock_does_not_change_the_watermarks() {
     let stored = Watermarks {
         baseline_ms: 0,
         ..all_at(990)
@@ -178,7 +178,7 @@ fn a_new_directory_learns_how_far_others_have_purged() {
 }
 
 #[test]
-fn only_a_directory_that_started_empty_takes_over_what_others_have_received() {
+fn only_an_empty_directory_adopts_the_received_watermark() {
     for (started_empty, received_ms) in [(true, 990_000), (false, 0)] {
         let mut node = Node::new(Watermarks::default(), started_empty);
         node.peers[0].report = report(None, 990);

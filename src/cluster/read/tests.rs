@@ -1,8 +1,10 @@
 //! Golden-file tests of the read state machine, and helpers that build and format rows for tests.
 
+mod randomized;
+
 use std::fmt;
 
-use super::super::tests::{field, line, node, targets};
+use super::super::tests::{field, node, targets, transcript_line};
 use super::*;
 use crate::base::golden;
 use crate::base::record::OwnedState;
@@ -52,7 +54,7 @@ pub(crate) fn digest(entry: Option<&OwnedEntry>) -> Digest {
 }
 
 /// Parses a row: `5:a` is the value a with version 5, `5!` is a tombstone with version 5, and `-` is no row.
-pub(crate) fn held(text: &str) -> Option<OwnedEntry> {
+pub(crate) fn parse_row(text: &str) -> Option<OwnedEntry> {
     let version = |digits: &str| digits.parse().expect("a version");
     match (text.split_once(':'), text.strip_suffix('!')) {
         (Some((digits, value)), _) => Some(entry(version(digits), Some(value))),
@@ -61,8 +63,8 @@ pub(crate) fn held(text: &str) -> Option<OwnedEntry> {
     }
 }
 
-/// Formats a row in the notation that [`held`] parses.
-pub(crate) fn spell(entry: Option<&OwnedEntry>) -> String {
+/// Formats a row in the notation that [`parse_row`] parses.
+pub(crate) fn format_row(entry: Option<&OwnedEntry>) -> String {
     let value = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     match entry.map(OwnedEntry::as_entry) {
         None => "-".into(),
@@ -76,11 +78,11 @@ pub(crate) fn spell(entry: Option<&OwnedEntry>) -> String {
 fn event(text: &str) -> Event {
     let words: Vec<&str> = text.split(' ').collect();
     match words[..] {
-        ["full", who, what] => Event::Full(node(who), held(what)),
-        ["digest", who, what] => Event::Digest(node(who), digest(held(what).as_ref())),
-        ["failed", who] => Event::Failed(node(who)),
-        ["repaired", who] => Event::Repaired(node(who)),
-        ["unrepaired", who] => Event::RepairFailed(node(who)),
+        ["full", replica, row] => Event::Full(node(replica), parse_row(row)),
+        ["digest", replica, row] => Event::Digest(node(replica), digest(parse_row(row).as_ref())),
+        ["failed", replica] => Event::Failed(node(replica)),
+        ["repaired", replica] => Event::Repaired(node(replica)),
+        ["unrepaired", replica] => Event::RepairFailed(node(replica)),
         ["hedge"] => Event::Hedge,
         ["deadline"] => Event::Deadline,
         _ => panic!("no such event: {text}"),
@@ -89,11 +91,11 @@ fn event(text: &str) -> Event {
 
 #[test]
 fn golden() {
-    golden::check_stories("read", |lines| {
+    golden::check_cases("read", |lines| {
         let words: Vec<&str> = lines[0].split(' ').collect();
         let list = targets(field(&words, "targets").expect("targets="));
         let number = |name| field(&words, name).map(|digits| digits.parse().expect("a number"));
-        let plan = Plan {
+        let plan = ReadPlan {
             targets: &list,
             needed: number("r").expect("r=") as u16,
             copies: list.len() as u16,
@@ -104,16 +106,16 @@ fn golden() {
         };
         let mut out = Vec::new();
         let mut read = Read::start(&plan, &mut out);
-        let mut answer = line("get", out.drain(..));
+        let mut answer = transcript_line("get", out.drain(..));
         for text in &lines[1..] {
             read.on(event(text), &mut out);
-            let newest = spell(read.newest());
+            let newest = format_row(read.newest());
             let words = out.drain(..).map(|action| match action {
                 Action::Answer(Outcome::Found) => format!("{action} {newest}"),
                 Action::Repair(_) => format!("{action} {newest}"),
                 _ => action.to_string(),
             });
-            answer += &line(text, words);
+            answer += &transcript_line(text, words);
         }
         answer
     });

@@ -17,8 +17,8 @@ fn members(text: &str) -> Vec<Member> {
         .collect()
 }
 
-fn topology(text: &str, copies: usize, virtual_nodes: u32) -> Topology {
-    Topology::new(members(text), copies, virtual_nodes).expect("a good topology")
+fn topology(text: &str, replication_factor: usize, virtual_nodes: u32) -> Topology {
+    Topology::new(members(text), replication_factor, virtual_nodes).expect("a good topology")
 }
 
 /// Returns `count` members named `<stem>0:8081` and so on, spread over `zones` zones, or without zones if that is 0.
@@ -51,12 +51,12 @@ fn value<'a>(fields: &'a str, name: &str) -> &'a str {
 fn of_fields(fields: &str) -> Topology {
     let read = Topology::of_fields(fields).expect("a good topology");
     let members = read.members.into_iter().rev().collect();
-    Topology::new(members, read.copies, read.virtual_nodes).expect("the same")
+    Topology::new(members, read.replication_factor, read.virtual_nodes).expect("the same")
 }
 
 /// The golden file was made with python-xxhash and a literal implementation of the two passes, not with this code.
 #[test]
-fn tokens_digests_and_lists_are_the_golden_ones() {
+fn tokens_digests_and_replicas_match_the_golden_file() {
     let mut now = topology("x", 1, 1);
     let mut ring = Ring::new(&now);
     let mut seen = [0; 5];
@@ -105,7 +105,7 @@ fn tokens_digests_and_lists_are_the_golden_ones() {
 }
 
 #[test]
-fn fields_that_are_none_are_refused() {
+fn malformed_topology_texts_are_rejected() {
     let good = topology("a b", 2, 10).fields();
     assert_eq!(Topology::of_fields(&good).expect("good").fields(), good);
     for bad in [
@@ -123,7 +123,7 @@ fn fields_that_are_none_are_refused() {
 fn equal_tokens_go_to_the_smaller_name_and_the_walk_wraps() {
     let topology = topology("c b a", 2, 1);
     let [a, b, c] = ["a", "b", "c"].map(|name| topology.find(name).expect("a member"));
-    let ring = Ring::place(&topology, vec![(7 << 52, c), (7 << 52, a), (1 << 52, b)]);
+    let ring = Ring::from_tokens(&topology, vec![(7 << 52, c), (7 << 52, a), (1 << 52, b)]);
     let at = |slice: usize| ring.replicas(Slice::all().nth(slice).expect("a slice"));
     assert_eq!(
         (at(0), at(1)),
@@ -139,12 +139,12 @@ fn equal_tokens_go_to_the_smaller_name_and_the_walk_wraps() {
 }
 
 #[test]
-fn what_no_ring_can_be_made_of_is_refused_by_name() {
-    let crowd = many("n", MEMBERS_MAX + 1, 0);
-    let wordy = many(&"n".repeat(80), MEMBERS_MAX, 0);
-    for (text, copies, virtual_nodes, why) in [
+fn invalid_topologies_are_rejected_with_a_reason() {
+    let too_many = many("n", MEMBERS_MAX + 1, 0);
+    let too_long = many(&"n".repeat(80), MEMBERS_MAX, 0);
+    for (text, replication_factor, virtual_nodes, why) in [
         ("", 3, 10, "1 to 256 members, not 0"),
-        (&crowd, 3, 10, "1 to 256 members, not 257"),
+        (&too_many, 3, 10, "1 to 256 members, not 257"),
         ("a b a", 3, 10, "member a is listed twice"),
         ("a b", 0, 10, "at least 1 replica"),
         ("a b", 3, 0, "1 to 1024 virtual nodes, not 0"),
@@ -154,9 +154,9 @@ fn what_no_ring_can_be_made_of_is_refused_by_name() {
         ("a,b", 3, 10, "holds ','"),
         ("a \u{e9}", 3, 10, "holds '\u{e9}'"),
         ("a /east", 3, 10, "empty name"),
-        (&wordy, 3, 10, "more than 16384"),
+        (&too_long, 3, 10, "more than 16384"),
     ] {
-        let refused = Topology::new(members(text), copies, virtual_nodes);
+        let refused = Topology::new(members(text), replication_factor, virtual_nodes);
         let error = refused.expect_err(why);
         assert!(error.contains(why), "{error}");
     }
@@ -166,7 +166,10 @@ fn what_no_ring_can_be_made_of_is_refused_by_name() {
         10,
     );
     assert_eq!(most.members().len(), MEMBERS_MAX);
-    assert_eq!(topology("[::1]:8081 a:1/rack-2", 3, 1024).copies(), 2);
+    assert_eq!(
+        topology("[::1]:8081 a:1/rack-2", 3, 1024).replication_factor(),
+        2
+    );
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn members_are_found_by_name_in_sorted_order() {
 }
 
 #[test]
-fn the_order_of_the_input_changes_nothing_and_every_field_changes_the_digest() {
+fn the_digest_ignores_member_order_and_covers_every_field() {
     let plain = topology("a b c/east d e", 3, 16);
     let mut shuffled = members("a b c/east d e");
     fastrand::Rng::with_seed(7).shuffle(&mut shuffled);
@@ -201,8 +204,8 @@ fn the_order_of_the_input_changes_nothing_and_every_field_changes_the_digest() {
 }
 
 #[test]
-fn every_slice_has_its_copies_once_each_and_all_members_when_they_are_few() {
-    for (count, zones, copies) in [
+fn every_slice_has_n_distinct_replicas_or_all_members() {
+    for (count, zones, replication_factor) in [
         (1, 0, 3),
         (3, 0, 3),
         (3, 2, 3),
@@ -210,37 +213,40 @@ fn every_slice_has_its_copies_once_each_and_all_members_when_they_are_few() {
         (9, 4, 5),
         (6, 3, 1),
     ] {
-        let topology = topology(&many("n", count, zones), copies, 10);
+        let topology = topology(&many("n", count, zones), replication_factor, 10);
         let ring = Ring::new(&topology);
         for slice in Slice::all() {
             let replicas = ring.replicas(slice);
             let distinct: BTreeSet<NodeId> = replicas.iter().copied().collect();
-            assert_eq!(distinct.len(), copies.min(count));
+            assert_eq!(distinct.len(), replication_factor.min(count));
             assert_eq!(replicas.len(), distinct.len());
             for node in (0..count).map(node) {
                 let listed = distinct.contains(&node);
-                assert_eq!(ring.is_replica(slice, node), listed || copies >= count);
+                assert_eq!(
+                    ring.is_replica(slice, node),
+                    listed || replication_factor >= count
+                );
             }
         }
     }
 }
 
 #[test]
-fn copies_lie_in_as_many_zones_as_there_are() {
-    for (text, copies) in [
+fn replicas_are_spread_over_as_many_zones_as_possible() {
+    for (text, replication_factor) in [
         (many("n", 9, 3), 3),
         (many("n", 9, 2), 3),
         (many("n", 12, 5), 3),
         ("a/x b/x c/x d/x e/x f/y".to_string(), 2),
         ("a/x b/x c/x d e".to_string(), 3),
     ] {
-        let topology = topology(&text, copies, 10);
+        let topology = topology(&text, replication_factor, 10);
         let ring = Ring::new(&topology);
         let zone = |node: &NodeId| topology.members()[node.index()].zone.as_str();
         let all: BTreeSet<&str> = topology.members().iter().map(|m| m.zone.as_str()).collect();
         for slice in Slice::all() {
             let used: BTreeSet<&str> = ring.replicas(slice).iter().map(zone).collect();
-            assert_eq!(used.len(), copies.min(all.len()), "{text}");
+            assert_eq!(used.len(), replication_factor.min(all.len()), "{text}");
         }
     }
 }

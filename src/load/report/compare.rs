@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::fail_if::change;
-use super::json::{Kind, Report};
+use super::json::{OpReport, Report};
 use super::metric::Metric;
-use super::significance::{LEVEL, SECONDS_MIN, Verdict, verdict};
+use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
 use super::{ms, put};
 
 /// The whole table, with its last end of line.
@@ -13,7 +13,7 @@ use super::{ms, put};
 pub fn compare(a: &Report, b: &Report) -> String {
     let mut out = String::new();
     for (name, report) in [("a", a), ("b", b)] {
-        let command = plain(&report.run.command.join(" "));
+        let command = sanitize(&report.run.command.join(" "));
         put(&mut out, format_args!("{name}: {command}\n"));
     }
     for difference in differences(a, b) {
@@ -27,12 +27,12 @@ pub fn compare(a: &Report, b: &Report) -> String {
         ),
     );
     for metric in Metric::ALL {
-        let verdict = match verdict(metric, a, b) {
-            Verdict::Unasked => String::new(),
-            Verdict::TooFew => "too few".to_owned(),
-            Verdict::Chance(p) if p < 0.001 => "yes (p < 0.001)".to_owned(),
-            Verdict::Chance(p) if p < LEVEL => format!("yes (p = {p:.3})"),
-            Verdict::Chance(p) => format!("noise (p = {p:.2})"),
+        let verdict = match test_significance(metric, a, b) {
+            Significance::NotTested => String::new(),
+            Significance::TooFew => "too few".to_owned(),
+            Significance::PValue(p) if p < 0.001 => "yes (p < 0.001)".to_owned(),
+            Significance::PValue(p) if p < SIGNIFICANCE_LEVEL => format!("yes (p = {p:.3})"),
+            Significance::PValue(p) => format!("noise (p = {p:.2})"),
         };
         let row = row("", metric, Some(&a.totals), Some(&b.totals));
         let line = format!("{row}  {verdict}");
@@ -45,7 +45,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
         &mut out,
         format_args!(
             "\nLatencies in milliseconds. p: how often the seconds of two equal runs would differ as much by \
-             chance\n(Mann-Whitney U; {LEVEL} or more is called noise, fewer than {SECONDS_MIN} whole seconds say nothing). \
+             chance\n(Mann-Whitney U; {SIGNIFICANCE_LEVEL} or more is called noise, fewer than {SECONDS_MIN} whole seconds say nothing). \
              It knows the seconds of these\ntwo runs and nothing of what else differed between them.\n"
         ),
     );
@@ -53,7 +53,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
 }
 
 /// Replaces control characters, so that an untrusted report cannot control the terminal.
-fn plain(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     let shown = |c: char| if c.is_control() { '?' } else { c };
     text.chars().map(shown).collect()
 }
@@ -62,23 +62,23 @@ fn plain(text: &str) -> String {
 fn differences(a: &Report, b: &Report) -> Vec<String> {
     let interrupted = [("a", a), ("b", b)].into_iter().filter_map(|(name, of)| {
         let seconds = of.elapsed_ns as f64 / 1e9;
-        let told = format!("{name} was interrupted after {seconds:.1} s");
-        of.interrupted.then_some(told)
+        let message = format!("{name} was interrupted after {seconds:.1} s");
+        of.interrupted.then_some(message)
     });
-    let (ours, theirs) = (circumstances(a), circumstances(b));
+    let (ours, theirs) = (run_settings(a), run_settings(b));
     // A setting that only one report has may have been the same in both runs: reports of earlier versions say less.
     let both = ours.iter().filter_map(|(name, a)| {
         let (_, b) = theirs.iter().find(|(other, _)| other == name)?;
         (a != b).then_some((name, a, b))
     });
     let differ = both.map(|(name, a, b)| {
-        let [name, a, b] = [name, a, b].map(|text| plain(text));
+        let [name, a, b] = [name, a, b].map(|text| sanitize(text));
         format!("the runs differ in {name}: {a} and {b}")
     });
     interrupted.chain(differ).collect()
 }
 
-fn circumstances(report: &Report) -> Vec<(String, String)> {
+fn run_settings(report: &Report) -> Vec<(String, String)> {
     let (run, machine) = (&report.run, &report.machine);
     let rate = |rate: f64| format!("{rate} requests/s");
     let known = [
@@ -121,13 +121,13 @@ fn kinds(out: &mut String, a: &Report, b: &Report) {
         let (in_a, in_b) = (of(a).map(|at| &a.ops[at]), of(b).map(|at| &b.ops[at]));
         out.push('\n');
         for metric in Metric::ALL {
-            let row = row(&plain(name), metric, in_a, in_b);
+            let row = row(&sanitize(name), metric, in_a, in_b);
             put(out, format_args!("{row}\n"));
         }
     }
 }
 
-fn row(kind: &str, metric: Metric, a: Option<&Kind>, b: Option<&Kind>) -> String {
+fn row(kind: &str, metric: Metric, a: Option<&OpReport>, b: Option<&OpReport>) -> String {
     let figures = [a, b].map(|kind| metric.of(kind?));
     let cells = figures.map(|figure| match figure {
         None => "-".to_owned(),
@@ -203,13 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn short_runs_say_nothing() {
+    fn short_runs_are_inconclusive() {
         let short = Report::of(&example::paced());
         assert!(compare(&short, &short).contains("too few"));
     }
 
     #[test]
-    fn what_else_differed_is_told() {
+    fn differing_settings_are_reported() {
         let mut a = long(600, 1);
         let mut b = a.clone();
         b.interrupted = true;

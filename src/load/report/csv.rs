@@ -33,10 +33,10 @@ pub fn csv(outcome: &Outcome) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::super::outcome::Second;
-    use super::super::super::tally::{Failure, Op, Tally};
     use super::super::example;
     use super::*;
     use crate::base::golden;
+    use crate::load::stats::{Failure, Op, RequestStats};
 
     #[test]
     fn every_second_is_a_row() {
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn a_second_of_failures_has_no_latencies() {
         let mut outcome = Outcome::default();
-        let mut tally = Tally::default();
+        let mut tally = RequestStats::default();
         tally.lost(Op::Get, Failure::Closed);
         outcome.seconds.push(Second::of(0, &tally));
         assert!(csv(&outcome).ends_with("\n0,1,1,0,0,,,,\n"));

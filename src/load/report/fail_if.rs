@@ -14,7 +14,10 @@
 
 use super::json::Report;
 use super::metric::Metric;
-use super::significance::{LEVEL, SECONDS_MIN, Verdict, verdict};
+use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
+
+#[doc(hidden)]
+pub use crate::load::released::in_report_fail_if::*;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailIf {
@@ -29,7 +32,7 @@ pub struct FailIf {
 
 /// A condition that holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct TriggeredCondition {
     /// False if the change may be noise.
     pub fails: bool,
     /// A description of the condition and the measured value or change.
@@ -38,7 +41,7 @@ pub struct Held {
 
 /// A syntax error in a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ConditionParseError {
     /// The number of bytes before what cannot be understood.
     pub offset: usize,
     pub why: String,
@@ -54,7 +57,7 @@ pub(super) fn change(a: f64, b: f64) -> f64 {
 }
 
 /// Parses one or more conditions.
-pub fn parse(text: &str) -> Result<Vec<FailIf>, Refused> {
+pub fn parse(text: &str) -> Result<Vec<FailIf>, ConditionParseError> {
     let mut conditions = Vec::new();
     let mut offset = 0;
     for part in text.split(',') {
@@ -64,8 +67,8 @@ pub fn parse(text: &str) -> Result<Vec<FailIf>, Refused> {
     Ok(conditions)
 }
 
-fn condition(text: &str, before: usize) -> Result<FailIf, Refused> {
-    let refused = |offset: usize, why: String| Refused {
+fn condition(text: &str, before: usize) -> Result<FailIf, ConditionParseError> {
+    let refused = |offset: usize, why: String| ConditionParseError {
         offset: before + offset,
         why,
     };
@@ -112,9 +115,9 @@ impl FailIf {
     /// Evaluates the condition for two runs, and returns `None` if it does not hold. A latency condition fails if a run
     /// has no responses.
     #[must_use]
-    pub fn holds(&self, a: &Report, b: &Report) -> Option<Held> {
+    pub fn holds(&self, a: &Report, b: &Report) -> Option<TriggeredCondition> {
         let (text, name) = (&self.text, self.metric.name());
-        let fails = |why: String| Some(Held { fails: true, why });
+        let fails = |why: String| Some(TriggeredCondition { fails: true, why });
         let (Some(first), Some(second)) = (self.metric.of(&a.totals), self.metric.of(&b.totals))
         else {
             return fails(format!("{text}: there is no {name}, nothing was answered"));
@@ -135,14 +138,14 @@ impl FailIf {
             // This condition fails unchanged runs too: it demands a change, and noise is not one.
             return fails(why);
         }
-        match verdict(self.metric, a, b) {
-            Verdict::Unasked => fails(why),
-            Verdict::Chance(p) if p < LEVEL => fails(why),
-            Verdict::Chance(p) => Some(Held {
+        match test_significance(self.metric, a, b) {
+            Significance::NotTested => fails(why),
+            Significance::PValue(p) if p < SIGNIFICANCE_LEVEL => fails(why),
+            Significance::PValue(p) => Some(TriggeredCondition {
                 fails: false,
                 why: format!("{why}, which may be noise (p = {p:.2})"),
             }),
-            Verdict::TooFew => fails(format!(
+            Significance::TooFew => fails(format!(
                 "{why}; the runs are too short to rule out noise, {SECONDS_MIN} s or more are needed"
             )),
         }
@@ -155,7 +158,7 @@ mod tests {
     use super::super::example;
     use super::*;
 
-    fn told(text: &str, a: &Report, b: &Report) -> Vec<String> {
+    fn messages(text: &str, a: &Report, b: &Report) -> Vec<String> {
         let conditions = parse(text).expect("conditions");
         let held = conditions.iter().filter_map(|of| of.holds(a, b));
         held.filter(|held| held.fails)
@@ -199,21 +202,21 @@ mod tests {
     fn conditions_hold_or_do_not() {
         let (a, b) = slower();
         assert_eq!(
-            told("p99>+10%, rate < -5%,failed>0", &a, &b),
+            messages("p99>+10%, rate < -5%,failed>0", &a, &b),
             [
                 "p99>+10%: p99 changed by +25.0%",
                 "rate < -5%: rate changed by -10.0%",
                 "failed>0: failed is 3.0"
             ]
         );
-        assert!(told("p99>30%,rate<-15%,failed>3,p50>0%,max<-0.1%", &a, &b).is_empty());
-        assert_eq!(told("rate<901", &a, &b), ["rate<901: rate is 900.0"]);
-        assert!(told("rate<900", &a, &b).is_empty());
+        assert!(messages("p99>30%,rate<-15%,failed>3,p50>0%,max<-0.1%", &a, &b).is_empty());
+        assert_eq!(messages("rate<901", &a, &b), ["rate<901: rate is 900.0"]);
+        assert!(messages("rate<900", &a, &b).is_empty());
         assert_eq!(
-            told("failed>+5%", &a, &b),
+            messages("failed>+5%", &a, &b),
             ["failed>+5%: failed changed by +inf%"]
         );
-        assert!(told("p99>+10%,rate<-5%,failed>0,failed>0%", &a, &a).is_empty());
+        assert!(messages("p99>+10%,rate<-5%,failed>0,failed>0%", &a, &a).is_empty());
     }
 
     #[test]
@@ -221,7 +224,7 @@ mod tests {
         let (a, mut b) = slower();
         b.seconds.clone_from(&a.seconds);
         let conditions = parse("p99>+10%,rate<-5%,failed>0%,p90>0%").expect("conditions");
-        let held: Vec<Held> = conditions
+        let held: Vec<TriggeredCondition> = conditions
             .iter()
             .filter_map(|of| of.holds(&a, &b))
             .collect();
@@ -232,13 +235,13 @@ mod tests {
             "p99>+10%: p99 changed by +25.0%, which may be noise (p = 1.00)"
         );
         assert_eq!(
-            told("p99>-10%", &a, &a).len(),
+            messages("p99>-10%", &a, &a).len(),
             1,
             "no better, which was asked"
         );
         b.seconds.truncate(3);
         assert_eq!(
-            told("p99>+10%,rate<-5%,rate<901", &a, &b),
+            messages("p99>+10%,rate<-5%,rate<901", &a, &b),
             [
                 "p99>+10%: p99 changed by +25.0%; the runs are too short to rule out noise, 8 s or more are needed",
                 "rate<-5%: rate changed by -10.0%; the runs are too short to rule out noise, 8 s or more are needed",
@@ -252,9 +255,9 @@ mod tests {
         let a = Report::of(&example::paced());
         let mut b = a.clone();
         b.totals.service.p99_ns *= 100;
-        assert!(told("p99>+10%", &a, &b).is_empty());
+        assert!(messages("p99>+10%", &a, &b).is_empty());
         b.totals.response.as_mut().expect("paced").p99_ns *= 2;
-        assert_eq!(told("p99>+10%", &a, &b).len(), 1);
+        assert_eq!(messages("p99>+10%", &a, &b).len(), 1);
     }
 
     #[test]
@@ -263,13 +266,13 @@ mod tests {
         b.totals.service.answers = 0;
         b.totals.service.p99_ns = 0;
         assert_eq!(
-            told("p99>+10%", &a, &b),
+            messages("p99>+10%", &a, &b),
             ["p99>+10%: there is no p99, nothing was answered"]
         );
     }
 
     #[test]
-    fn what_cannot_be_understood_is_named_with_its_place() {
+    fn parse_errors_report_their_offset() {
         for (text, offset, why) in [
             ("", 0, "> or < is missing"),
             ("p99", 3, "> or < is missing"),

@@ -20,8 +20,8 @@ use hdrhistogram::serialization::V2DeflateSerializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogWriterBuilder, Tag};
 
 use super::super::outcome::Run;
-use super::super::tally::Tally;
-use super::judged;
+use super::headline_latencies;
+use crate::load::stats::RequestStats;
 
 /// Writes the log to a buffer, which the caller writes to a file.
 pub struct Hlog {
@@ -49,8 +49,8 @@ impl Hlog {
     }
 
     /// Appends one second.
-    pub fn second(&mut self, second: u32, tally: &Tally, out: &mut Vec<u8>) {
-        self.interval(second, None, &judged(tally), out);
+    pub fn second(&mut self, second: u32, tally: &RequestStats, out: &mut Vec<u8>) {
+        self.interval(second, None, &headline_latencies(tally), out);
         for (op, of) in tally.ops() {
             match &of.response {
                 Some(response) => {
@@ -93,7 +93,7 @@ mod tests {
         let outcome = example::paced();
         let mut log = Vec::new();
         let mut hlog = Hlog::begin(&outcome.run, &mut log);
-        hlog.second(0, &Tally::default(), &mut log);
+        hlog.second(0, &RequestStats::default(), &mut log);
         hlog.second(7, &outcome.total, &mut log);
         let mut read = Vec::new();
         for entry in IntervalLogIterator::new(&log) {
@@ -114,7 +114,7 @@ mod tests {
             }
         }
         let (tag, all) = read.remove(0);
-        assert_eq!((tag, &all), (None, &judged(&outcome.total)));
+        assert_eq!((tag, &all), (None, &headline_latencies(&outcome.total)));
         let tags: Vec<&str> = read.iter().flat_map(|(tag, _)| tag.as_deref()).collect();
         let kinds = ["get", "put", "scan", "batch"];
         let both = kinds.map(|kind| [kind.to_owned(), format!("{kind}-service")]);

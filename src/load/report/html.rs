@@ -7,9 +7,9 @@
 use hdrhistogram::Histogram;
 
 use super::super::outcome::{Outcome, Second};
-use super::super::tally::Tally;
-use super::svg::{Axis, Chart, Line};
-use super::{judged, judged_of, ms, per_second, put, rounded};
+use super::svg::{Axis, Chart, Series};
+use super::{headline_latencies, ms, op_headline_latencies, per_second, put, rounded};
+use crate::load::stats::RequestStats;
 
 /// The most points in a chart. Longer runs have several seconds joined: mean of the rates, greatest of the latencies.
 const POINTS_MAX: usize = 300;
@@ -111,7 +111,7 @@ fn began(unix_ms: u64) -> String {
 }
 
 fn headline(outcome: &Outcome) -> String {
-    let latencies = judged(&outcome.total);
+    let latencies = headline_latencies(&outcome.total);
     let failed = outcome.total.failed();
     let at = |share: f64| match latencies.is_empty() {
         true => "-".to_owned(),
@@ -238,8 +238,8 @@ struct Point {
 
 fn points(outcome: &Outcome) -> Vec<Point> {
     // A last second that was cut short would look like an outage.
-    let whole = |of: &&Second| f64::from(of.second) + 1.0 <= outcome.elapsed.as_secs_f64();
-    let mut seconds: Vec<&Second> = outcome.seconds.iter().filter(whole).collect();
+    let is_complete = |of: &&Second| f64::from(of.second) + 1.0 <= outcome.elapsed.as_secs_f64();
+    let mut seconds: Vec<&Second> = outcome.seconds.iter().filter(is_complete).collect();
     if seconds.is_empty() {
         seconds = outcome.seconds.iter().collect();
     }
@@ -282,10 +282,10 @@ fn rate_chart(points: &[Point]) -> String {
     let most = points.iter().map(|point| point.rate).fold(0.0, f64::max);
     let line = points.iter().map(|point| (point.second, point.rate));
     Chart {
-        told: format!("requests per second over time, at most {most:.0}"),
+        description: format!("requests per second over time, at most {most:.0}"),
         x: time_axis(points),
         y: Axis::linear("requests/s", most),
-        lines: vec![Line {
+        lines: vec![Series {
             class: "a",
             points: line.collect(),
         }],
@@ -309,12 +309,14 @@ fn latency_chart(points: &[Point]) -> String {
         true => Axis::log("milliseconds", least, most),
         false => Axis::log("milliseconds", 1.0, 10.0),
     };
-    let line = |at: usize, class| Line {
+    let line = |at: usize, class| Series {
         class,
         points: known().map(|(second, of)| (second, of[at])).collect(),
     };
     Chart {
-        told: format!("p50, p99 and greatest latency over time, at most {most:.3} milliseconds"),
+        description: format!(
+            "p50, p99 and greatest latency over time, at most {most:.3} milliseconds"
+        ),
         x: time_axis(points),
         y,
         lines: vec![line(0, "a"), line(1, "b"), line(2, "c")],
@@ -336,7 +338,7 @@ fn percentile_chart(service: &Histogram<u64>, response: Option<&Histogram<u64>>)
         lines.push(curve("b", service));
     }
     Chart {
-        told: format!(
+        description: format!(
             "latency by percentile, at most {:.3} milliseconds",
             ms(most)
         ),
@@ -347,7 +349,7 @@ fn percentile_chart(service: &Histogram<u64>, response: Option<&Histogram<u64>>)
     .draw()
 }
 
-fn curve(class: &'static str, of: &Histogram<u64>) -> Line {
+fn curve(class: &'static str, of: &Histogram<u64>) -> Series {
     let count = of.len() as f64;
     let points = of.iter_quantiles(STEPS_PER_HALF).map(|step| {
         let above = 1.0 - step.quantile_iterated_to();
@@ -359,7 +361,7 @@ fn curve(class: &'static str, of: &Histogram<u64>) -> Line {
         };
         (at, ms(step.value_iterated_to()))
     });
-    Line {
+    Series {
         class,
         points: match of.is_empty() {
             true => Vec::new(),
@@ -388,7 +390,7 @@ fn kinds(outcome: &Outcome) -> String {
             rate(of.ended),
             rate(of.items),
         ];
-        kind(&mut out, op.name(), &counts, judged_of(of));
+        kind(&mut out, op.name(), &counts, op_headline_latencies(of));
         if of.response.is_some() {
             let none = [const { String::new() }; 5];
             kind(&mut out, "… service time", &none, &of.service);
@@ -413,7 +415,7 @@ fn kind(out: &mut String, name: &str, counts: &[String; 5], latencies: &Histogra
     out.push_str("</tr>");
 }
 
-fn answers(total: &Tally) -> String {
+fn answers(total: &RequestStats) -> String {
     let mut out =
         String::from("<div class=\"charts\"><div class=\"card\"><h2>Statuses</h2><table>");
     for (status, count) in &total.statuses {

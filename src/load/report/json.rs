@@ -9,9 +9,12 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::super::outcome::{Machine, Outcome, Run, Second};
-use super::super::tally::{OpTally, Tally};
 use super::per_second;
 use crate::base::time::nanos;
+use crate::load::stats::{OpStats, RequestStats};
+
+#[doc(hidden)]
+pub use crate::load::released::in_report_json::*;
 
 pub const SCHEMA: u32 = 1;
 
@@ -21,7 +24,7 @@ pub struct Report {
     pub run: Run,
     pub machine: Machine,
     pub elapsed_ns: u64,
-    pub totals: Kind,
+    pub totals: OpReport,
     pub bytes_in: u64,
     pub bytes_out: u64,
     /// Bytes of the bodies of the answers.
@@ -31,7 +34,7 @@ pub struct Report {
     /// The lag of the requests that the load generator itself delayed, without those that waited for a free connection.
     pub lag_of_client: Option<Latencies>,
     /// By name, in the order of the text report.
-    pub ops: Vec<Kind>,
+    pub ops: Vec<OpReport>,
     pub statuses: BTreeMap<u16, u64>,
     pub failures: Vec<Failures>,
     pub seconds: Vec<Second>,
@@ -42,7 +45,7 @@ pub struct Report {
 
 /// The results of one operation type, or of all together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Kind {
+pub struct OpReport {
     /// `all` for the totals.
     pub op: String,
     pub requests: u64,
@@ -106,10 +109,10 @@ pub fn read(text: &[u8]) -> Result<Report, String> {
     }
 }
 
-impl Kind {
+impl OpReport {
     /// Returns the headline latencies: response times if there are any, otherwise service times.
     #[must_use]
-    pub fn judged(&self) -> &Latencies {
+    pub fn headline_latencies(&self) -> &Latencies {
         self.response.as_ref().unwrap_or(&self.service)
     }
 }
@@ -174,8 +177,8 @@ impl Report {
     }
 }
 
-fn kind(op: &str, of: &OpTally, per_s: impl Fn(u64) -> f64) -> Kind {
-    Kind {
+fn kind(op: &str, of: &OpStats, per_s: impl Fn(u64) -> f64) -> OpReport {
+    OpReport {
         op: op.to_owned(),
         requests: of.ended,
         failed: of.failed,
@@ -188,10 +191,10 @@ fn kind(op: &str, of: &OpTally, per_s: impl Fn(u64) -> f64) -> Kind {
     }
 }
 
-fn totals(total: &Tally, per_s: impl Fn(u64) -> f64) -> Kind {
-    let sum = |what: fn(&OpTally) -> u64| total.ops().map(|(_, of)| what(of)).sum::<u64>();
+fn totals(total: &RequestStats, per_s: impl Fn(u64) -> f64) -> OpReport {
+    let sum = |what: fn(&OpStats) -> u64| total.ops().map(|(_, of)| what(of)).sum::<u64>();
     let items = sum(|of| of.items);
-    Kind {
+    OpReport {
         op: "all".to_owned(),
         requests: total.ended(),
         failed: total.failed(),
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_report_is_refused_in_words() {
+    fn invalid_reports_are_rejected_with_a_message() {
         let later = br#"{"schema":2}"#;
         assert_eq!(
             read(later),

@@ -1,7 +1,7 @@
 //! Pure. The figures by which two runs are compared.
 
 use super::super::outcome::Second;
-use super::json::{Kind, Latencies};
+use super::json::{Latencies, OpReport};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Metric {
@@ -38,9 +38,9 @@ impl Metric {
     }
 
     /// Requests per second, nanoseconds, or requests. `None`: a latency where nothing was answered.
-    pub(super) fn of(self, kind: &Kind) -> Option<f64> {
+    pub(super) fn of(self, kind: &OpReport) -> Option<f64> {
         let latency = |of: fn(&Latencies) -> u64| {
-            let latencies = kind.judged();
+            let latencies = kind.headline_latencies();
             (latencies.answers > 0).then(|| of(latencies) as f64)
         };
         match self {

@@ -10,7 +10,7 @@
 //! rounded. Where a rate was given the response times are the headline and the service times stand beside them. Tables
 //! are in milliseconds, JSON and CSV in whole nanoseconds; only the blocks that `hey` has too are in seconds, as there.
 
-pub mod blame;
+pub mod bottleneck;
 pub mod compare;
 pub mod csv;
 pub mod fail_if;
@@ -29,15 +29,18 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::tally::{OpTally, Tally};
+use super::stats::{OpStats, RequestStats};
+
+#[doc(hidden)]
+pub use crate::load::released::in_report::*;
 
 /// Returns the headline latencies: response times if there are any, otherwise service times.
-fn judged(tally: &Tally) -> Histogram<u64> {
+fn headline_latencies(tally: &RequestStats) -> Histogram<u64> {
     tally.response().unwrap_or_else(|| tally.service())
 }
 
 /// Returns the headline latencies of one operation type.
-fn judged_of(of: &OpTally) -> &Histogram<u64> {
+fn op_headline_latencies(of: &OpStats) -> &Histogram<u64> {
     of.response.as_ref().unwrap_or(&of.service)
 }
 
@@ -73,9 +76,9 @@ pub(crate) mod example {
     use std::time::Duration;
 
     use super::super::outcome::{Machine, Outcome, Run, Second};
-    use super::super::phases::Marks;
-    use super::super::tally::{Ending, Failure, Op, Tally, Times};
+    use super::super::phases::PhaseTimes;
     use crate::base::time::Instant;
+    use crate::load::stats::{Failure, Op, RequestStats, ResponseResult, Times};
 
     fn machine() -> Machine {
         Machine {
@@ -89,8 +92,8 @@ pub(crate) mod example {
         }
     }
 
-    fn good(items: u64) -> Ending {
-        Ending {
+    fn good(items: u64) -> ResponseResult {
+        ResponseResult {
             status: 200,
             failure: None,
             missing: false,
@@ -118,10 +121,10 @@ pub(crate) mod example {
 
     /// A closed loop of one kind of request, nothing failed: each second a little slower.
     pub(crate) fn closed() -> Outcome {
-        let mut total = Tally::default();
+        let mut total = RequestStats::default();
         let mut seconds = Vec::new();
         for second in 0..3 {
-            let mut tally = Tally::default();
+            let mut tally = RequestStats::default();
             for n in 0..1_000 {
                 let took = 80_000 + 200 * n + 10_000 * u64::from(second);
                 let times = Times {
@@ -131,7 +134,7 @@ pub(crate) mod example {
                     held_up: false,
                 };
                 tally.answered(Op::Request, times, good(1));
-                let marks = Marks {
+                let marks = PhaseTimes {
                     begun: Some(Instant(if n == 0 { 20_000 } else { 0 })),
                     written: Some(Instant(30_000)),
                     heard: Some(times.ended),
@@ -163,7 +166,7 @@ pub(crate) mod example {
 
     /// At a given rate, several kinds, with a stall in the second second, missing keys, refusals and lost answers.
     pub(crate) fn paced() -> Outcome {
-        let mut total = Tally::default();
+        let mut total = RequestStats::default();
         let mut seconds = Vec::new();
         for second in 0..3 {
             let tally = paced_second(second);
@@ -186,8 +189,8 @@ pub(crate) mod example {
         }
     }
 
-    fn paced_second(second: u32) -> Tally {
-        let mut tally = Tally::default();
+    fn paced_second(second: u32) -> RequestStats {
+        let mut tally = RequestStats::default();
         let late = if second == 1 { 300_000_000 } else { 50_000 };
         for n in 0..600_u64 {
             let sent = late * (600 - n) / 600;
@@ -213,7 +216,9 @@ pub(crate) mod example {
                 ending.failure = Some(Failure::Status(503));
             }
             tally.answered(op, times, ending);
-            tally.phases.add(times.sent, Marks::default(), times.ended);
+            tally
+                .phases
+                .add(times.sent, PhaseTimes::default(), times.ended);
         }
         if second == 1 {
             tally.lost(Op::Put, Failure::TimedOut);

@@ -12,29 +12,29 @@
 use std::collections::BTreeMap;
 
 use super::super::outcome::Second;
-use super::super::tally::Tally;
+use crate::load::stats::RequestStats;
 
 /// Merges the threads' statistics. The code that starts the threads owns one recorder per run.
 #[derive(Debug)]
 pub struct Recorder {
     /// Which threads have ended, and will not report later seconds.
     ended: Vec<bool>,
-    open: BTreeMap<u32, Open>,
-    total: Tally,
+    open: BTreeMap<u32, PendingSecond>,
+    total: RequestStats,
     seconds: Vec<Second>,
 }
 
 /// A second that not all threads have reported yet.
 #[derive(Debug)]
-struct Open {
-    tally: Tally,
-    told: Vec<bool>,
+struct PendingSecond {
+    tally: RequestStats,
+    reported: Vec<bool>,
 }
 
 /// What has been recorded once the threads have ended.
 #[derive(Debug)]
 pub struct Recorded {
-    pub total: Tally,
+    pub total: RequestStats,
     /// In order. A second that no thread has reported is missing.
     pub seconds: Vec<Second>,
 }
@@ -46,40 +46,50 @@ impl Recorder {
         Recorder {
             ended: vec![false; threads],
             open: BTreeMap::new(),
-            total: Tally::default(),
+            total: RequestStats::default(),
             seconds: Vec::new(),
         }
     }
 
     /// Takes one second of a thread. Each thread reports each second once, with an empty tally if nothing happened.
     /// Returns the seconds that are complete now, in order.
-    pub fn take(&mut self, thread: usize, second: u32, tally: &Tally) -> Vec<(u32, Tally)> {
-        let open = self.open.entry(second).or_insert_with(|| Open {
-            tally: Tally::default(),
-            told: vec![false; self.ended.len()],
+    pub fn take(
+        &mut self,
+        thread: usize,
+        second: u32,
+        tally: &RequestStats,
+    ) -> Vec<(u32, RequestStats)> {
+        let open = self.open.entry(second).or_insert_with(|| PendingSecond {
+            tally: RequestStats::default(),
+            reported: vec![false; self.ended.len()],
         });
         assert!(
-            !open.told[thread],
+            !open.reported[thread],
             "thread {thread} told of second {second} twice"
         );
-        open.told[thread] = true;
+        open.reported[thread] = true;
         open.tally.merge(tally);
         self.complete()
     }
 
     /// Takes the last second of a thread. Returns the seconds that are complete now, in order.
-    pub fn end(&mut self, thread: usize, second: u32, tally: &Tally) -> Vec<(u32, Tally)> {
+    pub fn end(
+        &mut self,
+        thread: usize,
+        second: u32,
+        tally: &RequestStats,
+    ) -> Vec<(u32, RequestStats)> {
         let mut complete = self.take(thread, second, tally);
         self.ended[thread] = true;
         complete.extend(self.complete());
         complete
     }
 
-    fn complete(&mut self) -> Vec<(u32, Tally)> {
+    fn complete(&mut self) -> Vec<(u32, RequestStats)> {
         let mut complete = Vec::new();
         while let Some(first) = self.open.first_entry() {
-            let mut threads = first.get().told.iter().zip(&self.ended);
-            if !threads.all(|(told, ended)| *told || *ended) {
+            let mut threads = first.get().reported.iter().zip(&self.ended);
+            if !threads.all(|(reported, ended)| *reported || *ended) {
                 break;
             }
             let (second, open) = first.remove_entry();
@@ -103,18 +113,18 @@ impl Recorder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::tally::{Failure, Op};
     use super::*;
+    use crate::load::stats::{Failure, Op};
 
-    fn lost(count: usize) -> Tally {
-        let mut tally = Tally::default();
+    fn lost(count: usize) -> RequestStats {
+        let mut tally = RequestStats::default();
         for _ in 0..count {
             tally.lost(Op::Get, Failure::Closed);
         }
         tally
     }
 
-    fn told(complete: &[(u32, Tally)]) -> Vec<(u32, u64)> {
+    fn summary(complete: &[(u32, RequestStats)]) -> Vec<(u32, u64)> {
         complete
             .iter()
             .map(|(second, tally)| (*second, tally.ended()))
@@ -122,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_are_complete_in_order_whoever_is_early() {
+    fn seconds_complete_in_order() {
         let mut recorder = Recorder::new(2);
         assert!(recorder.take(0, 0, &lost(1)).is_empty());
         assert!(recorder.take(0, 1, &lost(2)).is_empty());
@@ -131,12 +141,12 @@ mod tests {
             "second 0 comes first"
         );
         assert!(recorder.take(0, 2, &lost(8)).is_empty());
-        let complete = recorder.take(1, 0, &Tally::default());
-        assert_eq!(told(&complete), [(0, 1), (1, 6)]);
+        let complete = recorder.take(1, 0, &RequestStats::default());
+        assert_eq!(summary(&complete), [(0, 1), (1, 6)]);
         // A thread that has ended is not waited for.
-        assert_eq!(told(&recorder.end(1, 2, &lost(16))), [(2, 24)]);
-        assert_eq!(told(&recorder.take(0, 3, &lost(32))), [(3, 32)]);
-        assert_eq!(told(&recorder.end(0, 4, &lost(64))), [(4, 64)]);
+        assert_eq!(summary(&recorder.end(1, 2, &lost(16))), [(2, 24)]);
+        assert_eq!(summary(&recorder.take(0, 3, &lost(32))), [(3, 32)]);
+        assert_eq!(summary(&recorder.end(0, 4, &lost(64))), [(4, 64)]);
         let recorded = recorder.finish();
         assert_eq!(recorded.total.ended(), 127);
         let seconds = recorded.seconds.iter().map(|of| (of.second, of.requests));

@@ -12,37 +12,41 @@ use super::metric::Metric;
 pub(super) const SECONDS_MIN: usize = 8;
 
 /// A difference is called real if chance alone makes one as large in less than this share of cases.
-pub(super) const LEVEL: f64 = 0.01;
+pub(super) const SIGNIFICANCE_LEVEL: f64 = 0.01;
 
 /// Whether a figure of two runs differs by more than noise.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Verdict {
+pub(super) enum Significance {
     /// Not tested. Failures come in bursts, and the test would treat a thousand in one second as a single outlier.
-    Unasked,
+    NotTested,
     /// There are too few seconds, or too few with answers.
     TooFew,
-    /// The p-value. Below [`LEVEL`], the difference is significant.
-    Chance(f64),
+    /// The p-value. Below [`SIGNIFICANCE_LEVEL`], the difference is significant.
+    PValue(f64),
 }
 
-pub(super) fn verdict(metric: Metric, a: &Report, b: &Report) -> Verdict {
+pub(super) fn test_significance(metric: Metric, a: &Report, b: &Report) -> Significance {
     if metric == Metric::Failed {
-        return Verdict::Unasked;
+        return Significance::NotTested;
     }
     let [a, b] = [a, b].map(|report| -> Vec<f64> {
-        let seconds = whole_seconds(report).iter();
+        let seconds = complete_seconds(report).iter();
         seconds.filter_map(|of| metric.of_second(of)).collect()
     });
-    mann_whitney(&a, &b).map_or(Verdict::TooFew, Verdict::Chance)
+    mann_whitney(&a, &b).map_or(Significance::TooFew, Significance::PValue)
 }
 
 /// The seconds of a run, without the last one if it was cut short, and without those after the planned end, in which
 /// only late answers came: their rates would be too low.
-fn whole_seconds(report: &Report) -> &[Second] {
+fn complete_seconds(report: &Report) -> &[Second] {
     let planned = report.run.duration_ns.unwrap_or(u64::MAX);
     let end = report.elapsed_ns.min(planned);
-    let whole = |of: &Second| (u64::from(of.second) + 1) * 1_000_000_000 <= end;
-    let count = report.seconds.iter().take_while(|of| whole(of)).count();
+    let is_complete = |of: &Second| (u64::from(of.second) + 1) * 1_000_000_000 <= end;
+    let count = report
+        .seconds
+        .iter()
+        .take_while(|of| is_complete(of))
+        .count();
     &report.seconds[..count]
 }
 
@@ -105,8 +109,8 @@ mod tests {
     use super::super::example;
     use super::*;
 
-    fn close(found: f64, wanted: f64) {
-        assert!((found - wanted).abs() < 1e-6, "{found} is not {wanted}");
+    fn close(found: f64, expected: f64) {
+        assert!((found - expected).abs() < 1e-6, "{found} is not {expected}");
     }
 
     /// The example in the documentation of SciPy's `mannwhitneyu`, and one with ties.
@@ -126,12 +130,12 @@ mod tests {
     #[test]
     fn a_cut_second_is_no_evidence() {
         let mut report = Report::of(&example::paced());
-        assert_eq!(whole_seconds(&report).len(), 3);
+        assert_eq!(complete_seconds(&report).len(), 3);
         report.elapsed_ns = 2_900_000_000;
-        assert_eq!(whole_seconds(&report).len(), 2);
+        assert_eq!(complete_seconds(&report).len(), 2);
         report.elapsed_ns = 9_000_000_000;
         report.run.duration_ns = Some(1_000_000_000);
-        assert_eq!(whole_seconds(&report).len(), 1, "what came late");
+        assert_eq!(complete_seconds(&report).len(), 1, "what came late");
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(super) struct Axis {
     pub(super) ticks: Vec<(f64, String)>,
 }
 
-pub(super) struct Line {
+pub(super) struct Series {
     /// Class of the page's style sheet: its colour and dashes.
     pub(super) class: &'static str,
     pub(super) points: Vec<(f64, f64)>,
@@ -49,10 +49,10 @@ pub(super) struct Line {
 
 pub(super) struct Chart {
     /// A description for readers who cannot see the chart.
-    pub(super) told: String,
+    pub(super) description: String,
     pub(super) x: Axis,
     pub(super) y: Axis,
-    pub(super) lines: Vec<Line>,
+    pub(super) lines: Vec<Series>,
 }
 
 impl Axis {
@@ -102,7 +102,7 @@ impl Axis {
     }
 
     /// Maps a value to its position on the axis, from 0 at the low end to 1 at the high end.
-    fn place(&self, at: f64) -> f64 {
+    fn position(&self, at: f64) -> f64 {
         let of = |number: f64| match self.scale {
             Scale::Linear => number,
             Scale::Log => number.max(self.low).log10(),
@@ -139,7 +139,7 @@ impl Chart {
             &mut out,
             format_args!(
                 "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">",
-                self.told
+                self.description
             ),
         );
         let (left, right) = (MARGIN_LEFT, WIDTH - MARGIN_RIGHT);
@@ -191,7 +191,7 @@ impl Chart {
         out
     }
 
-    fn draw_line(&self, line: &Line, out: &mut String) {
+    fn draw_line(&self, line: &Series, out: &mut String) {
         let points: Vec<String> = line
             .points
             .iter()
@@ -236,11 +236,11 @@ impl Chart {
     }
 
     fn x_of(&self, at: f64) -> f64 {
-        MARGIN_LEFT + self.x.place(at) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
+        MARGIN_LEFT + self.x.position(at) * (WIDTH - MARGIN_LEFT - MARGIN_RIGHT)
     }
 
     fn y_of(&self, at: f64) -> f64 {
-        HEIGHT - MARGIN_BOTTOM - self.y.place(at) * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM)
+        HEIGHT - MARGIN_BOTTOM - self.y.position(at) * (HEIGHT - MARGIN_TOP - MARGIN_BOTTOM)
     }
 }
 
@@ -279,7 +279,7 @@ mod tests {
             (9e8, "99.9999999"),
         ] {
             let chart = Chart {
-                told: String::new(),
+                description: String::new(),
                 x: Axis::percentile(requests),
                 y: Axis::linear("ms", 1.0),
                 lines: Vec::new(),
@@ -299,10 +299,10 @@ mod tests {
     #[test]
     fn lines_lie_where_the_figures_say() {
         let chart = Chart {
-            told: "a chart".to_owned(),
+            description: "a chart".to_owned(),
             x: Axis::linear("s", 10.0),
             y: Axis::log("ms", 1.0, 100.0),
-            lines: vec![Line {
+            lines: vec![Series {
                 class: "a",
                 points: vec![(0.0, 1.0), (5.0, 10.0), (10.0, 100.0), (10.0, 1e9)],
             }],

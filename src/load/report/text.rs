@@ -11,8 +11,8 @@ use hdrhistogram::Histogram;
 
 use super::super::outcome::Outcome;
 use super::super::phases::{Phase, Span};
-use super::super::tally::{Op, OpTally, Tally};
-use super::{judged, judged_of, ms, per_second, put};
+use super::{headline_latencies, ms, op_headline_latencies, per_second, put};
+use crate::load::stats::{Op, OpStats, RequestStats};
 
 /// Bars of the histogram: as many and as long as those of `hey`.
 const BARS: usize = 10;
@@ -34,7 +34,7 @@ const PERCENTS: [(&str, f64); 9] = [
 /// The whole summary, with its last end of line.
 #[must_use]
 pub fn text(outcome: &Outcome) -> String {
-    let latencies = judged(&outcome.total);
+    let latencies = headline_latencies(&outcome.total);
     let blocks = [
         summary(outcome, &latencies),
         bars(&latencies),
@@ -103,18 +103,21 @@ fn bars(latencies: &Histogram<u64>) -> String {
     }
     let (fastest, slowest) = (latencies.min(), latencies.max());
     let step = (slowest - fastest) as f64 / BARS as f64;
-    let ends: Vec<f64> = (0..=BARS)
+    let upper_bounds: Vec<f64> = (0..=BARS)
         .map(|bar| fastest as f64 + step * bar as f64)
         .collect();
     let mut counts = [0_u64; BARS + 1];
     for value in latencies.iter_recorded() {
         let at = latencies.lowest_equivalent(value.value_iterated_to()) as f64;
-        let bar = ends.iter().position(|end| at <= *end).unwrap_or(BARS);
+        let bar = upper_bounds
+            .iter()
+            .position(|end| at <= *end)
+            .unwrap_or(BARS);
         counts[bar] += value.count_since_last_iteration();
     }
     let most = counts.iter().copied().max().unwrap_or(0).max(1);
     let mut lines = String::from("Response time histogram:\n");
-    for (end, count) in ends.iter().zip(counts) {
+    for (end, count) in upper_bounds.iter().zip(counts) {
         let len = (count * BAR_LEN_MAX + most / 2) / most;
         let bar = "■".repeat(usize::try_from(len).unwrap_or(0));
         put(
@@ -125,7 +128,7 @@ fn bars(latencies: &Histogram<u64>) -> String {
     lines
 }
 
-fn distribution(total: &Tally, latencies: &Histogram<u64>) -> String {
+fn distribution(total: &RequestStats, latencies: &Histogram<u64>) -> String {
     if latencies.is_empty() {
         return String::new();
     }
@@ -153,7 +156,7 @@ fn distribution(total: &Tally, latencies: &Histogram<u64>) -> String {
 }
 
 /// Formats the "Details" block. DNS time is always zero, because names are resolved once, before the run.
-fn details(total: &Tally) -> String {
+fn details(total: &RequestStats) -> String {
     let mut lines = String::from("Details (average, fastest, slowest):\n");
     let nothing = Span {
         average: Duration::ZERO,
@@ -181,7 +184,7 @@ fn details(total: &Tally) -> String {
 }
 
 fn kinds(outcome: &Outcome) -> String {
-    let kinds: Vec<(Op, &OpTally)> = outcome.total.ops().collect();
+    let kinds: Vec<(Op, &OpStats)> = outcome.total.ops().collect();
     if kinds.is_empty() {
         return String::new();
     }
@@ -206,7 +209,7 @@ fn kinds(outcome: &Outcome) -> String {
         ),
     );
     for (op, of) in kinds {
-        let first = judged_of(of);
+        let first = op_headline_latencies(of);
         row(
             &mut lines,
             op.name(),
@@ -232,7 +235,7 @@ fn kinds(outcome: &Outcome) -> String {
 fn row(
     lines: &mut String,
     name: &str,
-    counts: Option<&OpTally>,
+    counts: Option<&OpStats>,
     latencies: &Histogram<u64>,
     elapsed: Duration,
     many: bool,
@@ -267,7 +270,7 @@ fn row(
     lines.push('\n');
 }
 
-fn statuses(total: &Tally) -> String {
+fn statuses(total: &RequestStats) -> String {
     if total.statuses.is_empty() {
         return String::new();
     }
@@ -281,7 +284,7 @@ fn statuses(total: &Tally) -> String {
     lines
 }
 
-fn errors(total: &Tally) -> String {
+fn errors(total: &RequestStats) -> String {
     if total.failures.is_empty() {
         return String::new();
     }
@@ -315,7 +318,7 @@ mod tests {
     #[test]
     fn every_request_is_in_one_bar() {
         let outcome = example::paced();
-        let latencies = judged(&outcome.total);
+        let latencies = headline_latencies(&outcome.total);
         let counted: u64 = bars(&latencies)
             .lines()
             .filter_map(|line| {
@@ -335,7 +338,7 @@ mod tests {
         let mut outcome = Outcome::default();
         outcome
             .total
-            .lost(Op::Get, super::super::super::tally::Failure::Connect);
+            .lost(Op::Get, crate::load::stats::Failure::Connect);
         let text = text(&outcome);
         assert!(text.contains("Requests/sec:\t0.0000\n"), "{text}");
         assert!(

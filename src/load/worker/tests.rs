@@ -3,7 +3,7 @@
 use super::*;
 use crate::load::keys::{Distribution, Keys};
 use crate::load::phases::Phase;
-use crate::load::plan::{Space, Target};
+use crate::load::plan::{KeySpace, Target};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 
@@ -12,7 +12,7 @@ pub(in crate::load) fn plan() -> Plan {
         method: "GET".to_string(),
         fields: Template::default(),
         body: None,
-        space: Space {
+        space: KeySpace {
             keys: Keys::new(Distribution::Uniform, 10),
             format: "{seq}".parse().unwrap(),
             values: Values::new(Sizes::Fixed(10)),
@@ -56,16 +56,16 @@ pub(in crate::load) fn ms(at: u64) -> Instant {
 }
 
 /// A server that answers at once, unless told to be silent. Records what it was sent.
-struct World {
+struct MockServer {
     sent: Vec<String>,
     opened: usize,
     silent: bool,
     refuse: bool,
 }
 
-impl World {
-    fn new() -> World {
-        World {
+impl MockServer {
+    fn new() -> MockServer {
+        MockServer {
             sent: Vec::new(),
             opened: 0,
             silent: false,
@@ -74,17 +74,19 @@ impl World {
     }
 
     /// Performs all socket actions that are pending at `now`.
-    fn turn(&mut self, worker: &mut Worker<'_>, now: Instant) {
+    fn step(&mut self, worker: &mut Worker<'_>, now: Instant) {
         worker.tick(now);
         while let Some(todo) = worker.todo.pop_front() {
             match todo {
-                Todo::Open(at, _) if self.refuse => worker.broken(at, now, Failure::Connect),
-                Todo::Open(at, _) => {
+                SocketAction::Open(at, _) if self.refuse => {
+                    worker.broken(at, now, Failure::Connect)
+                }
+                SocketAction::Open(at, _) => {
                     self.opened += 1;
                     worker.opened(at, now);
                 }
-                Todo::Close(_) => {}
-                Todo::Write(at) => {
+                SocketAction::Close(_) => {}
+                SocketAction::Write(at) => {
                     let text = String::from_utf8(worker.output(at).to_vec()).unwrap();
                     worker.wrote(at, text.len());
                     let heads: Vec<_> = text.split("\r\n\r\n").map(str::to_string).collect();
@@ -100,11 +102,11 @@ impl World {
 }
 
 /// A worker that has begun, and a server that does not answer yet.
-fn unanswered(plan: &Plan) -> (Worker<'_>, World) {
+fn unanswered(plan: &Plan) -> (Worker<'_>, MockServer) {
     let mut worker = Worker::new(plan, 0, ms(0));
-    let mut world = World::new();
+    let mut world = MockServer::new();
     world.silent = true;
-    world.turn(&mut worker, ms(0));
+    world.step(&mut worker, ms(0));
     (worker, world)
 }
 
@@ -126,11 +128,11 @@ fn exactly_so_many_requests_each_with_its_number() {
             ..plan()
         };
         let mut worker = Worker::new(&plan, 0, ms(20));
-        let mut world = World::new();
-        world.turn(&mut worker, ms(1));
+        let mut world = MockServer::new();
+        world.step(&mut worker, ms(1));
         assert_eq!(world.sent.len(), 0, "connections first");
         assert_eq!(world.opened, connections);
-        world.turn(&mut worker, ms(20));
+        world.step(&mut worker, ms(20));
         assert!(worker.is_done(ms(20)));
         assert_eq!(numbers(&world.sent), [0, 1, 2, 3, 4, 5, 6]);
         let (_, tally, last, unsent) = worker.finish(ms(21));
@@ -143,16 +145,16 @@ fn exactly_so_many_requests_each_with_its_number() {
 }
 
 #[test]
-fn the_parts_of_the_threads_make_up_the_whole() {
+fn thread_shares_add_up_to_the_request_count() {
     let plan = Plan {
         threads: 2,
         connections: 3,
         ..plan()
     };
-    let mut world = World::new();
+    let mut world = MockServer::new();
     for index in 0..2 {
         let mut worker = Worker::new(&plan, index, ms(0));
-        world.turn(&mut worker, ms(0));
+        world.step(&mut worker, ms(0));
         assert!(worker.is_done(ms(0)));
     }
     assert_eq!(numbers(&world.sent), [0, 1, 2, 3, 4, 5, 6]);
@@ -169,7 +171,10 @@ fn threads_with_more_connections_send_more() {
     };
     for index in 0..32 {
         let worker = Worker::new(&plan, index, ms(0));
-        assert_eq!(worker.supply.left, Some(20 * worker.sessions.len() as u64));
+        assert_eq!(
+            worker.schedule.left,
+            Some(20 * worker.sessions.len() as u64)
+        );
     }
 }
 
@@ -183,8 +188,8 @@ fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
     };
     let (mut worker, mut world) = unanswered(&plan);
     worker.received(0, ms(90), OK);
-    world.turn(&mut worker, ms(90));
-    world.turn(&mut worker, ms(1_100));
+    world.step(&mut worker, ms(90));
+    world.step(&mut worker, ms(1_100));
     assert!(worker.is_done(ms(1_100)));
     let (_, tally, last, _) = worker.finish(ms(1_100));
     assert_eq!((tally.failures.len(), last), (1, ms(90)));
@@ -202,7 +207,7 @@ fn a_new_connection_for_each_request_is_part_of_its_latency() {
         plan.rate = rate;
         let mut worker = Worker::new(&plan, 0, ms(20));
         worker.tick(ms(1));
-        assert_eq!(worker.todo.pop_front(), Some(Todo::Open(0, 0)));
+        assert_eq!(worker.todo.pop_front(), Some(SocketAction::Open(0, 0)));
         worker.tick(ms(20));
         worker.opened(0, ms(45));
         worker.received(0, ms(50), OK);
@@ -236,13 +241,13 @@ fn the_time_of_a_request_is_divided_among_its_phases() {
 fn the_put_that_follows_a_get_outlives_the_connection() {
     let mut plan = plan();
     plan.work = Work::Mix {
-        acts: vec![(crate::load::plan::Act::ReadModifyWrite, 1)],
+        acts: vec![(crate::load::plan::WorkloadOp::ReadModifyWrite, 1)],
         space: plan.work.space().clone(),
     };
     (plan.connections, plan.keep_alive, plan.requests) = (1, false, Some(4));
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = World::new();
-    world.turn(&mut worker, ms(0));
+    let mut world = MockServer::new();
+    world.step(&mut worker, ms(0));
     let methods = world.sent.iter().map(|head| &head[..4]);
     assert_eq!(
         methods.collect::<Vec<_>>(),
@@ -251,7 +256,7 @@ fn the_put_that_follows_a_get_outlives_the_connection() {
 }
 
 #[test]
-fn a_stalled_server_is_charged_for_all_that_was_due() {
+fn server_stall_counts_for_all_due_requests() {
     let plan = Plan {
         rate: Some(100.0),
         requests: None,
@@ -260,11 +265,11 @@ fn a_stalled_server_is_charged_for_all_that_was_due() {
         ..plan()
     };
     let (mut worker, mut world) = unanswered(&plan);
-    world.turn(&mut worker, ms(300));
+    world.step(&mut worker, ms(300));
     assert_eq!(world.sent.len(), 1, "the only connection waits");
     world.silent = false;
     worker.received(0, ms(300), OK);
-    world.turn(&mut worker, ms(300));
+    world.step(&mut worker, ms(300));
     assert_eq!(world.sent.len(), 31, "0 to 300 ms were due");
     assert_eq!(worker.due(ms(300)), ms(310));
     let (_, tally, _, unsent) = worker.finish(ms(400));
@@ -281,7 +286,7 @@ fn a_stalled_server_is_charged_for_all_that_was_due() {
 /// A thread that was stopped finds a second's requests due at once. Those that then wait for a connection are late
 /// because of that too, whether or not a connection was free when it stopped.
 #[test]
-fn a_client_that_was_held_up_is_not_taken_for_a_slow_server() {
+fn client_stall_is_not_attributed_to_the_server() {
     for is_busy in [false, true] {
         let plan = Plan {
             rate: Some(500.0),
@@ -291,22 +296,22 @@ fn a_client_that_was_held_up_is_not_taken_for_a_slow_server() {
             ..plan()
         };
         let mut worker = Worker::new(&plan, 0, ms(0));
-        let mut world = World::new();
+        let mut world = MockServer::new();
         for at in (0..100).step_by(2) {
-            world.turn(&mut worker, ms(at));
+            world.step(&mut worker, ms(at));
         }
         world.silent = is_busy;
-        world.turn(&mut worker, ms(100));
+        world.step(&mut worker, ms(100));
         world.silent = false;
         worker.woken(ms(900) - worker.due(ms(100)));
         if is_busy {
             worker.received(0, ms(900), OK);
         }
-        world.turn(&mut worker, ms(900));
+        world.step(&mut worker, ms(900));
         assert_eq!(world.sent.len(), 451);
         // From here on it is the server that is slow.
         world.silent = true;
-        world.turn(&mut worker, ms(902));
+        world.step(&mut worker, ms(902));
         worker.received(0, ms(910), OK);
         worker.received(0, ms(911), OK);
         let (_, tally, _, _) = worker.finish(ms(911));
@@ -317,20 +322,20 @@ fn a_client_that_was_held_up_is_not_taken_for_a_slow_server() {
 }
 
 #[test]
-fn what_gets_no_answer_is_lost_and_the_connection_opened_anew() {
+fn unanswered_requests_fail_and_the_connection_reopens() {
     let plan = Plan {
         connections: 1,
         pipeline: 3,
         ..plan()
     };
     let (mut worker, mut world) = unanswered(&plan);
-    world.turn(&mut worker, ms(900));
+    world.step(&mut worker, ms(900));
     assert_eq!((world.sent.len(), world.opened), (3, 1));
-    world.turn(&mut worker, ms(1000));
+    world.step(&mut worker, ms(1000));
     assert_eq!((world.sent.len(), world.opened), (6, 2));
     worker.ended(0, ms(1001));
     world.silent = false;
-    world.turn(&mut worker, ms(1001));
+    world.step(&mut worker, ms(1001));
     assert!(worker.is_done(ms(1001)));
     let (second, tally, _, _) = worker.finish(ms(1002));
     assert_eq!(second, 1);
@@ -350,11 +355,11 @@ fn a_connection_that_is_to_be_closed_gets_no_request_more() {
     let last = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
     worker.received(0, ms(1), last);
     assert!(worker.is_open(0));
-    world.turn(&mut worker, ms(1));
+    world.step(&mut worker, ms(1));
     assert_eq!((world.sent.len(), world.opened), (2, 1));
     worker.received(0, ms(2), OK);
     assert!(!worker.is_open(0));
-    world.turn(&mut worker, ms(2));
+    world.step(&mut worker, ms(2));
     assert_eq!((world.sent.len(), world.opened), (4, 2), "opened once");
     // A server that closes a connection on which nothing was asked is left alone for a moment.
     let plan = Plan {
@@ -362,12 +367,12 @@ fn a_connection_that_is_to_be_closed_gets_no_request_more() {
         ..plan
     };
     let mut worker = Worker::new(&plan, 0, ms(1000));
-    let mut world = World::new();
-    world.turn(&mut worker, ms(0));
+    let mut world = MockServer::new();
+    world.step(&mut worker, ms(0));
     worker.ended(0, ms(1));
-    world.turn(&mut worker, ms(1));
+    world.step(&mut worker, ms(1));
     assert_eq!(world.opened, 1);
-    world.turn(&mut worker, ms(200));
+    world.step(&mut worker, ms(200));
     assert_eq!(world.opened, 2);
 }
 
@@ -376,10 +381,10 @@ fn a_refused_connection_costs_a_request_and_a_pause() {
     let mut plan = plan();
     plan.connections = 1;
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = World::new();
+    let mut world = MockServer::new();
     world.refuse = true;
     for at in 0..20 {
-        world.turn(&mut worker, ms(at * 100));
+        world.step(&mut worker, ms(at * 100));
     }
     assert!(worker.is_done(ms(2000)));
     let failures: u64 = worker
@@ -399,13 +404,13 @@ fn warmup_does_not_count_and_a_stop_is_obeyed() {
         ..plan()
     };
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = World::new();
+    let mut world = MockServer::new();
     for at in 0..150 {
-        world.turn(&mut worker, ms(at));
+        world.step(&mut worker, ms(at));
     }
     assert_eq!(world.sent.len(), 150);
     world.silent = true;
-    world.turn(&mut worker, ms(150));
+    world.step(&mut worker, ms(150));
     worker.stop(ms(150));
     assert!(!worker.is_done(ms(1150)) && worker.is_done(ms(1151)));
     // Warm-up requests have numbers of their own, and are in no sum.
@@ -416,7 +421,7 @@ fn warmup_does_not_count_and_a_stop_is_obeyed() {
 }
 /// Servers close idle connections without a word, and some after every answer.
 #[test]
-fn a_request_that_met_a_closed_connection_is_sent_again_if_that_does_no_harm() {
+fn idempotent_request_is_retried_after_a_close() {
     for (method, repeats) in [("GET", true), ("DELETE", true), ("POST", false)] {
         let mut plan = plan();
         plan.connections = 1;
@@ -427,19 +432,19 @@ fn a_request_that_met_a_closed_connection_is_sent_again_if_that_does_no_harm() {
         *of = method.to_string();
         let (mut worker, mut world) = unanswered(&plan);
         worker.received(0, ms(1), OK);
-        world.turn(&mut worker, ms(1));
+        world.step(&mut worker, ms(1));
         assert_eq!(numbers(&world.sent), [0, 1]);
         worker.ended(0, ms(2));
         // Late events of the old socket.
         worker.broken(0, ms(2), Failure::Closed);
         worker.received(0, ms(2), OK);
-        world.turn(&mut worker, ms(2));
+        world.step(&mut worker, ms(2));
         let next = if repeats { 1 } else { 2 };
         assert_eq!(numbers(&world.sent), [0, 1, next], "{method}");
         // Once only: this connection has never answered.
         worker.ended(0, ms(3));
         world.silent = false;
-        world.turn(&mut worker, ms(3));
+        world.step(&mut worker, ms(3));
         assert!(worker.is_done(ms(3)));
         let (_, tally, _, _) = worker.finish(ms(4));
         let failed = if repeats { 1 } else { 2 };
@@ -455,9 +460,9 @@ fn no_request_is_sent_again_once_its_answer_has_begun() {
     };
     let (mut worker, mut world) = unanswered(&plan);
     worker.received(0, ms(1), OK);
-    world.turn(&mut worker, ms(1));
+    world.step(&mut worker, ms(1));
     worker.received(0, ms(1), &OK[..10]);
     worker.ended(0, ms(2));
-    world.turn(&mut worker, ms(2));
+    world.step(&mut worker, ms(2));
     assert_eq!(numbers(&world.sent), [0, 1, 2]);
 }

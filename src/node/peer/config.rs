@@ -7,14 +7,19 @@
 
 use std::time::Duration;
 
-use crate::base::limits::{COMPARE_AGE_MIN, COMPARE_HEADS_MAX, COMPARE_ROWS};
+use crate::base::limits::{
+    ANTI_ENTROPY_AGE_MIN, ANTI_ENTROPY_PAGE_ROWS, ANTI_ENTROPY_VERSIONS_MAX,
+};
 use crate::base::member::NodeId;
 use crate::cluster::epoch::Epoch;
-use crate::cluster::quorum::quorums;
+use crate::cluster::quorum::scale_quorums;
 use crate::cluster::ring::Topology;
-use crate::rt::resolve::Book;
+use crate::rt::resolve::AddressCache;
 use crate::rt::tls::Binding;
 use crate::wire::proof::Secret;
+
+#[doc(hidden)]
+pub use crate::node::released::in_peer_config::*;
 
 /// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]
@@ -26,7 +31,7 @@ pub struct ClusterConfig {
     pub me: NodeId,
     /// The addresses at which each member is reached, indexed by [`NodeId`]. The first address that answers is used.
     /// This is the only field that can change, because the resolver thread updates it.
-    pub addresses: Book,
+    pub addresses: AddressCache,
     /// W: the number of replicas that must store a write before it is acknowledged, from 1 to N.
     pub write_quorum: u16,
     /// R: the number of replicas that must respond to a read before it is answered, from 1 to N.
@@ -36,19 +41,19 @@ pub struct ClusterConfig {
     /// `CLUSTER_SECRET`: the secret that peers must prove they know.
     pub secret: Option<Secret>,
     /// The settings of anti-entropy.
-    pub comparing: Comparing,
+    pub comparing: AntiEntropyConfig,
     /// `GC_GRACE`: the minimum age at which a tombstone is purged.
     pub gc_grace: Duration,
     /// The members that this start accepts with any data directory (`-accept-member`). They are sent all rows that they
     /// lack.
     pub accept: Vec<NodeId>,
     /// The settings for membership changes.
-    pub changes: Changes,
+    pub changes: ReconfigOptions,
 }
 
 /// The settings that control this node's part in membership changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changes {
+pub struct ReconfigOptions {
     /// The replication factor as it was configured, to which W and R refer. It matters if there are fewer members than
     /// that.
     pub copies: u16,
@@ -66,9 +71,9 @@ pub struct Changes {
     pub move_rate: u64,
 }
 
-impl Default for Changes {
-    fn default() -> Changes {
-        Changes {
+impl Default for ReconfigOptions {
+    fn default() -> ReconfigOptions {
+        ReconfigOptions {
             copies: 0,
             waits: false,
             asks: Vec::new(),
@@ -81,7 +86,7 @@ impl Default for Changes {
 
 /// The settings of anti-entropy, the background comparison of replicas.
 #[derive(Clone, Copy, Debug)]
-pub struct Comparing {
+pub struct AntiEntropyConfig {
     /// `REPAIR_INTERVAL`: the pause between two passes, or `None` if anti-entropy is disabled.
     pub every: Option<Duration>,
     /// Rows younger than this are not compared.
@@ -92,13 +97,13 @@ pub struct Comparing {
     pub heads_max: usize,
 }
 
-impl Default for Comparing {
-    fn default() -> Comparing {
-        Comparing {
+impl Default for AntiEntropyConfig {
+    fn default() -> AntiEntropyConfig {
+        AntiEntropyConfig {
             every: None,
-            age_min: COMPARE_AGE_MIN,
-            rows: COMPARE_ROWS,
-            heads_max: COMPARE_HEADS_MAX,
+            age_min: ANTI_ENTROPY_AGE_MIN,
+            rows: ANTI_ENTROPY_PAGE_ROWS,
+            heads_max: ANTI_ENTROPY_VERSIONS_MAX,
         }
     }
 }
@@ -111,26 +116,28 @@ impl ClusterConfig {
     }
 
     /// Returns W and R for keys with the given number of replicas.
-    pub(crate) fn quorums(&self, copies: u16) -> (u16, u16) {
-        quorums(
+    pub(crate) fn quorums(&self, replication_factor: u16) -> (u16, u16) {
+        scale_quorums(
             (self.write_quorum, self.read_quorum),
-            self.copies_set(),
-            copies,
+            self.configured_replication_factor(),
+            replication_factor,
         )
     }
 
     /// Returns the configured replication factor, which may exceed the number of members.
-    fn copies_set(&self) -> u16 {
-        self.changes.copies.max(self.topology.copies() as u16)
+    fn configured_replication_factor(&self) -> u16 {
+        self.changes
+            .copies
+            .max(self.topology.replication_factor() as u16)
     }
 
-    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `epoch_file`). `node` returns the
+    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node` returns the
     /// identity of a member, if it has been met.
     pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
         Epoch::first(
             self.topology.digest() ^ salt,
             &self.topology,
-            self.copies_set(),
+            self.configured_replication_factor(),
             node,
         )
     }

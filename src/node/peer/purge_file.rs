@@ -4,7 +4,7 @@
 //! ```text
 //! {"format":1,"baseline_ms":1764000000000,"received_ms":1764007200000,"purgeable_ms":1764003600000,
 //!  "purged_ms":1763143200000,"outdated":false}\n      on one line; the fields are `cluster::purge::Watermarks`
-//! crc32:1a2b3c4d\n                                    see base/sealed.rs
+//! crc32:1a2b3c4d\n                                    see base/checksummed.rs
 //! ```
 
 use std::path::Path;
@@ -12,7 +12,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::small_file::{self, BadFile};
-use crate::base::sealed::{self, Bad};
+use crate::base::checksummed;
+use crate::base::checksummed::InvalidFile;
 use crate::cluster::purge::Watermarks;
 use crate::rt::Rt;
 
@@ -30,14 +31,14 @@ struct Content {
 }
 
 pub(crate) fn encode(watermarks: Watermarks) -> Vec<u8> {
-    sealed::encode(&Content {
+    checksummed::encode(&Content {
         format: FORMAT,
         watermarks,
     })
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Watermarks>, Bad> {
-    sealed::decode(bytes, FORMAT).map(|content: Content| Some(content.watermarks))
+pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Watermarks>, InvalidFile> {
+    checksummed::decode(bytes, FORMAT).map(|content: Content| Some(content.watermarks))
 }
 
 /// Reads the file. Returns `None` if the directory is new or was written by a version before 0.9.0.
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_field_names_are_fixed_and_read_back() {
+    fn field_names_are_stable_and_round_trip() {
         let watermarks = Watermarks {
             baseline_ms: 1,
             received_ms: 4,

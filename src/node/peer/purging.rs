@@ -12,27 +12,28 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::config::ClusterConfig;
-use super::links::{Heard, What};
+use super::link::peers::Peers;
+use super::link::state::{PeerResponse, RequestKind};
+use super::log_messages::LogLine;
 use super::membership::Membership;
-use super::news::Line;
-use super::peers::Peers;
+use super::membership::member_table::Role;
 use super::purge_file;
-use super::roster::Role;
 use super::small_file::SmallFile;
 use crate::base::hash::Map;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::PurgeBug;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
-use crate::base::planted::{self, PurgeBug};
 use crate::base::time::{Instant, millis, nanos, show_time};
 use crate::cluster::PeerState;
 use crate::cluster::purge::{Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
-use crate::node::mesh::{Kind, Msg, tell_others};
-use crate::node::purge_status::{
+use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::node::shared::purge_status::{
     PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass,
 };
 use crate::rt::mesh::Port;
 use crate::wire::message::Message;
-use crate::wire::observe::Observe;
+use crate::wire::watch::WatchMessage;
 
 /// A member is asked for its report this many times per `REPAIR_INTERVAL`.
 const POLLS_PER_INTERVAL: u32 = 4;
@@ -40,7 +41,7 @@ const POLLS_PER_INTERVAL: u32 = 4;
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The state from which core 0 decides the node's purge limit for tombstones.
-pub(crate) struct Purging {
+pub(crate) struct PurgeController {
     tracker: Tracker,
     file: SmallFile,
     /// The watermarks that are being written.
@@ -49,17 +50,17 @@ pub(crate) struct Purging {
     passes: Vec<Option<Pass>>,
     /// The epoch to which `polls` belong. In another epoch, a name may belong to another data directory.
     epoch: u64,
-    polls: Map<NodeId, Poll>,
+    polls: Map<NodeId, MemberPoll>,
     /// The state that was last sent to the other cores.
     shared: Option<PurgeState>,
 }
 
 /// What core 0 has learned by polling one other member.
 #[derive(Default)]
-struct Poll {
+struct MemberPoll {
     /// When the last request was sent to the member. It is `None` if a new request is due, because the member has been
     /// down or the last request has failed.
-    asked: Option<Instant>,
+    sent_at: Option<Instant>,
     report: Option<Report>,
     /// Why this member, while it is up, makes all members purge by age alone.
     exemption: Option<Reason>,
@@ -73,7 +74,7 @@ impl ClusterConfig {
     }
 }
 
-impl Purging {
+impl PurgeController {
     /// Begins to track tombstones. It is called on core 0, before any core opens a link. `stored` is the content of
     /// `PURGE`. `age_ms` is the time up to which the rows of the directory reach, or `None` if it holds no rows.
     pub(crate) async fn start(
@@ -81,7 +82,7 @@ impl Purging {
         stored: Option<Watermarks>,
         age_ms: Option<u64>,
         port: &mut Port<Msg>,
-    ) -> Purging {
+    ) -> PurgeController {
         let mut file = SmallFile::new(members.dir.join(purge_file::FILE));
         let watermarks = stored.unwrap_or(Watermarks {
             baseline_ms: age_ms.unwrap_or_default(),
@@ -99,12 +100,12 @@ impl Purging {
             interval: members.config.comparing.every.unwrap_or_default(),
             settle: members.config.settle_time(),
         };
-        let mut purging = Purging {
+        let mut purging = PurgeController {
             tracker: Tracker::new(timing, members.rt.now(), watermarks, age_ms.is_none()),
             file,
             unwritten: None,
             passes: vec![None; port.cores()],
-            epoch: members.peers.roster.epoch.number,
+            epoch: members.peers.member_table.epoch.number,
             polls: Map::default(),
             shared: None,
         };
@@ -121,9 +122,10 @@ impl Purging {
     /// each heartbeat.
     pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
-        let is_unreplicated = members.copies() == 1 && members.peers.roster.epoch.next.is_none();
+        let is_unreplicated =
+            members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
         let peers = &mut members.peers;
-        if peers.roster.role != Role::Member {
+        if peers.member_table.role != Role::Member {
             peers.purge.warning = None;
         } else if is_unreplicated {
             (peers.purge.limit_ms, peers.purge.warning) = (u64::MAX, None);
@@ -133,8 +135,8 @@ impl Purging {
         }
         self.store_watermarks(peers);
         if self.shared.as_ref() != Some(&peers.purge) {
-            let message = || Kind::Purge(Box::new(PurgeMessage::State(peers.purge.clone())));
-            tell_others(&peers.rt, port, message);
+            let message = || MsgKind::Purge(Box::new(PurgeMessage::State(peers.purge.clone())));
+            broadcast(&peers.rt, port, message);
             self.shared = Some(peers.purge.clone());
         }
     }
@@ -146,7 +148,7 @@ impl Purging {
 
     /// Asks the members that are up for their reports, unless this node purges by age anyway.
     fn poll_members(&mut self, peers: &mut Peers) {
-        let (now, epoch) = (peers.rt.now(), peers.roster.epoch.number);
+        let (now, epoch) = (peers.rt.now(), peers.member_table.epoch.number);
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.polls.clear();
         }
@@ -157,47 +159,53 @@ impl Purging {
         for node in peers.others() {
             let poll = self.polls.entry(node).or_default();
             if peers.state(node) == PeerState::Down {
-                (poll.asked, poll.exemption) = (None, None);
-            } else if !peers.is_observable(node) {
+                (poll.sent_at, poll.exemption) = (None, None);
+            } else if !peers.supports_watch(node) {
                 poll.exemption = Some(Reason::OlderVersion);
-            } else if poll.asked.is_none_or(|asked| now.since(asked) >= pause) {
-                let (request, tell) = ((now.0, What::PurgeReport), Message::Observe(Observe::Tell));
-                poll.asked = peers.send(node, None, request, &tell).ok().map(|()| now);
+            } else if poll
+                .sent_at
+                .is_none_or(|sent_at| now.since(sent_at) >= pause)
+            {
+                let (request, message) = (
+                    (now.0, RequestKind::PurgeReport),
+                    Message::Observe(WatchMessage::Tell),
+                );
+                poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);
             }
         }
     }
 
-    /// Handles a member's response to the poll that was sent at the time `asked`.
-    pub(crate) fn on_report(&mut self, node: NodeId, asked: Instant, heard: &Heard) {
+    /// Handles a member's response to the poll that was sent at the time `sent_at`.
+    pub(crate) fn on_report(&mut self, node: NodeId, sent_at: Instant, response: &PeerResponse) {
         let Some(poll) = self.polls.get_mut(&node) else {
             return;
         };
-        let status = match heard {
-            Heard::Vitals(json) => serde_json::from_slice::<Value>(json).ok(),
+        let status = match response {
+            PeerResponse::NodeStatus(json) => serde_json::from_slice::<Value>(json).ok(),
             _ => None,
         };
         let Some(mut status @ Value::Object(_)) = status else {
-            poll.asked = None;
+            poll.sent_at = None;
             return;
         };
-        let told = serde_json::from_value::<PurgeReport>(status["purge"].take()).ok();
-        poll.exemption = match told {
+        let report = serde_json::from_value::<PurgeReport>(status["purge"].take()).ok();
+        poll.exemption = match report {
             None => Some(Reason::OlderVersion),
-            Some(told) => (!told.repairs).then_some(Reason::RepairDisabled),
+            Some(report) => (!report.repairs).then_some(Reason::RepairDisabled),
         };
-        let told = told.unwrap_or_default();
+        let report = report.unwrap_or_default();
         // The age is counted back from when the request was sent, so the pass appears to have begun slightly earlier
         // than it did. That errs on the safe side.
-        let pass = told.pass.map(|pass| Pass {
+        let pass = report.pass.map(|pass| Pass {
             epoch: pass.epoch,
             began: Instant(
-                asked
+                sent_at
                     .0
                     .saturating_sub(nanos(Duration::from_millis(pass.age_ms))),
             ),
             sent_ms: pass.sent_ms,
         });
-        let watermarks = told.watermarks;
+        let watermarks = report.watermarks;
         poll.report = Some(Report { pass, watermarks });
     }
 
@@ -205,15 +213,15 @@ impl Purging {
     fn decide_limit(&mut self, peers: &mut Peers) {
         let other = |node| Peer {
             node,
-            is_down: peers.looked_around && peers.state(node) == PeerState::Down,
+            is_down: peers.has_probed_peers && peers.state(node) == PeerState::Down,
             report: self.polls.get(&node).and_then(|poll| poll.report),
         };
         let others: Vec<Peer> = peers.others().map(other).collect();
-        let (epoch, stored) = (&peers.roster.epoch, peers.purge.stored);
+        let (epoch, stored) = (&peers.member_table.epoch, peers.purge.stored);
         let seen = Observation {
             now: peers.rt.now(),
             wall_ms: peers.rt.wall_ms(),
-            is_clock_confirmed: peers.looked_around && peers.clocks.is_confirmed(),
+            is_clock_confirmed: peers.has_probed_peers && peers.clocks.is_confirmed(),
             stable_epoch: epoch.next.is_none().then_some(epoch.number),
             me: peers.config.me,
             own_pass: Pass::of_all(&self.passes),
@@ -261,21 +269,21 @@ impl Purging {
         let stored = &mut peers.purge.stored;
         if stored.outdated && !self.tracker.watermarks().outdated {
             self.tracker.mark_outdated();
-            self.file.want(peers.rt.now());
+            self.file.schedule_write(peers.rt.now());
         }
-        let wanted = self.tracker.watermarks();
+        let latest = self.tracker.watermarks();
         if let Some(written) = self.unwritten.take_if(|_| self.file.is_idle()) {
             *stored = Watermarks {
-                outdated: wanted.outdated,
+                outdated: latest.outdated,
                 ..written
             };
         }
-        if wanted != *stored && self.unwritten.is_none() && self.file.is_unscheduled() {
-            self.file.want(peers.rt.now());
+        if latest != *stored && self.unwritten.is_none() && self.file.is_unscheduled() {
+            self.file.schedule_write(peers.rt.now());
         }
         let written = self.file.write_if_due(&peers.rt, || {
-            self.unwritten = Some(wanted);
-            purge_file::encode(wanted)
+            self.unwritten = Some(latest);
+            purge_file::encode(latest)
         });
         if let Err(why) = written {
             self.unwritten = None;
@@ -299,32 +307,32 @@ impl Peers {
     }
 
     fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
-        let name = |node| self.roster.name(node).to_owned();
+        let name = |node| self.member_table.name(node).to_owned();
         nodes.map(name).collect()
     }
 
     /// Adopts the purge state that core 0 has decided.
     pub(crate) fn adopt_purge_state(&mut self, state: PurgeState) {
         self.purge = state;
-        self.step_back_if_old_copy();
+        self.stop_serving_if_rolled_back();
     }
 
     /// True if a peer that has purged up to `purged_ms` may have dropped tombstones that this data directory has never
     /// received.
-    pub(super) fn is_older_than(&self, purged_ms: u64) -> bool {
+    pub(super) fn may_lack_purged_tombstones(&self, purged_ms: u64) -> bool {
         self.purge.stored.age_ms() < purged_ms
             && !self.purge.started_empty
-            && self.roster.epoch.list.copies() > 1
-            && !planted::is_purge_bug(PurgeBug::OutdatedServes)
+            && self.member_table.epoch.list.replication_factor() > 1
+            && !injected_bugs::is_purge_bug(PurgeBug::OutdatedServes)
     }
 
     /// Stops serving permanently, because `peer` has purged tombstones that this data directory may lack. It has an
     /// effect only on core 0, because the watermarks of another core may be behind those that core 0 has reported.
-    pub(super) fn become_outdated(&mut self, peer: &str, purged_ms: u64) {
+    pub(super) fn declare_outdated(&mut self, peer: &str, purged_ms: u64) {
         if self.rt.core() != 0 || self.purge.stored.outdated {
             return;
         }
-        self.tell(&[Line::Warn(format!(
+        self.log_lines(&[LogLine::Warn(format!(
             "{peer} has purged tombstones up to {}, but this data directory is only known to have those up to {}; it \
              could bring deleted keys back, so it neither serves nor sends its rows; to refill it, start it with an \
              empty -dir, then run kvstore cluster replace {}",
@@ -333,6 +341,6 @@ impl Peers {
             self.config.own_name()
         ))]);
         self.purge.stored.outdated = true;
-        self.step_back_if_old_copy();
+        self.stop_serving_if_rolled_back();
     }
 }

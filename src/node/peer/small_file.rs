@@ -1,6 +1,6 @@
 //! A small metadata file in the data directory that changes while the node serves. Each write replaces the whole file.
 //!
-//! A caller schedules a write with [`SmallFile::want`]. The event loop calls [`SmallFile::write_if_due`] in each
+//! A caller schedules a write with [`SmallFile::schedule_write`]. The event loop calls [`SmallFile::write_if_due`] in each
 //! iteration, which starts a background task if a write is due and none is in flight. A failed write is reported and
 //! retried later.
 //!
@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::base::sealed::Bad;
+use crate::base::checksummed::InvalidFile;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
 /// The delay before a failed write is retried.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often [`SmallFile::write_now`] checks whether the write in flight has ended. This is about the time that a
 /// device takes for a write.
-const POLL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The error for a metadata file that cannot be read or is invalid. `why` names the file, and `kind` is the underlying
 /// I/O error, if there is one.
@@ -35,9 +35,9 @@ pub(crate) struct BadFile {
 pub(crate) async fn read<T: Default>(
     rt: &Rt,
     path: &Path,
-    decode: impl FnOnce(&[u8]) -> Result<T, Bad>,
+    decode: impl FnOnce(&[u8]) -> Result<T, InvalidFile>,
 ) -> Result<T, BadFile> {
-    let (why, kind) = match rt.read_whole(path).await {
+    let (why, kind) = match rt.read_file(path).await {
         Ok(bytes) => match decode(&bytes) {
             Ok(content) => return Ok(content),
             Err(bad) => (bad.to_string(), None),
@@ -54,14 +54,14 @@ pub(crate) struct SmallFile {
     path: PathBuf,
     /// When the next write is due, or `None` if there is nothing to write.
     due: Option<Instant>,
-    write: Rc<RefCell<Write>>,
+    write: Rc<RefCell<WriteState>>,
 }
 
 /// The state of the latest background write.
 #[derive(Debug, PartialEq, Eq)]
-enum Write {
+enum WriteState {
     Idle,
-    OnItsWay,
+    InFlight,
     Failed(String),
 }
 
@@ -70,18 +70,18 @@ impl SmallFile {
         SmallFile {
             path,
             due: None,
-            write: Rc::new(RefCell::new(Write::Idle)),
+            write: Rc::new(RefCell::new(WriteState::Idle)),
         }
     }
 
     /// Schedules a write of new content, to begin at the given time or later.
-    pub(crate) fn want(&mut self, at: Instant) {
+    pub(crate) fn schedule_write(&mut self, at: Instant) {
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
     /// True if no write is in flight and no failure is left to report.
     pub(crate) fn is_idle(&self) -> bool {
-        *self.write.borrow() == Write::Idle
+        *self.write.borrow() == WriteState::Idle
     }
 
     /// True if no write is scheduled and none waits to be retried.
@@ -99,27 +99,28 @@ impl SmallFile {
         let now = rt.now();
         let mut write = self.write.borrow_mut();
         match &*write {
-            Write::OnItsWay => return Ok(()),
-            Write::Failed(_) => {
-                self.due = Some(now + RETRY);
-                let Write::Failed(why) = std::mem::replace(&mut *write, Write::Idle) else {
+            WriteState::InFlight => return Ok(()),
+            WriteState::Failed(_) => {
+                self.due = Some(now + RETRY_DELAY);
+                let WriteState::Failed(why) = std::mem::replace(&mut *write, WriteState::Idle)
+                else {
                     return Ok(());
                 };
                 return Err(format!("{} cannot be written: {why}", self.path.display()));
             }
-            Write::Idle if self.due.is_none_or(|due| due > now) => return Ok(()),
-            Write::Idle => {}
+            WriteState::Idle if self.due.is_none_or(|due| due > now) => return Ok(()),
+            WriteState::Idle => {}
         }
         self.due = None;
-        *write = Write::OnItsWay;
+        *write = WriteState::InFlight;
         // The task starts to run at once, so the borrow must be released first.
         drop(write);
         let (task_rt, path, bytes) = (rt.clone(), self.path.clone(), bytes());
         let outcome = Rc::clone(&self.write);
         rt.spawn(async move {
             *outcome.borrow_mut() = match task_rt.replace(&path, &bytes).await {
-                Ok(()) => Write::Idle,
-                Err(error) => Write::Failed(error.to_string()),
+                Ok(()) => WriteState::Idle,
+                Err(error) => WriteState::Failed(error.to_string()),
             };
         });
         Ok(())
@@ -127,8 +128,8 @@ impl SmallFile {
 
     /// Waits until no other write is in flight, and then writes the file.
     pub(crate) async fn write_now(&mut self, rt: &Rt, bytes: &[u8]) -> Result<(), String> {
-        while *self.write.borrow() == Write::OnItsWay {
-            rt.sleep(POLL).await;
+        while *self.write.borrow() == WriteState::InFlight {
+            rt.sleep(POLL_INTERVAL).await;
         }
         self.due = None;
         let written = rt.replace(&self.path, bytes).await;

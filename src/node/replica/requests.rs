@@ -3,192 +3,244 @@
 
 use std::borrow::Cow;
 
-use super::link::{Answers, Context};
+use super::link::{LinkContext, ReplyWriter};
+use crate::base::changefeed::FeedRequest;
 use crate::base::condition::Proposal;
-use crate::base::follow::Follow;
 use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
 };
-use crate::base::planted::{self, Bug};
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::majority;
-use crate::node::mailbox::{Asker, Job};
-use crate::node::mesh::{
-    Ask, Bound, Compared, Failure, Heed, Motion, OwnCopy, Part, Question, Reply,
+use crate::node::shards::keep_newest_per_key;
+use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
+use crate::node::shared::mesh::{
+    CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck,
+    Reply, ShardFilter, VersionBound,
 };
-use crate::node::shards::newest_of_each;
-use crate::store::{Got, ScanRange};
-use crate::wire::compare::Compare;
-use crate::wire::epochs::Epochs;
-use crate::wire::message::{Message, Scan, Why};
-use crate::wire::observe::Observe;
-use crate::wire::order::Order;
+use crate::store::{Lookup, ScanRange};
+use crate::wire::anti_entropy::Compare;
+use crate::wire::epochs::EpochMessage;
+use crate::wire::message::{Message, RefusalReason, Scan};
+use crate::wire::paxos::PaxosMessage;
+use crate::wire::watch::WatchMessage;
 
-impl Context<'_> {
+impl LinkContext<'_> {
     /// Makes a peer's rows durable. The reply is sent later.
-    pub(super) fn write(&mut self, job: Job, rows: &[Row<'_>], heed: Heed) -> Result<(), Why> {
+    pub(super) fn write(
+        &mut self,
+        request_id: PeerRequestId,
+        rows: &[Row<'_>],
+        promise_check: PromiseCheck,
+    ) -> Result<(), RefusalReason> {
         let shards = self.shards.owners.shards();
         let mut rows: Vec<(u16, Row<'_>)> = rows
             .iter()
             .map(|row| (KeyHash::of(row.key).shard(shards), *row))
             .collect();
-        if planted::is(Bug::ReplicaStamps) {
+        if injected_bugs::is_active(Bug::ReplicaStamps) {
             for (_, row) in &mut rows {
-                row.entry.version = self.shards.stamp();
+                row.entry.version = self.shards.next_version();
             }
         }
-        newest_of_each(&mut rows);
-        let sent = self.shards.apply_all(&rows, heed, Asker::Peer(job));
-        sent.map_err(Why::from)
+        keep_newest_per_key(&mut rows);
+        let sent = self
+            .shards
+            .apply_all(&rows, promise_check, ReplyTo::Peer(request_id));
+        sent.map_err(RefusalReason::from)
     }
 
     /// Reads one key for a peer.
     pub(super) fn read(
         &mut self,
-        to: &mut Answers<'_>,
+        writer: &mut ReplyWriter<'_>,
         key: &[u8],
         digest_only: bool,
-        heed: Heed,
-    ) -> Result<(), Why> {
+        promise_check: PromiseCheck,
+    ) -> Result<(), RefusalReason> {
         let hash = KeyHash::of(key);
         let shard = hash.shard(self.shards.owners.shards());
-        let asker = if digest_only {
-            Asker::PeerDigest(to.job)
+        let reply_to = if digest_only {
+            ReplyTo::PeerDigest(writer.request_id)
         } else {
-            Asker::Peer(to.job)
+            ReplyTo::Peer(writer.request_id)
         };
-        if self.is_partial(hash) {
-            return Err(Why::Partial);
+        if self.is_bootstrapping(hash) {
+            return Err(RefusalReason::Partial);
         }
         let Some(store) = self.shards.local(shard).cloned() else {
-            let (core, key) = (self.shards.way_to(shard)?, key.into());
-            self.shards
-                .ask(core, asker, Ask::Own(OwnCopy::Fetch { key, hash, heed }));
+            let (core, key) = (self.shards.remote_owner(shard)?, key.into());
+            self.shards.send_request(
+                core,
+                reply_to,
+                CoreRequest::Local(LocalRequest::Fetch {
+                    key,
+                    hash,
+                    promise_check,
+                }),
+            );
             return Ok(());
         };
         let got = store.get(key, hash, |entry| {
-            to.give(
-                &match heed.check(&store, key, entry.map(|entry| entry.version)) {
+            writer.send(
+                &match promise_check.check(&store, key, entry.map(|entry| entry.version)) {
                     Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
                     Ok(()) => Message::Got { entry },
-                    Err(failure) => refusal(failure),
+                    Err(failure) => failure_message(failure),
                 },
             );
         });
-        if let Got::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
-            self.shards
-                .read_later((store, miss.bytes()), (key.into(), hash), heed, asker);
+        if let Lookup::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
+            self.shards.read_later(
+                (store, miss.bytes()),
+                (key.into(), hash),
+                promise_check,
+                reply_to,
+            );
         }
         Ok(())
     }
 
-    /// Executes a Paxos message or a query for the newest version. `told` is true if the peer has reported whether it
+    /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported whether it
     /// still has rows to send to this node.
-    pub(super) fn order(
+    pub(super) fn serve_paxos(
         &mut self,
-        to: &mut Answers<'_>,
-        order: Order<'_>,
-        told: bool,
-    ) -> Result<(), Why> {
-        let asker = Asker::Peer(to.job);
-        match order {
-            Order::Newest { horizon, keys } => {
-                let partial = !told || keys.iter().any(|key| self.is_partial(KeyHash::of(key)));
-                if let Some(bound) = self.shards.newest(&keys, horizon, partial, asker) {
-                    tell(&Reply::Bound(bound), false, |message| to.give(message));
+        writer: &mut ReplyWriter<'_>,
+        message: PaxosMessage<'_>,
+        peer_has_reported: bool,
+    ) -> Result<(), RefusalReason> {
+        let reply_to = ReplyTo::Peer(writer.request_id);
+        match message {
+            PaxosMessage::Newest { horizon, keys } => {
+                let bootstrapping = !peer_has_reported
+                    || keys
+                        .iter()
+                        .any(|key| self.is_bootstrapping(KeyHash::of(key)));
+                if let Some(bound) =
+                    self.shards
+                        .newest_version(&keys, horizon, bootstrapping, reply_to)
+                {
+                    with_message(&Reply::VersionBound(bound), false, |message| {
+                        writer.send(message)
+                    });
                 }
                 Ok(())
             }
-            Order::Put { rows } => self.write(to.job, &rows, Heed::Promises),
-            Order::Look { key, digest_only } => self.read(to, key, digest_only, Heed::Promises),
-            Order::Promise { key, .. } if self.is_partial(KeyHash::of(key)) => Err(Why::Partial),
-            Order::Promise { key, ballot, adds } => {
-                Ok(self.shards.promise(key.into(), (ballot, adds), asker)?)
+            PaxosMessage::Put { rows } => {
+                self.write(writer.request_id, &rows, PromiseCheck::Enforce)
             }
-            Order::Decide { .. } if !self.members.may_lead() => Err(Why::Closed),
-            Order::Decide {
+            PaxosMessage::Look { key, digest_only } => {
+                self.read(writer, key, digest_only, PromiseCheck::Enforce)
+            }
+            PaxosMessage::Promise { key, .. } if self.is_bootstrapping(KeyHash::of(key)) => {
+                Err(RefusalReason::Partial)
+            }
+            PaxosMessage::Promise {
+                key,
+                ballot,
+                adds: only_adds_data,
+            } => Ok(self
+                .shards
+                .promise(key.into(), (ballot, only_adds_data), reply_to)?),
+            PaxosMessage::Decide { .. } if !self.members.may_propose() => {
+                Err(RefusalReason::Closed)
+            }
+            PaxosMessage::Decide {
                 key,
                 condition,
                 needed,
                 change,
             } => {
-                let needed = needed.max(majority(self.members.copies()));
+                let needed = needed.max(majority(self.members.replication_factor()));
                 let proposal = Proposal {
                     condition,
                     needed,
                     change: change.to_owned(),
                 };
-                self.motions.push((
-                    to.job,
-                    Motion {
+                self.cas_requests.push((
+                    writer.request_id,
+                    CasRequest {
                         key: key.into(),
                         proposal,
-                        from: self.members.peers.roster.find(to.name),
+                        forwarded_by: self.members.peers.member_table.find(writer.name),
                     },
                 ));
                 Ok(())
             }
-            Order::Bound { .. } | Order::Outbid { .. } | Order::Verdict { .. } => {
-                Err(Why::Unsupported)
-            }
+            PaxosMessage::Bound { .. }
+            | PaxosMessage::Outbid { .. }
+            | PaxosMessage::Verdict { .. } => Err(RefusalReason::Unsupported),
         }
     }
 
-    fn is_partial(&self, hash: KeyHash) -> bool {
+    fn is_bootstrapping(&self, hash: KeyHash) -> bool {
         self.members
-            .is_partial(Slice::of(hash.token()), self.members.config.me)
+            .is_incomplete(Slice::of(hash.token()), self.members.config.me)
     }
 
     /// Reads one page of a shard for a peer. The reply is sent later.
-    pub(super) fn scan(&mut self, job: Job, scan: Scan<'_>) -> Result<(), Why> {
-        self.may_ask_for(scan.shard)?;
+    pub(super) fn scan(
+        &mut self,
+        request_id: PeerRequestId,
+        scan: Scan<'_>,
+    ) -> Result<(), RefusalReason> {
+        self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
-        if self.members.is_partial_in(slices) {
-            return Err(Why::Partial);
+        if self.members.is_incomplete_in_any(slices) {
+            return Err(RefusalReason::Partial);
         }
-        let own = |end: Option<&[u8]>| end.map(Box::from);
+        let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {
-            from: own(scan.from),
-            after: own(scan.after),
-            to: own(scan.to),
-            dead: !planted::is(Bug::GravesStripped),
+            from: owned(scan.from),
+            after: owned(scan.after),
+            to: owned(scan.to),
+            dead: !injected_bugs::is_active(Bug::GravesStripped),
             slices: scan.slices,
             apart: false,
             remains: scan.rows_max == Scan::REMAINS,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
         self.shards
-            .scan(scan.shard, range, rows_max, Asker::Peer(job));
+            .scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
         Ok(())
     }
 
     /// Reads the change feed of a shard for a peer. The reply is sent later.
-    pub(super) fn follow(&mut self, job: Job, follow: Box<Follow>) -> Result<(), Why> {
-        self.may_ask_for(follow.shard)?;
+    pub(super) fn follow(
+        &mut self,
+        request_id: PeerRequestId,
+        follow: Box<FeedRequest>,
+    ) -> Result<(), RefusalReason> {
+        self.check_shard(follow.shard)?;
         if self
             .members
-            .is_partial_in(follow.slices.as_deref().unwrap_or(&Slices::ALL))
+            .is_incomplete_in_any(follow.slices.as_deref().unwrap_or(&Slices::ALL))
         {
-            return Err(Why::Partial);
+            return Err(RefusalReason::Partial);
         }
-        self.shards.follow(follow, Asker::Peer(job));
+        self.shards.read_changes(follow, ReplyTo::Peer(request_id));
         Ok(())
     }
 
     /// Compares a key range for a peer's anti-entropy pass. The reply is sent later.
-    pub(super) fn compare(&mut self, job: Job, compare: Compare<'_>) -> Result<(), Why> {
-        self.may_ask_for(compare.shard)?;
-        let comparing = &self.members.config.comparing;
-        let question = Question {
+    pub(super) fn compare(
+        &mut self,
+        request_id: PeerRequestId,
+        compare: Compare<'_>,
+    ) -> Result<(), RefusalReason> {
+        self.check_shard(compare.shard)?;
+        let config = &self.members.config.comparing;
+        let request = CompareRequest {
             shard: compare.shard,
-            part: Part {
-                of: compare.of,
-                part: compare.part,
+            shard_filter: ShardFilter {
+                shard_count: compare.of,
+                shard: compare.part,
             },
-            window: compare.window,
-            sum: compare.sum,
+            row_filter: compare.window,
+            digest: compare.sum,
             range: ScanRange {
                 after: compare.after.map(Box::from),
                 to: Some(compare.to.into()),
@@ -197,82 +249,93 @@ impl Context<'_> {
                 slices: Some(compare.slices),
                 ..ScanRange::default()
             },
-            rows: comparing.rows,
-            heads_max: comparing.heads_max,
+            page_rows: config.rows,
+            versions_max: config.heads_max,
         };
-        self.shards.compare(question, Asker::Peer(job));
+        self.shards.compare(request, ReplyTo::Peer(request_id));
         Ok(())
     }
 
     /// Fails if the shard does not exist, or if its core is overloaded.
-    fn may_ask_for(&self, shard: u16) -> Result<(), Why> {
+    fn check_shard(&self, shard: u16) -> Result<(), RefusalReason> {
         let owners = self.shards.owners;
         if shard >= owners.shards() {
-            return Err(Why::Unsupported);
+            return Err(RefusalReason::Unsupported);
         }
         match owners.core_of(shard) {
             core if core == self.shards.rt.core() => Ok(()),
-            core => self.shards.may_ask(core).map_err(Why::from),
+            core => self
+                .shards
+                .check_capacity(core)
+                .map_err(RefusalReason::from),
         }
     }
 }
 
 /// Converts a reply into the message for a peer, and passes that to the callback. If `digest` is true, the peer wants
 /// only the digest of an entry.
-pub(crate) fn tell(reply: &Reply, digest: bool, give: impl FnOnce(&Message<'_>)) {
+pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Message<'_>)) {
     match reply {
-        Reply::Applied(Ok(())) => give(&Message::Written),
+        Reply::Applied(Ok(())) => send(&Message::Written),
         Reply::Got(Ok(entry)) => {
             let entry = entry.as_ref().map(OwnedEntry::as_entry);
             if digest {
-                give(&Message::digest_of(entry.as_ref()));
+                send(&Message::digest_of(entry.as_ref()));
             } else {
-                give(&Message::Got { entry });
+                send(&Message::Got { entry });
             }
         }
         Reply::Page(Ok(page)) => {
-            give(&Message::Page {
+            send(&Message::Page {
                 rows: page.rows.iter().collect(),
                 resume: page.resume.as_deref(),
             });
         }
-        Reply::Followed(Ok(it)) => give(&Message::Observe(Observe::Followed(Cow::Borrowed(it)))),
-        Reply::Json(json) => give(&Message::Observe(Observe::Told {
+        Reply::Changes(Ok(it)) => {
+            send(&Message::Observe(WatchMessage::Followed(Cow::Borrowed(it))))
+        }
+        Reply::Json(json) => send(&Message::Observe(WatchMessage::Told {
             vitals: json.as_bytes(),
         })),
-        Reply::Report(Some(json)) => give(&Message::Epochs(Epochs::Answer(json))),
-        Reply::Compared(Ok(Compared::Same)) => give(&Message::Same),
-        Reply::Compared(Ok(Compared::Differs { heads, resume })) => give(&Message::Heads {
-            heads: heads.clone(),
+        Reply::EpochRpc(Some(json)) => send(&Message::Epochs(EpochMessage::Answer(json))),
+        Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
+        Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => send(&Message::Heads {
+            heads: versions.clone(),
             resume: resume.as_deref(),
         }),
-        &Reply::Bound(Ok(Bound { version, partial })) => {
-            give(&Message::Order(Order::Bound { version, partial }))
-        }
-        &Reply::Written(Ok(version)) => give(&Message::Order(Order::Verdict {
+        &Reply::VersionBound(Ok(VersionBound {
+            version,
+            bootstrapping,
+        })) => send(&Message::Order(PaxosMessage::Bound {
+            version,
+            partial: bootstrapping,
+        })),
+        &Reply::Written(Ok(version)) => send(&Message::Order(PaxosMessage::Verdict {
             done: true,
             version,
         })),
         Reply::Applied(Err(failure))
-        | Reply::Bound(Err(failure))
+        | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
-        | Reply::Followed(Err(failure))
+        | Reply::Changes(Err(failure))
         | Reply::Got(Err(failure))
-        | Reply::Page(Err(failure)) => give(&refusal(*failure)),
+        | Reply::Page(Err(failure)) => send(&failure_message(*failure)),
         // No request of a peer has such a reply.
-        Reply::Report(None)
+        Reply::EpochRpc(None)
         | Reply::Changed(_)
         | Reply::Snapshot(_)
         | Reply::Backup(_)
-        | Reply::Room(_) => give(&Message::Refused { why: Why::Unknown }),
+        | Reply::Memory(_) => send(&Message::Refused {
+            why: RefusalReason::Unknown,
+        }),
     }
 }
 
-fn refusal(failure: Failure) -> Message<'static> {
+fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
-        Failure::Outbid(by) => Message::Order(Order::Outbid { by }),
-        Failure::Unmet(version) => Message::Order(Order::Verdict {
+        Failure::Preempted(by) => Message::Order(PaxosMessage::Outbid { by }),
+        Failure::ConditionFailed(version) => Message::Order(PaxosMessage::Verdict {
             done: false,
             version,
         }),
@@ -282,25 +345,25 @@ fn refusal(failure: Failure) -> Message<'static> {
     }
 }
 
-impl From<Failure> for Why {
-    fn from(failure: Failure) -> Why {
+impl From<Failure> for RefusalReason {
+    fn from(failure: Failure) -> RefusalReason {
         match failure {
-            Failure::Busy => Why::Busy,
-            Failure::Full(_) => Why::Full,
-            Failure::Closed => Why::Closed,
-            Failure::Unreadable | Failure::Damaged(_) => Why::Unreadable,
-            Failure::Contended => Why::Contended,
+            Failure::Busy => RefusalReason::Busy,
+            Failure::Full(_) => RefusalReason::Full,
+            Failure::Closed => RefusalReason::Closed,
+            Failure::Unreadable | Failure::Damaged(_) => RefusalReason::Unreadable,
+            Failure::Contended => RefusalReason::Contended,
             // Nothing was done, and another proposer may reach more replicas.
             Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::NotApplied { .. } => {
-                Why::Closed
+                RefusalReason::Closed
             }
             Failure::Unknown
             | Failure::Uncertain { .. }
             | Failure::Undecided
             | Failure::Lost
             | Failure::Stale
-            | Failure::Unmet(_)
-            | Failure::Outbid(_) => Why::Unknown,
+            | Failure::ConditionFailed(_)
+            | Failure::Preempted(_) => RefusalReason::Unknown,
         }
     }
 }

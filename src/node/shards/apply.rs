@@ -1,17 +1,19 @@
 //! Stores rows that already have their versions: replicated writes, repairs and hints.
 
-use super::{Shards, Then, Ticket};
+use super::{OnCommit, PendingOp, Shards};
 use crate::base::record::{OwnedRow, Row};
-use crate::node::mailbox::Asker;
-use crate::node::mesh::{Ask, Bound, Failure, Heed, OwnCopy, Reply};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{
+    CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, VersionBound,
+};
 
 /// A request that was divided among several shards.
 pub(super) struct Gather {
-    asker: Asker,
+    reply_to: ReplyTo,
     /// The number of parts that have not replied.
-    left: usize,
+    parts_left: usize,
     /// The combined reply of the parts that have replied.
-    sum: Reply,
+    combined: Reply,
 }
 
 impl Shards {
@@ -20,24 +22,28 @@ impl Shards {
     pub(crate) fn apply_all(
         &mut self,
         rows: &[(u16, Row<'_>)],
-        heed: Heed,
-        asker: Asker,
+        promise_check: PromiseCheck,
+        reply_to: ReplyTo,
     ) -> Result<(), Failure> {
         let parts = rows.chunk_by(|a, b| a.0 == b.0);
         let count = parts.clone().count();
         if count <= 1 {
             return match rows.first() {
-                Some((shard, _)) => self.apply(*shard, &plain(rows), heed, asker),
+                Some((shard, _)) => {
+                    self.apply(*shard, &without_shards(rows), promise_check, reply_to)
+                }
                 None => {
-                    self.mailbox.push((asker, Reply::Applied(Ok(()))));
+                    self.mailbox.push((reply_to, Reply::Applied(Ok(()))));
                     Ok(())
                 }
             };
         }
-        let asker = self.gather(asker, count, Reply::Applied(Ok(())));
+        let reply_to = self.gather(reply_to, count, Reply::Applied(Ok(())));
         for part in parts {
-            if let Err(failure) = self.apply(part[0].0, &plain(part), heed, asker) {
-                self.mailbox.push((asker, Reply::Applied(Err(failure))));
+            if let Err(failure) =
+                self.apply(part[0].0, &without_shards(part), promise_check, reply_to)
+            {
+                self.mailbox.push((reply_to, Reply::Applied(Err(failure))));
             }
         }
         Ok(())
@@ -49,58 +55,88 @@ impl Shards {
         &mut self,
         shard: u16,
         rows: &[Row<'_>],
-        heed: Heed,
-        asker: Asker,
+        promise_check: PromiseCheck,
+        reply_to: ReplyTo,
     ) -> Result<(), Failure> {
         if let Some(store) = self.local(shard) {
-            let promised = (heed != Heed::Nothing).then(|| store.promised_against(rows));
-            let then = promised.flatten().map_or(Then::Applied, Then::Outbid);
+            let promised =
+                (promise_check != PromiseCheck::Ignore).then(|| store.promised_against(rows));
+            let on_commit = promised
+                .flatten()
+                .map_or(OnCommit::Applied, OnCommit::Preempted);
             // The next write to any of these keys gets its version on this core, and that version must be higher.
             for row in rows {
                 self.observe(row.entry.version);
             }
-            return self.log(shard, rows, asker, then);
+            return self.append_to_log(shard, rows, reply_to, on_commit);
         }
-        let core = self.way_to(shard).map_err(|failure| match failure {
+        let core = self.remote_owner(shard).map_err(|failure| match failure {
             // Nothing was written, so the coordinator must store a hint.
             Failure::Damaged(_) => Failure::Closed,
             other => other,
         })?;
         let rows = rows.iter().map(OwnedRow::of).collect();
-        self.ask(core, asker, Ask::Own(OwnCopy::Apply { shard, rows, heed }));
+        self.send_request(
+            core,
+            reply_to,
+            CoreRequest::Local(LocalRequest::Apply {
+                shard,
+                rows,
+                promise_check,
+            }),
+        );
         Ok(())
     }
 
     /// Returns an address that collects the given number of replies, combines them and passes the result on. The last
     /// argument is the initial value of the result.
-    pub(super) fn gather(&mut self, asker: Asker, left: usize, sum: Reply) -> Asker {
-        Asker::Gather(
-            self.tickets
-                .insert(Ticket::Gather(Gather { asker, left, sum })),
-        )
+    pub(super) fn gather(
+        &mut self,
+        reply_to: ReplyTo,
+        parts_left: usize,
+        combined: Reply,
+    ) -> ReplyTo {
+        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(Gather {
+            reply_to,
+            parts_left,
+            combined,
+        })))
     }
 
     /// Handles the reply to one part of a request to several shards. After the last part, returns the combined reply.
-    pub(crate) fn gathered(&mut self, ticket: u64, reply: Reply) -> Option<(Asker, Reply)> {
-        let Some(Ticket::Gather(gather)) = self.tickets.get_mut(ticket) else {
+    pub(crate) fn on_gather_reply(
+        &mut self,
+        ticket: u64,
+        reply: Reply,
+    ) -> Option<(ReplyTo, Reply)> {
+        let Some(PendingOp::Gather(gather)) = self.tickets.get_mut(ticket) else {
             return None;
         };
-        match (&mut gather.sum, reply) {
-            (Reply::Applied(sum), Reply::Applied(part @ (Ok(()) | Err(Failure::Outbid(_))))) => {
-                *sum = sum.and(part)
-            }
+        match (&mut gather.combined, reply) {
+            (
+                Reply::Applied(combined),
+                Reply::Applied(part @ (Ok(()) | Err(Failure::Preempted(_)))),
+            ) => *combined = combined.and(part),
             // The other parts may have been written.
-            (Reply::Applied(sum), _) => *sum = Err(Failure::Unknown),
-            (Reply::Bound(Ok(sum)), Reply::Bound(Ok(Bound { version, partial }))) => {
-                sum.version = sum.version.max(version);
-                sum.partial |= partial;
+            (Reply::Applied(combined), _) => *combined = Err(Failure::Unknown),
+            (
+                Reply::VersionBound(Ok(combined)),
+                Reply::VersionBound(Ok(VersionBound {
+                    version,
+                    bootstrapping,
+                })),
+            ) => {
+                combined.version = combined.version.max(version);
+                combined.bootstrapping |= bootstrapping;
             }
-            (sum @ Reply::Bound(Ok(_)), failed) => *sum = failed,
+            (combined @ Reply::VersionBound(Ok(_)), failed) => *combined = failed,
             _ => {}
         }
-        gather.left -= 1;
-        match (gather.left == 0).then(|| self.tickets.remove(ticket))?? {
-            Ticket::Gather(Gather { asker, sum, .. }) => Some((asker, sum)),
+        gather.parts_left -= 1;
+        match (gather.parts_left == 0).then(|| self.tickets.remove(ticket))?? {
+            PendingOp::Gather(Gather {
+                reply_to, combined, ..
+            }) => Some((reply_to, combined)),
             _ => None,
         }
     }
@@ -108,7 +144,7 @@ impl Shards {
 
 /// Sorts rows by shard and key, and keeps only the newest row of each key, because a record may hold each key only
 /// once.
-pub(crate) fn newest_of_each(rows: &mut Vec<(u16, Row<'_>)>) {
+pub(crate) fn keep_newest_per_key(rows: &mut Vec<(u16, Row<'_>)>) {
     rows.sort_by(|a, b| {
         (a.0, a.1.key)
             .cmp(&(b.0, b.1.key))
@@ -117,6 +153,6 @@ pub(crate) fn newest_of_each(rows: &mut Vec<(u16, Row<'_>)>) {
     rows.dedup_by(|later, first| later.1.key == first.1.key);
 }
 
-fn plain<'a>(rows: &[(u16, Row<'a>)]) -> Vec<Row<'a>> {
+fn without_shards<'a>(rows: &[(u16, Row<'a>)]) -> Vec<Row<'a>> {
     rows.iter().map(|(_, row)| *row).collect()
 }

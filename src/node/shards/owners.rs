@@ -12,16 +12,16 @@ use std::ops::Range;
 
 /// The map from shards to cores for one run of the process. It is the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owners {
+pub(crate) struct ShardMap {
     shards: u16,
     cores: usize,
 }
 
-impl Owners {
+impl ShardMap {
     /// Both numbers must be at least 1.
-    pub(crate) fn new(shards: u16, cores: usize) -> Owners {
+    pub(crate) fn new(shards: u16, cores: usize) -> ShardMap {
         assert!(shards > 0 && cores > 0, "{shards} shards on {cores} cores");
-        Owners { shards, cores }
+        ShardMap { shards, cores }
     }
 
     pub(crate) fn shards(self) -> u16 {
@@ -53,7 +53,7 @@ mod tests {
     fn every_shard_has_one_owner_and_blocks_are_contiguous_and_even() {
         for shards in [1, 2, 3, 5, 48, 1024] {
             for cores in 1..70 {
-                let owners = Owners::new(shards, cores);
+                let owners = ShardMap::new(shards, cores);
                 let mut next = 0;
                 for core in 0..cores {
                     let block = owners.shards_of(core);

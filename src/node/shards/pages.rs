@@ -6,43 +6,49 @@ use std::rc::Rc;
 
 use super::Shards;
 use crate::base::limits::SCAN_PAGE_BYTES;
-use crate::node::mailbox::Asker;
-use crate::node::mesh::{Ask, OwnCopy, Reply};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
 use crate::store::{Page, ScanRange};
 
 /// The number of pages being read, and the requests that wait because that number is at its limit.
 #[derive(Default)]
 pub(super) struct Pages {
     reading: Rc<Cell<usize>>,
-    wanted: VecDeque<Wanted>,
+    queued: VecDeque<PageRequest>,
 }
 
-struct Wanted {
+struct PageRequest {
     shard: u16,
     range: ScanRange,
     rows_max: usize,
-    asker: Asker,
+    reply_to: ReplyTo,
     generation: Rc<()>,
 }
 
 impl Shards {
     /// Reads one page of a shard, on the core that owns it: at once if it is in memory, and otherwise in a task. The
     /// reply always goes through the mailbox, so that a long scan is spread over many loop iterations.
-    pub(crate) fn scan(&mut self, shard: u16, range: ScanRange, rows_max: usize, asker: Asker) {
+    pub(crate) fn scan(
+        &mut self,
+        shard: u16,
+        range: ScanRange,
+        rows_max: usize,
+        reply_to: ReplyTo,
+    ) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
-            let ask = OwnCopy::Scan {
+            let request = LocalRequest::Scan {
                 shard,
                 range,
                 rows_max,
             };
-            return self.ask(core, asker, Ask::Own(ask));
+            return self.send_request(core, reply_to, CoreRequest::Local(request));
         }
-        self.pages.wanted.push_back(Wanted {
+        self.pages.queued.push_back(PageRequest {
             shard,
             range,
             rows_max,
-            asker,
+            reply_to,
             generation: Rc::clone(&self.generation),
         });
         self.read_pages();
@@ -51,34 +57,34 @@ impl Shards {
     /// Starts queued page reads, up to the limit. Called again after replies have been taken.
     pub(crate) fn read_pages(&mut self) {
         while self.pages.reading.get() < self.memory.pages_reading_max()
-            && let Some(wanted) = self.pages.wanted.pop_front()
+            && let Some(request) = self.pages.queued.pop_front()
         {
-            let (shard, asker) = (wanted.shard, wanted.asker);
+            let (shard, reply_to) = (request.shard, request.reply_to);
             let Some(store) = self.local(shard).map(Rc::clone) else {
                 let is_lost = self
                     .closed()
-                    .any(|(at, shut)| shut.is_lost.get() && self.first() + at as u16 == shard);
-                let page = match wanted.range.remains && is_lost {
+                    .any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
+                let page = match request.range.remains && is_lost {
                     // The shard's rows are lost, so the requester need not wait for more.
                     true => Ok(Page::default()),
-                    false => Err(self.absence(shard)),
+                    false => Err(self.not_open_failure(shard)),
                 };
-                self.mailbox.push((asker, Reply::Page(page)));
+                self.mailbox.push((reply_to, Reply::Page(page)));
                 continue;
             };
             let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
             let reading = Rc::clone(&self.pages.reading);
             reading.update(|count| count + 1);
             self.rt.start(async move {
-                let _held = wanted.generation;
-                let page = match wanted.rows_max {
+                let _held = request.generation;
+                let page = match request.rows_max {
                     // A request for no rows only checks that the whole shard is readable.
-                    0 => store.vouch(),
-                    rows_max => store.scan(&wanted.range, rows_max, SCAN_PAGE_BYTES).await,
+                    0 => store.check_intact(),
+                    rows_max => store.scan(&request.range, rows_max, SCAN_PAGE_BYTES).await,
                 };
                 let page = page.map_err(|error| logger.unreadable(&error));
                 reading.update(|count| count - 1);
-                mailbox.push((asker, Reply::Page(page)));
+                mailbox.push((reply_to, Reply::Page(page)));
             });
         }
     }

@@ -12,8 +12,8 @@ use std::task::Wake;
 pub(super) struct Alarm {
     /// The eventfd, which becomes readable when the alarm is triggered during a sleep.
     pub(super) fd: OwnedFd,
-    /// True if the alarm has been triggered since the last [`Alarm::listen`].
-    rung: AtomicBool,
+    /// True if the alarm has been triggered since the last [`Alarm::reset`].
+    triggered: AtomicBool,
     /// True while the core sleeps. Only then is the system call that writes to the eventfd needed.
     asleep: AtomicBool,
 }
@@ -28,22 +28,22 @@ impl Alarm {
         Ok(Alarm {
             // SAFETY: just created, owned by nobody else.
             fd: unsafe { OwnedFd::from_raw_fd(fd) },
-            rung: AtomicBool::new(false),
+            triggered: AtomicBool::new(false),
             asleep: AtomicBool::new(false),
         })
     }
 
     /// Clears the alarm. The caller must then check the condition that it waits for once more.
-    pub(super) fn listen(&self) {
-        self.rung.store(false, Ordering::SeqCst);
+    pub(super) fn reset(&self) {
+        self.triggered.store(false, Ordering::SeqCst);
     }
 
-    pub(super) fn is_rung(&self) -> bool {
-        self.rung.load(Ordering::SeqCst)
+    pub(super) fn is_triggered(&self) -> bool {
+        self.triggered.load(Ordering::SeqCst)
     }
 
-    pub(super) fn ring(&self) {
-        self.rung.store(true, Ordering::SeqCst);
+    pub(super) fn trigger(&self) {
+        self.triggered.store(true, Ordering::SeqCst);
         if self.is_asleep() {
             // SAFETY: no pointers. The call fails only when the counter is full, and then the descriptor is readable.
             unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
@@ -55,9 +55,9 @@ impl Alarm {
     }
 
     /// Calls `sleep`, which must return when the descriptor becomes readable, unless the alarm is already triggered.
-    pub(super) fn sleep_unless_rung<T>(&self, sleep: impl FnOnce() -> T) -> Option<T> {
+    pub(super) fn sleep_unless_triggered<T>(&self, sleep: impl FnOnce() -> T) -> Option<T> {
         self.asleep.store(true, Ordering::SeqCst);
-        let slept = (!self.is_rung()).then(sleep);
+        let slept = (!self.is_triggered()).then(sleep);
         self.asleep.store(false, Ordering::SeqCst);
         slept
     }
@@ -72,10 +72,10 @@ impl Alarm {
 
 impl Wake for Alarm {
     fn wake(self: Arc<Self>) {
-        self.ring();
+        self.trigger();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.ring();
+        self.trigger();
     }
 }

@@ -7,12 +7,11 @@
 //!
 //! Sockets and all other file operations are the same code on both (docs/decisions/0018-backends.md).
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::os::fd::BorrowedFd;
 use std::task::Context;
 use std::time::Duration;
+use std::{fmt, io};
 
 use super::{epoll_executor, uring};
 
@@ -73,10 +72,10 @@ impl Backend {
     }
 
     /// Returns after the next run of the reactor, which fires timers and delivers wake-ups from other threads.
-    pub(super) async fn reactor_turn(self) {
+    pub(super) async fn yield_to_reactor(self) {
         match self {
-            Backend::IoUring => uring::ReactorTurn::default().await,
-            Backend::Epoll => epoll_executor::reactor_turn().await,
+            Backend::IoUring => uring::ReactorYield::default().await,
+            Backend::Epoll => epoll_executor::yield_to_reactor().await,
         }
     }
 
@@ -85,7 +84,7 @@ impl Backend {
     pub(super) async fn wait_readable(
         self,
         fd: BorrowedFd<'_>,
-        armed: &mut Option<uring::Waiting>,
+        armed: &mut Option<uring::ArmedPoll>,
         timeout: Option<Duration>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> bool {

@@ -34,17 +34,15 @@ pub(crate) struct CpuQuota {
 /// Returns what the kernel grants this process.
 #[must_use]
 pub fn memory() -> Memory {
-    let machine = Memory {
-        bytes: machine_bytes(),
+    let host = Memory {
+        bytes: host_memory_bytes(),
         group: None,
     };
     let limit = lowest_memory(
         &own_groups("memory"),
         &["memory.max", "memory.limit_in_bytes"],
     );
-    limit
-        .filter(|it| it.bytes < machine.bytes)
-        .unwrap_or(machine)
+    limit.filter(|it| it.bytes < host.bytes).unwrap_or(host)
 }
 
 /// Returns the memory above which the kernel slows this process down, if there is such a limit.
@@ -89,7 +87,7 @@ fn lowest_quota(groups: &[PathBuf]) -> Option<CpuQuota> {
     quotas.min_by_key(|quota| quota.cpus)
 }
 
-fn machine_bytes() -> u64 {
+fn host_memory_bytes() -> u64 {
     // SAFETY: no pointers.
     let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
     pages.unsigned_abs() * memory_page_bytes() as u64
@@ -104,12 +102,12 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
 fn own_groups(controller: &str) -> Vec<PathBuf> {
     let groups = read("/proc/self/cgroup").unwrap_or_default();
     let mounts = read("/proc/self/mountinfo").unwrap_or_default();
-    groups_above(controller, &groups, &mounts)
+    ancestor_groups(controller, &groups, &mounts)
 }
 
 /// The folders of the groups in which `controller` may limit the process. `groups` is the text of `/proc/self/cgroup`,
 /// and `mounts` that of `/proc/self/mountinfo`.
-fn groups_above(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf> {
+fn ancestor_groups(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for line in groups.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -128,8 +126,8 @@ fn groups_above(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf> {
         // In a container the mount may show only the process' own group, or a part of the tree.
         let below = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
         let own = Path::new(point).join(below);
-        let above = own.ancestors().take_while(|it| it.starts_with(point));
-        found.extend(above.map(Path::to_owned));
+        let ancestors = own.ancestors().take_while(|it| it.starts_with(point));
+        found.extend(ancestors.map(Path::to_owned));
     }
     found
 }
@@ -152,13 +150,13 @@ fn mounted<'a>(line: &'a str, kind: &str, controller: &str) -> Option<(&'a str, 
 mod tests {
     use super::*;
 
-    fn check(controller: &str, groups: &str, mounts: &str, wanted: &[&str]) {
-        let wanted: Vec<&Path> = wanted.iter().map(Path::new).collect();
-        assert_eq!(groups_above(controller, groups, mounts), wanted);
+    fn check(controller: &str, groups: &str, mounts: &str, expected: &[&str]) {
+        let expected: Vec<&Path> = expected.iter().map(Path::new).collect();
+        assert_eq!(ancestor_groups(controller, groups, mounts), expected);
     }
 
     #[test]
-    fn every_group_above_counts() {
+    fn every_ancestor_group_counts() {
         check(
             "memory",
             "0::/system.slice/kv.service\n",
@@ -187,7 +185,7 @@ mod tests {
 
     /// Creates a folder for each group, with these files in it.
     #[expect(clippy::disallowed_methods, reason = "the test makes groups")]
-    fn with_groups<T>(groups: &[&[(&str, &str)]], ask: impl Fn(&[PathBuf]) -> T) -> T {
+    fn with_groups<T>(groups: &[&[(&str, &str)]], query: impl Fn(&[PathBuf]) -> T) -> T {
         let dirs: Vec<_> = groups
             .iter()
             .map(|_| tempfile::tempdir().unwrap())
@@ -197,7 +195,7 @@ mod tests {
                 std::fs::write(dir.path().join(name), text).unwrap();
             }
         }
-        ask(&dirs.iter().map(|it| it.path().into()).collect::<Vec<_>>())
+        query(&dirs.iter().map(|it| it.path().into()).collect::<Vec<_>>())
     }
 
     #[test]
@@ -223,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_may_take_something() {
+    fn this_process_has_memory_available() {
         let memory = memory();
         assert!(memory.bytes > 1 << 20, "{memory:?}");
     }

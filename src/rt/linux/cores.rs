@@ -3,27 +3,26 @@
 //! No body runs before every executor has started, so a node that cannot start has served no request, and a start with
 //! io_uring that fails can be repeated with the epoll backend. A core whose body fails asks the others to stop.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::JoinHandle;
+use std::{fmt, io};
 
 use super::alarm::Alarm;
 use super::backend::{Backend, Executor};
 use super::direct_io::Probe;
 use super::error::StartError;
-use super::heap::Heap;
 use super::io_threads::IoThreads;
+use super::malloc_trim::HeapTrimmer;
 use super::panics::abort_on_panic;
-use super::watchdog::{Pulse, watch};
+use super::watchdog::{Heartbeat, watch};
 use super::{Core, preflight, uring};
-use crate::rt::plain::Clock;
-use crate::rt::room::Room;
+use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
+use crate::rt::threaded::Clock;
 use crate::rt::{Inner, Rt};
 
 /// Why [`run`] ended without all bodies returning Ok.
@@ -70,7 +69,7 @@ where
     F: Future<Output = Result<(), E>> + 'static,
 {
     let cores = Cores::start(None, cpus, data_dir)?;
-    let _watchdog = cores.watch()?;
+    let _watchdog = cores.start_watchdog()?;
     cores.run(stop, seeds, body)
 }
 
@@ -121,7 +120,7 @@ pub(crate) struct Cores {
 
 /// One core, seen from the main thread.
 struct CoreThread {
-    pulse: Arc<Pulse>,
+    heartbeat: Arc<Heartbeat>,
     assign: SyncSender<Assignment>,
     handle: JoinHandle<()>,
 }
@@ -141,14 +140,14 @@ pub(super) struct Shared {
     pub(super) has_direct_io: bool,
     pub(super) started: Clock,
     pub(super) stop: Stop,
-    pub(super) heap: Heap,
-    pub(super) room: Room,
+    pub(super) heap_trimmer: HeapTrimmer,
+    pub(super) memory_pool: MemoryPool,
 }
 
 /// What belongs to one core alone, and is created before any body runs because that can fail.
 pub(super) struct Resources {
     pub(super) index: usize,
-    pub(super) pulse: Arc<Pulse>,
+    pub(super) heartbeat: Arc<Heartbeat>,
     pub(super) alarm: Arc<Alarm>,
     pub(super) io_threads: IoThreads,
 }
@@ -186,12 +185,12 @@ impl Cores {
     }
 
     /// Starts the watchdog, which runs until the result is dropped.
-    pub(crate) fn watch(&self) -> Result<SyncSender<()>, StartError> {
-        let pulses = self.threads.iter().map(|core| Arc::clone(&core.pulse));
-        let pulses = pulses.collect();
+    pub(crate) fn start_watchdog(&self) -> Result<SyncSender<()>, StartError> {
+        let heartbeats = self.threads.iter().map(|core| Arc::clone(&core.heartbeat));
+        let heartbeats = heartbeats.collect();
         let (keep_running, dropped) = mpsc::sync_channel(0);
         let thread = std::thread::Builder::new().name("watchdog".into());
-        let spawned = thread.spawn(move || watch(pulses, &dropped));
+        let spawned = thread.spawn(move || watch(heartbeats, &dropped));
         spawned.map_err(|error| cannot_start(0, &error))?;
         Ok(keep_running)
     }
@@ -230,8 +229,8 @@ impl Cores {
             has_direct_io: self.direct_io_refusal.is_none(),
             started: Clock::start(),
             stop: stop.clone(),
-            heap: Heap::start(),
-            room: Room::default(),
+            heap_trimmer: HeapTrimmer::start(),
+            memory_pool: MemoryPool::default(),
         };
         let mut running = Vec::new();
         for (thread, body) in self.threads.into_iter().zip(bodies) {
@@ -262,11 +261,11 @@ fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, St
     }
     let (mut threads, mut reports) = (Vec::new(), Vec::new());
     let mut outcome = cpus.iter().enumerate().try_for_each(|(index, &cpu)| {
-        let pulse = Arc::<Pulse>::default();
+        let heartbeat = Arc::<Heartbeat>::default();
         let (report, reported) = mpsc::sync_channel(1);
         let (assign, assigned) = mpsc::sync_channel(1);
-        let own_pulse = Arc::clone(&pulse);
-        let main = move || match prepare_core(backend, index, cpu, own_pulse) {
+        let own_heartbeat = Arc::clone(&heartbeat);
+        let main = move || match prepare_core(backend, index, cpu, own_heartbeat) {
             Ok((executor, resources)) => {
                 report.send(Ok(())).unwrap_or_default();
                 if let Ok(assignment) = assigned.recv() {
@@ -281,7 +280,7 @@ fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, St
             .map_err(|why| cannot_start(index, &why))?;
         reports.push(reported);
         threads.push(CoreThread {
-            pulse,
+            heartbeat,
             assign,
             handle,
         });
@@ -306,16 +305,16 @@ fn prepare_core(
     backend: Backend,
     index: usize,
     cpu: usize,
-    pulse: Arc<Pulse>,
+    heartbeat: Arc<Heartbeat>,
 ) -> Result<(Executor, Resources), StartError> {
     preflight::pin_to(cpu)?;
-    pulse.runs_on(preflight::thread_id());
+    heartbeat.set_thread_id(preflight::thread_id());
     let create = || {
         let executor = backend.executor()?;
         let alarm = Arc::new(Alarm::new()?);
         let resources = Resources {
             index,
-            pulse,
+            heartbeat,
             io_threads: IoThreads::start(Arc::clone(&alarm))?,
             alarm,
         };

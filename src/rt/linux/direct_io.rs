@@ -66,15 +66,15 @@ pub(super) fn enable(file: &File) -> io::Result<u64> {
 
 /// The alignment that direct I/O needs in the file and in memory. Kernels before 6.1 and some file systems do not say.
 fn required_alignment(file: &File) -> Option<(u32, u32)> {
-    let (fd, wanted) = (file.as_raw_fd(), libc::STATX_DIOALIGN);
+    let (fd, mask) = (file.as_raw_fd(), libc::STATX_DIOALIGN);
     // SAFETY: plain numbers, which stay zero unless the kernel fills them in; the path ends in a zero.
-    let told = unsafe {
-        let mut told: libc::statx = std::mem::zeroed();
+    let stat = unsafe {
+        let mut stat: libc::statx = std::mem::zeroed();
         let (path, flags) = (c"".as_ptr(), libc::AT_EMPTY_PATH);
-        libc::syscall(libc::SYS_statx, fd, path, flags, wanted, &raw mut told);
-        told
+        libc::syscall(libc::SYS_statx, fd, path, flags, mask, &raw mut stat);
+        stat
     };
-    (told.stx_mask & wanted != 0).then_some((told.stx_dio_offset_align, told.stx_dio_mem_align))
+    (stat.stx_mask & mask != 0).then_some((stat.stx_dio_offset_align, stat.stx_dio_mem_align))
 }
 
 /// Returns the smallest unit of a read. Units below a page save I/O, because a table block seldom lies within one page.
@@ -103,7 +103,7 @@ impl Probe {
         let path = dir.join("tmp/probe");
         let write = || {
             paths::create_dir(&dir.join("tmp"))?;
-            if paths::read_whole(&path).is_ok_and(|bytes| bytes == PROBE) {
+            if paths::read_file(&path).is_ok_and(|bytes| bytes == PROBE) {
                 return Ok(());
             }
             let mut probe = File::create(&path)?;

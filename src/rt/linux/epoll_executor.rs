@@ -44,7 +44,7 @@ struct State {
     last_id: u64,
     /// The tasks that wait for the next run of the reactor.
     yielded: Vec<Waker>,
-    turns: u64,
+    reactor_runs: u64,
 }
 
 impl State {
@@ -56,7 +56,7 @@ impl State {
             watches: BTreeMap::new(),
             last_id: 0,
             yielded: Vec::new(),
-            turns: 0,
+            reactor_runs: 0,
         }
     }
 
@@ -90,7 +90,7 @@ impl Inbox {
             let mut woken = self.woken.lock().unwrap_or_else(PoisonError::into_inner);
             woken.push(task);
             drop(woken);
-            self.alarm.ring();
+            self.alarm.trigger();
         }
     }
 }
@@ -127,14 +127,14 @@ impl Executor {
                 Some(task) => {
                     task.run();
                 }
-                None => self.turn(),
+                None => self.run_reactor(),
             }
         }
         with_state(|state| state.inbox = None);
     }
 
     /// Runs the reactor once. Tasks that have yielded run last, so that they see the events of this run.
-    fn turn(&mut self) {
+    fn run_reactor(&mut self) {
         self.take_foreign_wakes();
         let now = Instant::now();
         let (timeout, has_watches) = with_state(|state| {
@@ -142,7 +142,7 @@ impl Executor {
                 self.due.push(timer.remove());
             }
             self.due.append(&mut state.yielded);
-            state.turns += 1;
+            state.reactor_runs += 1;
             let timeout = match self.due.is_empty() && state.runnable.is_empty() {
                 true => state.timers.keys().next().map(|(first, _)| *first - now),
                 false => Some(Duration::ZERO),
@@ -157,8 +157,8 @@ impl Executor {
 
     fn take_foreign_wakes(&self) {
         let Inbox { woken, alarm } = &*self.inbox;
-        if alarm.is_rung() {
-            alarm.listen();
+        if alarm.is_triggered() {
+            alarm.reset();
             let mut woken = woken.lock().unwrap_or_else(PoisonError::into_inner);
             with_state(|state| state.runnable.extend(woken.drain(..)));
         }
@@ -175,7 +175,10 @@ impl Executor {
         polled.clear();
         polled.push(entry(alarm.fd.as_raw_fd()));
         with_state(|state| polled.extend(state.watches.values().map(|(fd, _)| entry(*fd))));
-        if alarm.sleep_unless_rung(|| ppoll(polled, timeout)).is_none() {
+        if alarm
+            .sleep_unless_triggered(|| ppoll(polled, timeout))
+            .is_none()
+        {
             // The descriptors must be checked even if other threads never let this one sleep.
             ppoll(polled, Some(Duration::ZERO));
         }
@@ -214,14 +217,14 @@ pub(super) fn spawn(task: Pin<Box<dyn Future<Output = ()>>>) {
 }
 
 /// Returns after the next run of the reactor. A wake-up from another task does not end the wait.
-pub(super) async fn reactor_turn() {
-    let began = with_state(|state| state.turns);
+pub(super) async fn yield_to_reactor() {
+    let began = with_state(|state| state.reactor_runs);
     poll_fn(|cx| {
         with_state(|state| {
-            if state.turns == began {
+            if state.reactor_runs == began {
                 state.yielded.push(cx.waker().clone());
             }
-            ready_if(state.turns != began)
+            ready_if(state.reactor_runs != began)
         })
     })
     .await;
@@ -238,7 +241,7 @@ pub(super) async fn wait_readable(
     timeout: Option<Duration>,
     ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
 ) -> bool {
-    let began = with_state(|state| state.turns);
+    let began = with_state(|state| state.reactor_runs);
     let (mut timer, mut watch) = (timeout.map(Timer::new), Watch::new(fd));
     poll_fn(|cx| {
         ready_if(
@@ -248,7 +251,7 @@ pub(super) async fn wait_readable(
         )
     })
     .await;
-    with_state(|state| state.turns != began)
+    with_state(|state| state.reactor_runs != began)
 }
 
 /// Ready once the reactor has fired it, and so never at the first poll.

@@ -1,8 +1,7 @@
 //! The errors that prevent a node from starting, each with a hint for the operator.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 /// A reason not to start. `Display` is one line for people, [`StartError::hint`] the remedy.
 /// Nothing has been changed except that the data directory may have been created. Fix and start again.
@@ -227,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_name_the_culprit() {
+    fn messages_name_the_cause() {
         let holder = Some(Holder {
             pid: 12345,
             command: "kvstore -port 8081".into(),

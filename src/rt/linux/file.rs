@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use super::direct_io::{self, Buf};
 use super::io_threads::{Pool, Queue};
-use super::paths::named;
+use super::paths::with_context;
 use super::uring::{Operation, Ring};
-use super::{Core, again_if_interrupted, preflight};
+use super::{Core, preflight, retry_if_interrupted};
 use crate::rt::file::Mode;
 
 /// A longer read belongs to a compaction or a large value, and may need a kernel worker.
@@ -71,7 +71,7 @@ impl File {
         let closer = Arc::clone(core.io_threads().pool(Queue::Data));
         let open = move || {
             let (file, durability) =
-                open_blocking(&path, mode).map_err(|error| named("open", &path, &error))?;
+                open_blocking(&path, mode).map_err(|error| with_context("open", &path, &error))?;
             let len = file.metadata()?.len();
             let sector = tries_direct_io.then(|| direct_io::enable(&file).ok());
             let file = Some(file);
@@ -134,7 +134,7 @@ impl File {
             return ring.run(Operation::Read, &self.descriptor, buf, pos).await;
         }
         let read = move |file: &std::fs::File| {
-            let count = again_if_interrupted(|| file.read_at(&mut buf, pos))?;
+            let count = retry_if_interrupted(|| file.read_at(&mut buf, pos))?;
             Ok((buf, count))
         };
         self.blocking(Queue::Data, read).await
@@ -155,7 +155,7 @@ impl File {
             None => {
                 let write = move |file: &std::fs::File| {
                     evict_on_error(file, || {
-                        let count = again_if_interrupted(|| file.write_at(&buf, pos))?;
+                        let count = retry_if_interrupted(|| file.write_at(&buf, pos))?;
                         if count == len && operation.is_flushed() {
                             file.sync_data()?;
                         }
@@ -179,7 +179,7 @@ impl File {
         let len = libc::off_t::try_from(bytes).map_err(|_| ErrorKind::FileTooLarge)?;
         let allocate = move |file: &std::fs::File| {
             // SAFETY: no pointers, and the descriptor is open.
-            again_if_interrupted(
+            retry_if_interrupted(
                 || match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) } {
                     0 => Ok(()),
                     _ => Err(io::Error::last_os_error()),
@@ -223,17 +223,18 @@ fn evict_on_error<T>(file: &std::fs::File, call: impl FnOnce() -> io::Result<T>)
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 fn open_blocking(path: &Path, mode: Mode) -> io::Result<(std::fs::File, Durability)> {
-    let mut how = std::fs::File::options();
-    how.read(true).write(mode != Mode::Read);
-    how.create(mode == Mode::Create)
+    let mut options = std::fs::File::options();
+    options.read(true).write(mode != Mode::Read);
+    options
+        .create(mode == Mode::Create)
         .truncate(mode == Mode::Create);
     let durability = match mode {
         Mode::Read | Mode::Create => Durability::None,
         Mode::WriteDurable if preflight::writes_through(path.metadata()?.dev()) => {
-            how.custom_flags(libc::O_DSYNC);
+            options.custom_flags(libc::O_DSYNC);
             Durability::WriteThrough
         }
         Mode::WriteDurable => Durability::Flush,
     };
-    Ok((how.open(path)?, durability))
+    Ok((options.open(path)?, durability))
 }

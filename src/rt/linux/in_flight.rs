@@ -4,9 +4,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use super::doze::QUICK_WRITE_MAX;
+use super::idle_wait::QUICK_WRITE_MAX;
 use crate::base::limits::DISK_PAGE_BYTES;
-use crate::rt::plain::Clock;
+use crate::rt::threaded::Clock;
 
 #[derive(Default)]
 pub(super) struct InFlight {

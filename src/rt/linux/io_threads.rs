@@ -96,7 +96,7 @@ impl IoThreads {
             drop(reply);
             waker.into_iter().for_each(Waker::wake);
             completions.any.store(true, Ordering::SeqCst);
-            completions.alarm.ring();
+            completions.alarm.trigger();
         }));
         poll_fn(|cx| {
             let mut reply = lock(&reply);

@@ -27,7 +27,7 @@ use super::error::{Holder, StartError};
 use super::paths;
 
 /// The prefix of the name of every lock socket.
-const DOOR: &str = "kvstore-";
+const LOCK_SOCKET_PREFIX: &str = "kvstore-";
 
 /// How much of a holder's command line is shown.
 const COMMAND_CHARS_MAX: usize = 200;
@@ -36,7 +36,7 @@ const COMMAND_CHARS_MAX: usize = 200;
 #[derive(Debug)]
 pub struct PortClaim {
     addrs: Vec<SocketAddr>,
-    _doors: Vec<UnixDatagram>,
+    _lock_sockets: Vec<UnixDatagram>,
 }
 
 impl PortClaim {
@@ -50,33 +50,33 @@ impl PortClaim {
 /// Keeps other nodes of this machine away from a CPU while it lives, if they have a choice.
 #[derive(Debug)]
 pub struct CpuClaim {
-    _door: UnixDatagram,
+    _lock_socket: UnixDatagram,
 }
 
 /// Claims a CPU, or returns `None` if another node holds it. Containers with separate network namespaces do not see
 /// each other's claims.
 #[must_use]
 pub fn claim_cpu(cpu: usize) -> Option<CpuClaim> {
-    let name = UnixAddr::from_abstract_name(format!("{DOOR}cpu-{cpu}")).ok()?;
-    let _door = UnixDatagram::bind_addr(&name).ok()?;
-    Some(CpuClaim { _door })
+    let name = UnixAddr::from_abstract_name(format!("{LOCK_SOCKET_PREFIX}cpu-{cpu}")).ok()?;
+    let _lock_socket = UnixDatagram::bind_addr(&name).ok()?;
+    Some(CpuClaim { _lock_socket })
 }
 
 /// How often a port in use is tried again.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Like [`claim_port`], but waits up to `patience` for a port that is in use, because a killed process holds its port
+/// Like [`claim_port`], but waits up to `timeout` for a port that is in use, because a killed process holds its port
 /// until the kernel has cleaned it up. Also returns the first error that made it wait.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub fn await_port(
     addrs: &[SocketAddr],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(PortClaim, Option<StartError>), StartError> {
     let since = Instant::now();
     let mut first = None;
     loop {
         match claim_port(addrs) {
-            Err(taken @ StartError::PortTaken { .. }) if since.elapsed() < patience => {
+            Err(taken @ StartError::PortTaken { .. }) if since.elapsed() < timeout => {
                 first.get_or_insert(taken);
                 std::thread::sleep(RETRY);
             }
@@ -88,7 +88,7 @@ pub fn await_port(
 /// Makes sure that no other process listens on these addresses, and that no other node will. Port 0 cannot be claimed:
 /// each core would get its own.
 pub fn claim_port(addrs: &[SocketAddr]) -> Result<PortClaim, StartError> {
-    let doors = hold_doors(addrs)?;
+    let lock_sockets = bind_lock_sockets(addrs)?;
     let mut usable = Vec::new();
     let mut unsupported = None;
     for &addr in addrs {
@@ -108,7 +108,7 @@ pub fn claim_port(addrs: &[SocketAddr]) -> Result<PortClaim, StartError> {
         Some((addr, why)) if usable.is_empty() => Err(cannot_listen(addr, why)),
         _ => Ok(PortClaim {
             addrs: usable,
-            _doors: doors,
+            _lock_sockets: lock_sockets,
         }),
     }
 }
@@ -136,25 +136,27 @@ fn lacks_ipv6(addr: SocketAddr, why: &io::Error) -> bool {
 /// Binds the lock sockets of these addresses. The kernel detects only identical names, so the node then searches for
 /// other processes' lock sockets with overlapping addresses. Of two nodes that start simultaneously, the later one sees
 /// the earlier one.
-fn hold_doors(addrs: &[SocketAddr]) -> Result<Vec<UnixDatagram>, StartError> {
-    let mut doors = Vec::new();
+fn bind_lock_sockets(addrs: &[SocketAddr]) -> Result<Vec<UnixDatagram>, StartError> {
+    let mut lock_sockets = Vec::new();
     for addr in addrs.iter().collect::<BTreeSet<_>>() {
-        let name = format!("{DOOR}{addr}");
-        let door = UnixAddr::from_abstract_name(&name).and_then(|at| UnixDatagram::bind_addr(&at));
-        match door {
-            Ok(door) => doors.push(door),
-            Err(why) if why.kind() == io::ErrorKind::AddrInUse => return Err(behind_door(*addr)),
+        let name = format!("{LOCK_SOCKET_PREFIX}{addr}");
+        let lock = UnixAddr::from_abstract_name(&name).and_then(|at| UnixDatagram::bind_addr(&at));
+        match lock {
+            Ok(lock) => lock_sockets.push(lock),
+            Err(why) if why.kind() == io::ErrorKind::AddrInUse => {
+                return Err(port_taken_error(*addr));
+            }
             Err(why) => {
                 let addr = format!("@{name}");
                 return Err(StartError::Address { addr, why });
             }
         }
     }
-    let others = held_doors().into_iter().map(|(addr, _)| addr);
-    let mut others = others.filter(|door| !addrs.contains(door));
-    match others.find(|door| addrs.iter().any(|addr| overlap(*door, *addr))) {
-        Some(door) => Err(behind_door(door)),
-        None => Ok(doors),
+    let others = bound_lock_sockets().into_iter().map(|(addr, _)| addr);
+    let mut others = others.filter(|lock| !addrs.contains(lock));
+    match others.find(|lock| addrs.iter().any(|addr| overlap(*lock, *addr))) {
+        Some(lock) => Err(port_taken_error(lock)),
+        None => Ok(lock_sockets),
     }
 }
 
@@ -166,8 +168,10 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Returns the error for an address whose lock socket another process holds.
-fn behind_door(addr: SocketAddr) -> StartError {
-    let held = held_doors().into_iter().find(|(door, _)| *door == addr);
+fn port_taken_error(addr: SocketAddr) -> StartError {
+    let held = bound_lock_sockets()
+        .into_iter()
+        .find(|(lock, _)| *lock == addr);
     StartError::PortTaken {
         port: addr.port(),
         holder: held.and_then(|(_, inode)| holder(&inode)),
@@ -203,9 +207,9 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
     };
     paths::create_dir(dir).map_err(unusable)?;
     let path = dir.join("LOCK");
-    let mut how = OpenOptions::new();
-    how.read(true).write(true).create(true).truncate(false);
-    let opened = how.open(&path).or_else(|error| match error.kind() {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    let opened = options.open(&path).or_else(|error| match error.kind() {
         // The lock also works on a read-only descriptor.
         io::ErrorKind::ReadOnlyFilesystem => File::open(&path),
         _ => Err(error),
@@ -222,7 +226,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
             }
             return Err(StartError::DirLocked {
                 dir: dir.to_owned(),
-                holder: named_in(&text),
+                holder: parse_holder(&text),
             });
         }
         Err(TryLockError::Error(why)) => return Err(unusable(why)),
@@ -240,7 +244,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
     };
     match write() {
         // The text is only informational, and a node must start on a full or read-only disk to serve reads.
-        Err(error) if !takes_no_writes(&error) => Err(unusable(error)),
+        Err(error) if !is_unwritable(&error) => Err(unusable(error)),
         _ => Ok(DirLock { _file: file }),
     }
 }
@@ -264,7 +268,7 @@ pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
             file.read_to_string(&mut text).unwrap_or_default();
             Err(StartError::DirLocked {
                 dir: dir.to_owned(),
-                holder: named_in(&text),
+                holder: parse_holder(&text),
             })
         }
         Err(TryLockError::Error(why)) => Err(unusable(why)),
@@ -272,7 +276,7 @@ pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
 }
 
 /// Whether an error says that the disk is full or read-only. (Or, `EBADF`, that the file was opened for reading.)
-fn takes_no_writes(error: &io::Error) -> bool {
+fn is_unwritable(error: &io::Error) -> bool {
     let kinds = [
         io::ErrorKind::ReadOnlyFilesystem,
         io::ErrorKind::StorageFull,
@@ -284,17 +288,17 @@ fn takes_no_writes(error: &io::Error) -> bool {
 
 /// Parses the holder from a LOCK file. Its command line can be looked up only on the same host. A container counts as a
 /// separate host, because it has its own pids.
-fn named_in(text: &str) -> Option<Holder> {
+fn parse_holder(text: &str) -> Option<Holder> {
     let field = |name: &str| {
         text.lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
     };
     let pid = field("pid")?.parse().ok()?;
-    let there = field("host")?;
-    let command = if there == host() {
+    let holder_host = field("host")?;
+    let command = if holder_host == host() {
         command(pid)
     } else {
-        clip(format!("on {there}"))
+        clip(format!("on {holder_host}"))
     };
     Some(Holder { pid, command })
 }
@@ -306,7 +310,7 @@ fn host() -> String {
 /// Returns the inodes of the TCP sockets that listen on this address or on the wildcard address.
 fn listener_inodes(addr: SocketAddr) -> Vec<String> {
     const LISTEN: &str = "0A";
-    let ip = in_proc(addr.ip());
+    let ip = proc_net_address(addr.ip());
     let covers = |at: &str| at == ip || at.bytes().all(|digit| digit == b'0');
     ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
@@ -328,7 +332,7 @@ fn listener_inodes(addr: SocketAddr) -> Vec<String> {
 }
 
 /// Formats an address as `/proc/net/tcp` does: groups of four bytes, each as a native-endian hexadecimal number.
-fn in_proc(ip: IpAddr) -> String {
+fn proc_net_address(ip: IpAddr) -> String {
     let bytes = match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
@@ -339,15 +343,15 @@ fn in_proc(ip: IpAddr) -> String {
 }
 
 /// Returns the addresses of all lock sockets that are bound, with their inodes.
-fn held_doors() -> Vec<(SocketAddr, String)> {
+fn bound_lock_sockets() -> Vec<(SocketAddr, String)> {
     let sockets = text_of("/proc/net/unix");
-    let doors = sockets.lines().filter_map(|line| {
+    let lock_sockets = sockets.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let name = fields.get(7)?.strip_prefix('@')?;
-        let addr = name.strip_prefix(DOOR)?.parse().ok()?;
+        let addr = name.strip_prefix(LOCK_SOCKET_PREFIX)?.parse().ok()?;
         Some((addr, (*fields.get(6)?).to_owned()))
     });
-    doors.collect()
+    lock_sockets.collect()
 }
 
 /// Returns the process that has the socket `inode` open, or `None` if this process may not inspect it.
@@ -388,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_privileged_port_is_told_from_a_foreign_address() {
+    fn privileged_port_is_distinguished_from_a_foreign_address() {
         for (addr, errno, hint) in [
             ("127.0.0.1:84", libc::EACCES, "CAP_NET_BIND_SERVICE"),
             (
@@ -416,18 +420,18 @@ mod tests {
     #[test]
     fn a_lock_file_names_its_holder() {
         let here = format!("pid {}\nhost {}\nstarted now\n", std::process::id(), host());
-        let holder = named_in(&here).expect("well formed");
+        let holder = parse_holder(&here).expect("well formed");
         assert_eq!(holder.pid, std::process::id());
         assert!(
             !holder.command.is_empty(),
             "our own command line is readable"
         );
-        let away = named_in("pid 7\nhost elsewhere.invalid\n").expect("well formed");
+        let away = parse_holder("pid 7\nhost elsewhere.invalid\n").expect("well formed");
         assert_eq!(away.to_string(), "pid 7 (on elsewhere.invalid)");
         let endless =
-            named_in(&format!("pid 7\nhost {}\n", "é".repeat(5000))).expect("well formed");
+            parse_holder(&format!("pid 7\nhost {}\n", "é".repeat(5000))).expect("well formed");
         assert_eq!(endless.command, format!("on {}…", "é".repeat(197)));
-        assert_eq!(named_in("garbage"), None);
-        assert_eq!(named_in(""), None);
+        assert_eq!(parse_holder("garbage"), None);
+        assert_eq!(parse_holder(""), None);
     }
 }

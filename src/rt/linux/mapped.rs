@@ -5,21 +5,21 @@
 use std::io;
 use std::path::Path;
 
-use super::bus::Watched;
-use super::paths::named;
+use super::paths::with_context;
+use super::sigbus::SigbusGuard;
 use super::usage::memory_page_bytes;
 
-/// A memory-mapped file. A page that the disk cannot deliver ends the process with a message (`bus.rs`).
+/// A memory-mapped file. A page that the disk cannot deliver ends the process with a message (`sigbus.rs`).
 pub(in crate::rt) struct Mapped {
     map: memmap2::Mmap,
-    _watched: Watched,
+    _sigbus_guard: SigbusGuard,
 }
 
 impl Mapped {
     #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
     pub(super) fn open(path: &Path) -> io::Result<Mapped> {
-        let file = std::fs::File::open(path).map_err(|error| named("open", path, &error))?;
-        let watched = Watched::begin(path);
+        let file = std::fs::File::open(path).map_err(|error| with_context("open", path, &error))?;
+        let sigbus_guard = SigbusGuard::begin(path);
         // The map is private because some FUSE file systems refuse shared ones.
         // SAFETY: the folder is locked by this process (locks.rs) and a file is mapped only in recovery, before
         // anything writes to it or truncates it; the map outlives the descriptor by design of mmap.
@@ -28,7 +28,7 @@ impl Mapped {
         map.advise(memmap2::Advice::Sequential).unwrap_or_default();
         Ok(Mapped {
             map,
-            _watched: watched,
+            _sigbus_guard: sigbus_guard,
         })
     }
 
@@ -36,11 +36,11 @@ impl Mapped {
         &self.map
     }
 
-    pub(in crate::rt) fn pass(&self, upto: usize) {
+    pub(in crate::rt) fn release_before(&self, upto: usize) {
         let advice = memmap2::UncheckedAdvice::DontNeed;
         let pages = upto - upto % memory_page_bytes();
         // SAFETY: the map is read-only and of a file that does not change: a page that is read again is the same.
-        let passed = unsafe { self.map.unchecked_advise_range(advice, 0, pages) };
-        passed.unwrap_or_default();
+        let released = unsafe { self.map.unchecked_advise_range(advice, 0, pages) };
+        released.unwrap_or_default();
     }
 }

@@ -1,7 +1,7 @@
 //! Sockets of one core: an epoll set, parked inside the core's executor. Both backends use it.
 //!
 //! ```text
-//! token  = a key of `base::slots`; LISTENER for all listeners, ALARM for the core's alarm, RING for its ring
+//! token  = a key of `base::slab`; LISTENER for all listeners, ALARM for the core's alarm, RING for its ring
 //! poll   = epoll_wait(set, 256, 0 ms)   never sleeps
 //! park   = an idle wait first; if that times out,
 //!          the executor sleeps until the set's own descriptor is readable
@@ -26,44 +26,43 @@ use std::time::Duration;
 
 use socket2::Socket;
 
-use super::doze::{AWAKE_FOR_DISK_MAX, Dozed, Habit, doze};
-use super::line::{Connection, Line};
-use super::turn;
-use super::uring::Waiting;
-use super::{Core, again_if_interrupted, preflight, until};
-use crate::base::slots::Slots;
+use super::idle_wait::{SPIN_FOR_DISK_MAX, SpinPolicy, WaitOutcome, idle_wait};
+use super::ready_queue::{Connection, ReadyQueue};
+use super::uring::ArmedPoll;
+use super::{Core, preflight, reactor_yield, retry_if_interrupted, until};
+use crate::base::slab::Slab;
 use crate::base::time::Instant;
-use crate::rt::epoll::{BROKEN, EDGE, ENDED, Epoll, READABLE, WRITABLE};
+use crate::rt::epoll::{BROKEN, EDGE, Epoll, PEER_CLOSED, READABLE, WRITABLE};
 use crate::rt::net::{Event, Token};
-use crate::rt::tcp::{self, accept_one, has_met_itself, listener};
+use crate::rt::tcp::{self, accept_one, is_self_connected, listener};
 
 /// With more ready sockets than this, the core does not busy-poll. The load keeps it busy anyway, and polling would
 /// only make the batch of each iteration smaller.
-const FEW: usize = 2;
+const FEW_SOCKETS_MAX: usize = 2;
 const LISTENER: u64 = u64::MAX;
 const ALARM: u64 = u64::MAX - 1;
 const RING: u64 = u64::MAX - 2;
 /// Urgent data: a read stops before it, whatever comes after it.
 const URGENT: u32 = libc::EPOLLPRI as u32;
 /// The registration for read interest alone: edge-triggered, with the end of the stream reported separately.
-const READ_EDGE: u32 = READABLE | ENDED | URGENT | EDGE;
+const READ_EDGE: u32 = READABLE | PEER_CLOSED | URGENT | EDGE;
 
 pub(in crate::rt) struct Net {
     core: Core,
     set: Epoll,
     listeners: Vec<Socket>,
     /// The listener that the next `accept` tries first.
-    turn: usize,
-    connections: Slots<Connection>,
-    line: Line,
+    next_listener: usize,
+    connections: Slab<Connection>,
+    ready_queue: ReadyQueue,
     /// True if an idle wait has already fetched events, so that the next `poll` needs no system call.
     fetched: bool,
     /// The core's alarm as a waker, or `None` if the kernel does not support the idle wait.
     waker: Option<Waker>,
-    habit: Habit,
-    /// True if at most [`FEW`] sockets were ready at the last `poll` that found any.
-    few: bool,
-    waiting: Option<Waiting>,
+    spin_policy: SpinPolicy,
+    /// True if at most [`FEW_SOCKETS_MAX`] sockets were ready at the last `poll` that found any.
+    has_few_ready: bool,
+    waiting: Option<ArmedPoll>,
     /// Descriptors from this number upwards are reserved for files and for parking, and are not used for clients.
     descriptors_high: RawFd,
     /// The descriptor of the newest connection. The kernel hands out the lowest free one, so it tells how many are in
@@ -91,13 +90,13 @@ impl Net {
             core,
             fetched: false,
             waker: Some(Waker::from(alarm)),
-            habit: Habit::new(),
-            few: true,
+            spin_policy: SpinPolicy::new(),
+            has_few_ready: true,
             set,
             listeners,
-            turn: 0,
-            connections: Slots::new(),
-            line: Line::default(),
+            next_listener: 0,
+            connections: Slab::new(),
+            ready_queue: ReadyQueue::default(),
             waiting: None,
             descriptors_high: preflight::descriptors_for_connections(),
             newest: 0,
@@ -107,7 +106,7 @@ impl Net {
             net.set
                 .watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), READABLE, RING)?;
         }
-        net.core.pulse().serve();
+        net.core.heartbeat().mark_serving();
         Ok(net)
     }
 
@@ -119,24 +118,24 @@ impl Net {
             }
         }
         if let Some(ring) = self.core.ring() {
-            ring.attend(true);
+            ring.set_loop_active(true);
             ring.reap();
         }
-        if !self.set.happened.is_empty() {
-            self.few = self.set.happened.len() <= FEW;
+        if !self.set.ready_events.is_empty() {
+            self.has_few_ready = self.set.ready_events.len() <= FEW_SOCKETS_MAX;
         }
-        self.line.dismiss(&self.connections);
+        self.ready_queue.retain_pending(&self.connections);
         let mut accept = false;
-        for happened in &self.set.happened {
+        for event in &self.set.ready_events {
             // Copied out: the struct is packed.
-            let (token, flags) = (Token(happened.u64), happened.events);
+            let (token, flags) = (Token(event.u64), event.events);
             accept |= token.0 == LISTENER;
             // The tokens of the listeners, the alarm and the ring (reaped above) match no connection.
             if let Some(connection) = self.connections.get_mut(token.0) {
                 connection.flags = flags;
-                connection.stops_short |= flags & (ENDED | URGENT) != 0;
+                connection.must_read_until_blocked |= flags & (PEER_CLOSED | URGENT) != 0;
                 if !std::mem::replace(&mut connection.pending, true) {
-                    self.line.join(token);
+                    self.ready_queue.push(token);
                 }
             }
         }
@@ -148,7 +147,11 @@ impl Net {
             readable: it.interest == READ_EDGE || it.flags & (READABLE | BROKEN) != 0,
             writable: it.flags & (WRITABLE | BROKEN) != 0,
         };
-        events.extend(self.line.line_up(&mut self.connections).map(ready));
+        events.extend(
+            self.ready_queue
+                .rotate_served(&mut self.connections)
+                .map(ready),
+        );
         Ok(())
     }
 
@@ -158,8 +161,8 @@ impl Net {
         }
         let mut empty = 0;
         while empty < self.listeners.len() {
-            self.turn %= self.listeners.len();
-            match accept_one(self.listeners[self.turn].as_raw_fd()) {
+            self.next_listener %= self.listeners.len();
+            match accept_one(self.listeners[self.next_listener].as_raw_fd()) {
                 Ok((socket, addr)) => {
                     self.newest = socket.as_raw_fd();
                     let token = self.insert(socket, READ_EDGE)?;
@@ -171,7 +174,7 @@ impl Net {
                     }
                     Some(libc::EAGAIN) => {
                         empty += 1;
-                        self.turn += 1;
+                        self.next_listener += 1;
                     }
                     // The client is already gone, or its network is (accept(2): "treat like EAGAIN by retrying").
                     Some(
@@ -224,12 +227,12 @@ impl Net {
 
     /// Makes `poll` report these connections as readable, in queue order, until their sockets are read.
     pub(super) fn report(&mut self, tokens: impl Iterator<Item = Token>) {
-        self.line.dismiss(&self.connections);
+        self.ready_queue.retain_pending(&self.connections);
         for token in tokens {
             if let Some(connection) = self.connections.get_mut(token.0) {
                 connection.flags |= READABLE;
                 if !std::mem::replace(&mut connection.pending, true) {
-                    self.line.join(token);
+                    self.ready_queue.push(token);
                 }
             }
         }
@@ -237,15 +240,17 @@ impl Net {
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         let connection = self.connection(token)?;
-        let read = again_if_interrupted(|| connection.socket.read(buf));
+        let read = retry_if_interrupted(|| connection.socket.read(buf));
         match &read {
             // The kernel reports it again if there is more.
             _ if connection.interest != READ_EDGE => connection.pending = false,
-            Ok(read) if *read < buf.len() && !connection.stops_short => connection.pending = false,
+            Ok(read) if *read < buf.len() && !connection.must_read_until_blocked => {
+                connection.pending = false
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => connection.pending = false,
             _ => {}
         }
-        connection.sated = connection.pending;
+        connection.was_served = connection.pending;
         read
     }
 
@@ -256,7 +261,7 @@ impl Net {
             // The connection was pending only for writing, and the kernel reports it again when it can take more.
             connection.pending = false;
         }
-        again_if_interrupted(|| connection.socket.write(bytes))
+        retry_if_interrupted(|| connection.socket.write(bytes))
     }
 
     pub(in crate::rt) fn set_interest(
@@ -316,29 +321,29 @@ impl Net {
 
     pub(in crate::rt) async fn park(
         &mut self,
-        till: Option<Instant>,
+        deadline: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> io::Result<()> {
-        if self.fetched || self.line.any_pending(&self.connections) {
+        if self.fetched || self.ready_queue.any_pending(&self.connections) {
             return Ok(());
         }
         loop {
             // Ready tasks run first, and whatever they ask of the disk must be submitted before the core sleeps.
-            turn::settle().await;
+            reactor_yield::run_ready_tasks().await;
             if self.core.is_overdue() {
-                self.core.turn_reactor().await;
-                turn::settle().await;
+                self.core.run_reactor().await;
+                reactor_yield::run_ready_tasks().await;
             }
             if self.core.ring().is_some_and(|ring| !ring.submit()) {
-                self.core.turn_reactor().await;
+                self.core.run_reactor().await;
                 return Ok(());
             }
-            match self.doze(till, ready) {
-                Dozed::Events(_) => return Ok(()),
-                Dozed::Interrupted => self.core.turn_reactor().await,
-                Dozed::Rung => {}
-                Dozed::Over => break,
-                Dozed::Unable => {
+            match self.idle_wait(deadline, ready) {
+                WaitOutcome::Events(_) => return Ok(()),
+                WaitOutcome::Interrupted => self.core.run_reactor().await,
+                WaitOutcome::Woken => {}
+                WaitOutcome::TimedOut => break,
+                WaitOutcome::Unsupported => {
                     self.waker = None;
                     break;
                 }
@@ -346,71 +351,72 @@ impl Net {
         }
         let set = self.set.as_fd();
         let waiting = &mut self.waiting;
-        let timeout = till.map(|till| until(&self.core, till));
+        let timeout = deadline.map(|deadline| until(&self.core, deadline));
         let backend = self.core.backend();
-        let _parked = self.core.pulse().park();
-        self.core.ring().inspect(|ring| ring.attend(false));
-        let turned = backend.wait_readable(set, waiting, timeout, ready).await;
-        self.core.ring().inspect(|ring| ring.attend(true));
-        match turned {
-            true => self.core.note_turn(),
+        let _parked = self.core.heartbeat().park();
+        self.core.ring().inspect(|ring| ring.set_loop_active(false));
+        let reactor_ran = backend.wait_readable(set, waiting, timeout, ready).await;
+        self.core.ring().inspect(|ring| ring.set_loop_active(true));
+        match reactor_ran {
+            true => self.core.record_reactor_run(),
             // Otherwise deadlines close to each other could starve the reactor.
-            false => self.core.turn_reactor().await,
+            false => self.core.run_reactor().await,
         }
         Ok(())
     }
 
-    fn doze(
+    fn idle_wait(
         &mut self,
-        till: Option<Instant>,
+        deadline: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
-    ) -> Dozed {
+    ) -> WaitOutcome {
         let Some(waker) = &self.waker else {
-            return Dozed::Unable;
+            return WaitOutcome::Unsupported;
         };
-        let longest = turn::interval_max();
-        let pause = till.map_or(longest, |till| until(&self.core, till).min(longest));
+        let longest = reactor_yield::interval_max();
+        let pause = deadline.map_or(longest, |deadline| until(&self.core, deadline).min(longest));
         let (alarm, in_flight) = (self.core.alarm(), self.core.in_flight());
-        alarm.listen();
-        let dozed = if ready(&mut Context::from_waker(waker)) {
-            Dozed::Events(0)
+        alarm.reset();
+        let outcome = if ready(&mut Context::from_waker(waker)) {
+            WaitOutcome::Events(0)
         } else if self.core.io_threads().has_completions() {
-            Dozed::Rung
+            WaitOutcome::Woken
         } else {
-            self.set.happened.clear();
+            self.set.ready_events.clear();
             let is_lone = in_flight.is_lone_write();
-            let awake = match is_lone {
-                true if in_flight.was_quick() => AWAKE_FOR_DISK_MAX,
-                false if self.few => self.habit.awake(),
+            let spin_time = match is_lone {
+                true if in_flight.was_quick() => SPIN_FOR_DISK_MAX,
+                false if self.has_few_ready => self.spin_policy.spin_time(),
                 _ => Duration::ZERO,
             };
-            let awake = awake.min(pause);
+            let spin_time = spin_time.min(pause);
             let began = self.core.now();
-            let dozed = doze(alarm, &mut self.set, awake, pause - awake);
-            if !is_lone && self.few {
-                let first = self.set.happened.first().map(|happened| happened.u64);
-                self.habit.note(self.core.now().since(began), first);
+            let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);
+            if !is_lone && self.has_few_ready {
+                let first = self.set.ready_events.first().map(|event| event.u64);
+                self.spin_policy
+                    .record_wait(self.core.now().since(began), first);
             }
-            dozed
+            outcome
         };
-        let ended = self.core.ring().is_some_and(|ring| ring.reap());
-        if let Dozed::Events(1..) = dozed {
+        let any_completed = self.core.ring().is_some_and(|ring| ring.reap());
+        if let WaitOutcome::Events(1..) = outcome {
             self.set
-                .happened
-                .retain(|happened| !matches!(happened.u64, ALARM | RING));
-            self.fetched = !self.set.happened.is_empty();
+                .ready_events
+                .retain(|event| !matches!(event.u64, ALARM | RING));
+            self.fetched = !self.set.ready_events.is_empty();
             if !self.fetched {
-                return Dozed::Rung;
+                return WaitOutcome::Woken;
             }
         }
-        match dozed {
+        match outcome {
             // The interruption came from a completion that the kernel processed on this thread, or from the start of a
             // linked flush.
-            Dozed::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => {
-                Dozed::Rung
+            WaitOutcome::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => {
+                WaitOutcome::Woken
             }
-            Dozed::Interrupted | Dozed::Over if ended => Dozed::Rung,
-            dozed => dozed,
+            WaitOutcome::Interrupted | WaitOutcome::TimedOut if any_completed => WaitOutcome::Woken,
+            outcome => outcome,
         }
     }
 
@@ -424,7 +430,7 @@ impl Net {
             return Err(error);
         }
         let connection = Connection::new(socket, interest);
-        self.connections.give_back(token.0, connection);
+        self.connections.put_back(token.0, connection);
         Ok(token)
     }
 
@@ -445,7 +451,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         if let Some(ring) = self.core.ring() {
-            ring.attend(false);
+            ring.set_loop_active(false);
             ring.submit();
         }
     }
@@ -453,7 +459,7 @@ impl Drop for Net {
 
 fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     let socket = tcp::connect(to)?;
-    if has_met_itself(&socket, to) {
+    if is_self_connected(&socket, to) {
         // Closed without TIME_WAIT: the port must be free when the peer comes back.
         socket.set_linger(Some(Duration::ZERO))?;
         return Err(io::Error::from_raw_os_error(libc::ECONNREFUSED));

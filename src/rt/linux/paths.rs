@@ -8,12 +8,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use super::usage::space;
-use crate::rt::early;
+use crate::rt::blocking_fs;
 
 /// Adds the operation and the path to an error. Two cases are reclassified so that the operator gets the right hint:
 /// too many open files become [`ErrorKind::ResourceBusy`], and a file system without free inodes is reported as such,
 /// not as full.
-pub(super) fn named(what: &str, path: &Path, error: &io::Error) -> io::Error {
+pub(super) fn with_context(operation: &str, path: &Path, error: &io::Error) -> io::Error {
     let kind = match error.raw_os_error() {
         Some(libc::EMFILE | libc::ENFILE) => ErrorKind::ResourceBusy,
         _ => error.kind(),
@@ -24,21 +24,21 @@ pub(super) fn named(what: &str, path: &Path, error: &io::Error) -> io::Error {
         true => "no inodes are left on its file system (df -i)".to_owned(),
         false => error.to_string(),
     };
-    io::Error::new(kind, format!("{what} {}: {why}", path.display()))
+    io::Error::new(kind, format!("{operation} {}: {why}", path.display()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-pub(super) fn read_whole(path: &Path) -> io::Result<Vec<u8>> {
-    std::fs::read(path).map_err(|error| named("read", path, &error))
+pub(super) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    std::fs::read(path).map_err(|error| with_context("read", path, &error))
 }
 
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    early::replace_small(path, bytes).map_err(|error| named("replace", path, &error))
+    blocking_fs::replace_small(path, bytes).map_err(|error| with_context("replace", path, &error))
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn list(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = std::fs::read_dir(dir).map_err(|error| named("list", dir, &error))?;
+    let entries = std::fs::read_dir(dir).map_err(|error| with_context("list", dir, &error))?;
     let mut names = entries
         .map(|entry| entry.map(|entry| entry.file_name().to_string_lossy().into_owned()))
         .collect::<io::Result<Vec<_>>>()?;
@@ -51,25 +51,25 @@ pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    let above = parent(dir);
-    if above != dir {
-        create_dir(above)?;
+    let parent_dir = parent(dir);
+    if parent_dir != dir {
+        create_dir(parent_dir)?;
     }
     match std::fs::create_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !dir.is_dir() => {
             let error = io::ErrorKind::NotADirectory.into();
-            Err(named("create", dir, &error))
+            Err(with_context("create", dir, &error))
         }
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(named("create", dir, &error))
+            Err(with_context("create", dir, &error))
         }
-        _ => sync_dir(above),
+        _ => sync_dir(parent_dir),
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::rename(from, to).map_err(|error| named("rename", from, &error))
+    std::fs::rename(from, to).map_err(|error| with_context("rename", from, &error))
 }
 
 /// Atomically swaps two paths.
@@ -90,13 +90,13 @@ pub(super) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     };
     match done {
         0 => Ok(()),
-        _ => Err(named("exchange", one, &io::Error::last_os_error())),
+        _ => Err(with_context("exchange", one, &io::Error::last_os_error())),
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    std::fs::remove_file(path).map_err(|error| named("remove", path, &error))
+    std::fs::remove_file(path).map_err(|error| with_context("remove", path, &error))
 }
 
 /// Gives a file a second name, or copies it where the file system has no hard links or `to` is on another one.
@@ -110,9 +110,9 @@ pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     ];
     match std::fs::hard_link(from, to) {
         Err(error) if NO_LINK.contains(&error.raw_os_error().unwrap_or(0)) => {
-            copy(from, to).map_err(|error| named("copy to", to, &error))
+            copy(from, to).map_err(|error| with_context("copy to", to, &error))
         }
-        linked => linked.map_err(|error| named("link", to, &error)),
+        linked => linked.map_err(|error| with_context("link", to, &error)),
     }
 }
 
@@ -126,7 +126,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
-    std::fs::remove_dir(dir).map_err(|error| named("remove", dir, &error))
+    std::fs::remove_dir(dir).map_err(|error| with_context("remove", dir, &error))
 }
 
 /// fsync, not fdatasync: POSIX does not promise that the latter makes directory entries durable.
@@ -134,7 +134,7 @@ pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     std::fs::File::open(dir)
         .and_then(|dir| dir.sync_all())
-        .map_err(|error| named("sync", dir, &error))
+        .map_err(|error| with_context("sync", dir, &error))
 }
 
 fn parent(path: &Path) -> &Path {

@@ -160,8 +160,8 @@ pub(super) fn writes_through(device: u64) -> bool {
     let numbers = format!("{}:{}", libc::major(device), libc::minor(device));
     // For a partition, the second path leads to the queue of its disk.
     ["queue", "../queue"].iter().any(|queue| {
-        let said = |what| words(&format!("/sys/dev/block/{numbers}/{queue}/{what}"));
-        said("fua") == "1" || said("write_cache") == "write through"
+        let attribute = |name| read_trimmed(&format!("/sys/dev/block/{numbers}/{queue}/{name}"));
+        attribute("fua") == "1" || attribute("write_cache") == "write through"
     })
 }
 
@@ -177,14 +177,14 @@ pub(super) fn limit(which: libc::__rlimit_resource_t) -> libc::rlimit {
 
 /// Raises the soft limit to the hard one.
 fn raise_limit(which: libc::__rlimit_resource_t) {
-    let mut wanted = limit(which);
-    wanted.rlim_cur = wanted.rlim_max;
+    let mut raised = limit(which);
+    raised.rlim_cur = raised.rlim_max;
     // SAFETY: the struct lives across the call. A refusal leaves the old limit.
-    unsafe { libc::setrlimit(which, &raw const wanted) };
+    unsafe { libc::setrlimit(which, &raw const raised) };
 }
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
-pub(super) fn words(path: &str) -> String {
+pub(super) fn read_trimmed(path: &str) -> String {
     std::fs::read(path)
         .map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned())
         .unwrap_or_default()

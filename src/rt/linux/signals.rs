@@ -9,22 +9,22 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::rt::notify::{News, notify};
+use crate::rt::notify::{ServiceState, notify};
 use crate::rt::stop::Stop;
 
 /// The exit code of a program ended from the keyboard.
 const INTERRUPTED: i32 = 130;
 
 /// A signal this soon after the first is part of the same request.
-const ONE_REQUEST: Duration = Duration::from_secs(1);
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Installs the signal handling. The first signal raises `stop` and calls `announce`, which must not block. A later
-/// signal prints `farewell` and exits immediately.
+/// signal prints `exit_message` and exits immediately.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub fn raise_on_signals(
     stop: &Stop,
     announce: impl Fn() + Send + 'static,
-    farewell: &'static str,
+    exit_message: &'static str,
 ) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT])?;
     if !is_hangup_ignored() {
@@ -35,15 +35,17 @@ pub fn raise_on_signals(
         .name("signals".into())
         .spawn(move || {
             // Remembered here and not read from `stop`, which a failed core may have raised before.
-            let mut asked: Option<Instant> = None;
+            let mut first_signal_at: Option<Instant> = None;
             for _ in &mut signals {
-                match asked {
-                    Some(asked) if asked.elapsed() > ONE_REQUEST => insist(farewell),
+                match first_signal_at {
+                    Some(first_signal_at) if first_signal_at.elapsed() > DEBOUNCE => {
+                        force_exit(exit_message)
+                    }
                     Some(_) => {}
                     None => {
-                        asked = Some(Instant::now());
+                        first_signal_at = Some(Instant::now());
                         announce();
-                        notify(News::Stopping);
+                        notify(ServiceState::Stopping);
                         stop.raise();
                     }
                 }
@@ -61,10 +63,10 @@ fn is_hangup_ignored() -> bool {
     ignored.is_some_and(|mask| mask >> (SIGHUP - 1) & 1 == 1)
 }
 
-fn insist(farewell: &str) -> ! {
+fn force_exit(exit_message: &str) -> ! {
     // A terminal that is gone must not prevent the exit.
     io::stderr()
-        .write_all(farewell.as_bytes())
+        .write_all(exit_message.as_bytes())
         .unwrap_or_default();
     std::process::exit(INTERRUPTED)
 }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_running_process_takes_something() {
+    fn running_process_reports_nonzero_usage() {
         let found = usage(Path::new("/"));
         assert!(
             found.cpu > Duration::ZERO && found.resident_bytes > 1 << 20,

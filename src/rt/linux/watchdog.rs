@@ -31,22 +31,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use crate::base::limits::WATCHDOG_PATIENCE;
+use crate::base::limits::WATCHDOG_TIMEOUT;
 
 /// How often a busy core is pinged. The wake-up costs it no system call.
-const BUSY: Duration = Duration::from_millis(20);
+const BUSY_PING_INTERVAL: Duration = Duration::from_millis(20);
 /// How often the watchdog checks the cores while all of them are parked.
-const IDLE: Duration = Duration::from_millis(50);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a parked core is pinged.
-const PARKED: Duration = Duration::from_secs(1);
+const PARKED_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Once a core has been unresponsive for this long, the watchdog takes its thread state and CPU time into account.
-const SUSPICION: Duration = Duration::from_millis(200);
+const SUSPECT_AFTER: Duration = Duration::from_millis(200);
 /// How long an abort waits for its message to be written.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const ABORT_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The heartbeat state of one core, shared with the watchdog.
 #[derive(Default)]
-pub(super) struct Pulse {
+pub(super) struct Heartbeat {
     beats: AtomicU64,
     parked: AtomicBool,
     /// True once the core has opened its sockets. From then on, an unresponsive core aborts the process.
@@ -54,40 +54,43 @@ pub(super) struct Pulse {
     /// The body has returned: no more heartbeats are expected.
     done: AtomicBool,
     thread: AtomicI32,
-    heart: Mutex<Option<Waker>>,
+    task_waker: Mutex<Option<Waker>>,
 }
 
 /// While held, the core counts as parked.
-pub(super) struct Parked<'a>(&'a Pulse);
+pub(super) struct Parked<'a>(&'a Heartbeat);
 
-impl Pulse {
+impl Heartbeat {
     /// The heartbeat task. It increments the counter on every wake-up, and never ends.
     pub(super) async fn beat(self: Arc<Self>) {
         poll_fn(|cx| {
             self.beats.fetch_add(1, Ordering::Release);
-            let mut heart = self.heart.lock().unwrap_or_else(PoisonError::into_inner);
-            if !heart
+            let mut task_waker = self
+                .task_waker
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            if !task_waker
                 .as_ref()
                 .is_some_and(|waker| waker.will_wake(cx.waker()))
             {
-                *heart = Some(cx.waker().clone());
+                *task_waker = Some(cx.waker().clone());
             }
             Poll::Pending
         })
         .await
     }
 
-    pub(super) fn runs_on(&self, thread: i32) {
+    pub(super) fn set_thread_id(&self, thread: i32) {
         self.thread.store(thread, Ordering::Relaxed);
     }
 
-    pub(super) fn serve(&self) {
+    pub(super) fn mark_serving(&self) {
         self.serving.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn finish(&self) {
         self.done.store(true, Ordering::Relaxed);
-        self.heart
+        self.task_waker
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
@@ -99,8 +102,11 @@ impl Pulse {
     }
 
     fn ping(&self) {
-        let heart = self.heart.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(waker) = &*heart {
+        let task_waker = self
+            .task_waker
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(waker) = &*task_waker {
             waker.wake_by_ref();
         }
     }
@@ -113,8 +119,8 @@ impl Drop for Parked<'_> {
 }
 
 /// One core as the watchdog sees it.
-struct Patient {
-    pulse: Arc<Pulse>,
+struct WatchedCore {
+    heartbeat: Arc<Heartbeat>,
     /// Beats counted when the last ping was sent.
     beats: u64,
     since_ping: Duration,
@@ -124,53 +130,59 @@ struct Patient {
     ran: Duration,
 }
 
-impl Patient {
-    fn new(pulse: Arc<Pulse>) -> Patient {
-        Patient {
-            pulse,
+impl WatchedCore {
+    fn new(heartbeat: Arc<Heartbeat>) -> WatchedCore {
+        WatchedCore {
+            heartbeat,
             // No core reaches this count, so the first check sends a ping.
             beats: u64::MAX,
-            since_ping: PARKED,
+            since_ping: PARKED_PING_INTERVAL,
             silent: Duration::ZERO,
             ran: Duration::ZERO,
         }
     }
 
     /// Checks the core and pings it if a ping is due. Returns true if it has been unresponsive for too long.
-    fn look(&mut self, passed: Duration) -> bool {
-        if self.pulse.done.load(Ordering::Relaxed) {
+    fn check(&mut self, passed: Duration) -> bool {
+        if self.heartbeat.done.load(Ordering::Relaxed) {
             return false;
         }
-        let beats = self.pulse.beats.load(Ordering::Acquire);
-        let serving = self.pulse.serving.load(Ordering::Relaxed);
+        let beats = self.heartbeat.beats.load(Ordering::Acquire);
+        let serving = self.heartbeat.serving.load(Ordering::Relaxed);
         let answered = beats != self.beats;
         self.since_ping += passed;
         self.silent = if serving && !answered {
-            self.silent + self.counting(passed)
+            self.silent + self.responsive_time(passed)
         } else {
             Duration::ZERO
         };
         // A ping queued at a stuck core holds a reference to its waker, and glommio counts references in 16 bits. The
         // disk may block a core for hours. At one ping per second, the counter lasts for nine hours.
         let quick = if answered {
-            !self.pulse.parked.load(Ordering::Relaxed)
+            !self.heartbeat.parked.load(Ordering::Relaxed)
         } else {
-            serving && self.silent < SUSPICION
+            serving && self.silent < SUSPECT_AFTER
         };
-        if self.since_ping >= if quick { BUSY } else { PARKED } {
+        if self.since_ping
+            >= if quick {
+                BUSY_PING_INTERVAL
+            } else {
+                PARKED_PING_INTERVAL
+            }
+        {
             self.beats = beats;
             self.since_ping = Duration::ZERO;
-            self.pulse.ping();
+            self.heartbeat.ping();
         }
-        self.silent >= WATCHDOG_PATIENCE
+        self.silent >= WATCHDOG_TIMEOUT
     }
 
     /// How much of the time that has passed the core could have used to answer.
-    fn counting(&mut self, passed: Duration) -> Duration {
-        if self.silent < SUSPICION {
+    fn responsive_time(&mut self, passed: Duration) -> Duration {
+        if self.silent < SUSPECT_AFTER {
             return passed;
         }
-        let thread = self.pulse.thread.load(Ordering::Relaxed);
+        let thread = self.heartbeat.thread.load(Ordering::Relaxed);
         let before = self.ran;
         let Some(ran) = running_time(thread) else {
             return passed;
@@ -195,23 +207,28 @@ fn running_time(thread: i32) -> Option<Duration> {
 
 /// Watches until `end` is dropped.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
-pub(super) fn watch(pulses: Vec<Arc<Pulse>>, end: &Receiver<()>) {
-    let mut patients: Vec<Patient> = pulses.into_iter().map(Patient::new).collect();
-    let mut looked = Instant::now();
+pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
+    let mut watched_cores: Vec<WatchedCore> =
+        heartbeats.into_iter().map(WatchedCore::new).collect();
+    let mut checked_at = Instant::now();
     loop {
-        let idle = patients.iter().all(|patient| {
-            patient.pulse.parked.load(Ordering::Relaxed) && patient.silent.is_zero()
+        let idle = watched_cores.iter().all(|watched| {
+            watched.heartbeat.parked.load(Ordering::Relaxed) && watched.silent.is_zero()
         });
-        let pause = if idle { IDLE } else { BUSY };
+        let pause = if idle {
+            IDLE_CHECK_INTERVAL
+        } else {
+            BUSY_PING_INTERVAL
+        };
         if end.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }
         let now = Instant::now();
-        let passed = now.duration_since(looked).min(2 * pause);
-        looked = now;
-        for (core, patient) in patients.iter_mut().enumerate() {
-            if patient.look(passed) {
-                give_up(core, patient.pulse.thread.load(Ordering::Relaxed));
+        let passed = now.duration_since(checked_at).min(2 * pause);
+        checked_at = now;
+        for (core, watched) in watched_cores.iter_mut().enumerate() {
+            if watched.check(passed) {
+                abort_process(core, watched.heartbeat.thread.load(Ordering::Relaxed));
             }
         }
     }
@@ -226,10 +243,10 @@ pub(super) fn watch(pulses: Vec<Arc<Pulse>>, end: &Receiver<()>) {
     clippy::disallowed_methods,
     reason = "the one thread that must not wait"
 )]
-fn give_up(core: usize, thread: i32) -> ! {
+fn abort_process(core: usize, thread: i32) -> ! {
     // The message may never get out: if the reader of our standard error has stopped, the write blocks.
     let spawned = std::thread::Builder::new().spawn(|| {
-        std::thread::sleep(LAST_WORDS);
+        std::thread::sleep(ABORT_MESSAGE_TIMEOUT);
         std::process::abort()
     });
     if spawned.is_err() {
@@ -238,14 +255,14 @@ fn give_up(core: usize, thread: i32) -> ! {
     eprintln!(
         "error: core {core} has not answered for {} ms{}; the node stops\n\
          hint: start it again, everything answered OK is on disk; please report the line above",
-        WATCHDOG_PATIENCE.as_millis(),
-        whereabouts(thread)
+        WATCHDOG_TIMEOUT.as_millis(),
+        describe_thread(thread)
     );
     std::process::abort()
 }
 
 /// Describes the thread's state and the kernel function in which it waits, for the abort message.
-fn whereabouts(thread: i32) -> String {
+fn describe_thread(thread: i32) -> String {
     let status = task_file(thread, "status");
     let state = status
         .lines()
@@ -273,13 +290,13 @@ mod tests {
 
     use super::*;
 
-    /// Waits up to `patience` until `count` stops changing (if `standstill`) or changes (otherwise). Returns whether
+    /// Waits up to `timeout` until `count` stops changing (if `standstill`) or changes (otherwise). Returns whether
     /// that happened.
     #[expect(clippy::disallowed_methods, reason = "the observer is a plain thread")]
-    fn comes_to(count: &AtomicU64, standstill: bool, patience: Duration) -> bool {
+    fn wait_for_counter(count: &AtomicU64, standstill: bool, timeout: Duration) -> bool {
         const STILL: Duration = Duration::from_millis(300);
         let began = Instant::now();
-        while began.elapsed() < patience {
+        while began.elapsed() < timeout {
             let before = count.load(Ordering::Relaxed);
             std::thread::sleep(STILL);
             if (count.load(Ordering::Relaxed) == before) == standstill {
@@ -291,7 +308,7 @@ mod tests {
 
     /// More than 32767 unanswered pings would end the process.
     #[test]
-    fn a_core_that_the_disk_holds_is_pinged_rarely() {
+    fn core_blocked_on_the_disk_is_pinged_rarely() {
         #[derive(Default)]
         struct Pings(AtomicU64);
         impl std::task::Wake for Pings {
@@ -300,15 +317,15 @@ mod tests {
             }
         }
         let pings = Arc::<Pings>::default();
-        let pulse = Arc::<Pulse>::default();
-        *pulse.heart.lock().expect("no panic") = Some(Arc::clone(&pings).into());
-        pulse.serve();
+        let heartbeat = Arc::<Heartbeat>::default();
+        *heartbeat.task_waker.lock().expect("no panic") = Some(Arc::clone(&pings).into());
+        heartbeat.mark_serving();
         // This thread acts as the core: it is runnable, but uses almost no CPU time.
-        pulse.runs_on(super::super::preflight::thread_id());
-        let mut patient = Patient::new(pulse);
+        heartbeat.set_thread_id(super::super::preflight::thread_id());
+        let mut watched = WatchedCore::new(heartbeat);
         let seconds = 20;
         for _ in 0..seconds * 50 {
-            assert!(!patient.look(BUSY), "it is not given up");
+            assert!(!watched.check(BUSY_PING_INTERVAL), "it is not given up");
         }
         let pings = pings.0.load(Ordering::Relaxed);
         assert!((seconds - 2..seconds + 20).contains(&pings), "{pings}");
@@ -324,14 +341,18 @@ mod tests {
         }
         let count = Arc::new(AtomicU64::new(0));
         let over = Arc::new(AtomicBool::new(false));
-        let pulse = Arc::<Pulse>::default();
+        let heartbeat = Arc::<Heartbeat>::default();
         let cpu = super::super::available_cpus().expect("a mask")[0];
         let executor = {
-            let (count, over, pulse) = (Arc::clone(&count), Arc::clone(&over), Arc::clone(&pulse));
+            let (count, over, heartbeat) = (
+                Arc::clone(&count),
+                Arc::clone(&over),
+                Arc::clone(&heartbeat),
+            );
             LocalExecutorBuilder::new(Placement::Fixed(cpu))
                 .preempt_timer(Duration::from_micros(100))
                 .spawn(move || async move {
-                    glommio::spawn_local(Arc::clone(&pulse).beat()).detach();
+                    glommio::spawn_local(Arc::clone(&heartbeat).beat()).detach();
                     let hasty = glommio::executor().create_task_queue(
                         Shares::default(),
                         Latency::Matters(Duration::from_micros(200)),
@@ -347,23 +368,23 @@ mod tests {
                     glommio::spawn_local_into(busy, hasty)
                         .expect("the queue exists")
                         .await;
-                    pulse.finish();
+                    heartbeat.finish();
                 })
                 .expect("preflight has passed")
         };
         let watched = || {
-            let pulse = Arc::clone(&pulse);
+            let heartbeat = Arc::clone(&heartbeat);
             let (end, ended) = mpsc::sync_channel::<()>(0);
-            let thread = std::thread::Builder::new().spawn(move || watch(vec![pulse], &ended));
+            let thread = std::thread::Builder::new().spawn(move || watch(vec![heartbeat], &ended));
             (end, thread.expect("a thread"))
         };
         for round in 0..3 {
-            if !comes_to(&count, true, Duration::from_secs(10)) {
+            if !wait_for_counter(&count, true, Duration::from_secs(10)) {
                 eprintln!("skipped: round {round}: no hang could be provoked on this machine");
                 break;
             }
             let (end, thread) = watched();
-            let revived = comes_to(&count, false, Duration::from_secs(20));
+            let revived = wait_for_counter(&count, false, Duration::from_secs(20));
             assert!(revived, "round {round}: the ping did not revive it");
             drop(end);
             thread.join().expect("no panic");

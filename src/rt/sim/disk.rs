@@ -127,7 +127,7 @@ impl Disk {
     /// From now on a `Sync` or `SyncDir` of a path that contains `part` (`$` is its end) does nothing, and a durable
     /// `Write` to it is an ordinary one.
     pub fn lie(&self, kind: Op, part: &str) {
-        self.with(|drive| drive.lies.push((kind, part.to_owned())));
+        self.with(|drive| drive.ignored_syncs.push((kind, part.to_owned())));
     }
 
     /// From now on one in `one_in` reads of files whose path contains `part` has a wrong bit.
@@ -172,8 +172,9 @@ impl Disk {
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         self.with(|drive| {
-            let sized =
-                |(path, link): (&PathBuf, &Link)| (path.clone(), link.borrow().seen().len() as u64);
+            let sized = |(path, link): (&PathBuf, &Link)| {
+                (path.clone(), link.borrow().visible().len() as u64)
+            };
             drive.names.iter().map(sized).collect()
         })
     }
@@ -181,13 +182,13 @@ impl Disk {
     /// The bytes of a file as processes see it.
     #[must_use]
     pub fn read(&self, path: &Path) -> Option<Vec<u8>> {
-        self.with(|drive| Some(drive.names.get(path)?.borrow().seen().to_vec()))
+        self.with(|drive| Some(drive.names.get(path)?.borrow().visible().to_vec()))
     }
 
     /// The bytes of a file that a total loss of everything unsynced would leave.
     #[must_use]
     pub fn read_durable(&self, path: &Path) -> Option<Vec<u8>> {
-        self.with(|drive| Some(drive.kept.get(path)?.borrow().kept().to_vec()))
+        self.with(|drive| Some(drive.durable.get(path)?.borrow().durable().to_vec()))
     }
 
     /// Stores a file, durably, with its directory.
@@ -196,7 +197,7 @@ impl Disk {
             drive.make_dirs(parent(path));
             let link: Link = Rc::new(RefCell::new(Inode::stored(bytes)));
             drive.names.insert(path.to_path_buf(), Rc::clone(&link));
-            drive.kept.insert(path.to_path_buf(), link);
+            drive.durable.insert(path.to_path_buf(), link);
         });
     }
 
@@ -206,7 +207,7 @@ impl Disk {
             let Some(link) = drive.names.get(path) else {
                 return false;
             };
-            let mut bytes = link.borrow().seen().to_vec();
+            let mut bytes = link.borrow().visible().to_vec();
             let byte = usize::try_from(pos).ok().and_then(|pos| bytes.get_mut(pos));
             let Some(byte) = byte else {
                 return false;
@@ -221,7 +222,7 @@ impl Disk {
     pub fn empty(&self) {
         self.with(|drive| {
             drive.changes.clear();
-            drive.kept.clear();
+            drive.durable.clear();
             drive.names.clear();
         });
     }
@@ -229,7 +230,7 @@ impl Disk {
     /// Removes a file, durably. False when there is none.
     pub fn remove(&self, path: &Path) -> bool {
         self.with(|drive| {
-            drive.kept.remove(path);
+            drive.durable.remove(path);
             drive.names.remove(path).is_some()
         })
     }
@@ -241,27 +242,27 @@ pub(super) struct Drive {
     /// Names as processes see them.
     pub(super) names: BTreeMap<PathBuf, Link>,
     /// Names on stable storage.
-    kept: BTreeMap<PathBuf, Link>,
+    durable: BTreeMap<PathBuf, Link>,
     /// Name changes not yet on stable storage, oldest first.
     changes: Vec<Change>,
-    stamp: u64,
+    sequence: u64,
     pub(super) dirs: BTreeSet<PathBuf>,
     /// Writes begun and not finished.
-    pub(super) flights: BTreeMap<u64, Flight>,
+    pub(super) pending_writes: BTreeMap<u64, PendingWrite>,
     /// Operations begun, oldest first.
     log: Vec<Op>,
     crash_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
     fail_from: Option<(u64, Fault)>,
     pub(super) capacity_bytes: Option<u64>,
-    lies: Vec<(Op, String)>,
+    ignored_syncs: Vec<(Op, String)>,
     /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,
     rotten_reads: u64,
     pub(super) slowness: Duration,
 }
 
-pub(super) struct Flight {
+pub(super) struct PendingWrite {
     pub(super) link: Link,
     pub(super) pos: usize,
     pub(super) bytes: Vec<u8>,
@@ -269,11 +270,11 @@ pub(super) struct Flight {
 
 struct Change {
     dir: PathBuf,
-    stamp: u64,
-    act: Act,
+    sequence: u64,
+    act: NameChange,
 }
 
-enum Act {
+enum NameChange {
     Link {
         path: PathBuf,
         link: Link,
@@ -324,20 +325,20 @@ impl Drive {
     }
 
     /// True if this operation on `path` reports success without making anything durable.
-    pub(super) fn pretends(&self, kind: Op, path: &Path) -> bool {
+    pub(super) fn ignores_sync(&self, kind: Op, path: &Path) -> bool {
         let path = format!("{}$", path.display());
-        let mut lies = self.lies.iter();
-        lies.any(|(of, part)| *of == kind && path.contains(part.as_str()))
+        let mut ignored_syncs = self.ignored_syncs.iter();
+        ignored_syncs.any(|(of, part)| *of == kind && path.contains(part.as_str()))
     }
 
     /// Whether this read of `path` has a wrong bit.
-    pub(super) fn rots(&mut self, path: &Path, chance: impl FnOnce(u32) -> bool) -> bool {
+    pub(super) fn corrupts_read(&mut self, path: &Path, chance: impl FnOnce(u32) -> bool) -> bool {
         let Some((part, one_in)) = &self.rot else {
             return false;
         };
-        let rots = path.to_string_lossy().contains(part.as_str()) && chance(*one_in);
-        self.rotten_reads += u64::from(rots);
-        rots
+        let corrupts_read = path.to_string_lossy().contains(part.as_str()) && chance(*one_in);
+        self.rotten_reads += u64::from(corrupts_read);
+        corrupts_read
     }
 
     /// Returns the space under the configured capacity, or `None` if the capacity is unlimited.
@@ -359,7 +360,7 @@ impl Drive {
             .names
             .values()
             .filter(|link| counted.insert(Rc::as_ptr(link)))
-            .map(|link| link.borrow().seen().len())
+            .map(|link| link.borrow().visible().len())
             .sum();
         capacity.saturating_sub(used as u64)
     }
@@ -410,7 +411,7 @@ impl Drive {
         self.names.insert(path.to_path_buf(), Rc::clone(&link));
         self.change(
             parent(path),
-            Act::Link {
+            NameChange::Link {
                 path: path.to_path_buf(),
                 link: Rc::clone(&link),
             },
@@ -426,7 +427,7 @@ impl Drive {
         self.names.insert(to.to_path_buf(), Rc::clone(&link));
         self.change(
             parent(to),
-            Act::Rename {
+            NameChange::Rename {
                 from: from.to_path_buf(),
                 to: to.to_path_buf(),
                 link,
@@ -442,7 +443,7 @@ impl Drive {
         }
         for change in std::mem::take(&mut self.changes) {
             match change.dir.starts_with(one) || change.dir.starts_with(other) {
-                true => self.keep(change.act),
+                true => self.persist(change.act),
                 false => self.changes.push(change),
             }
         }
@@ -451,7 +452,10 @@ impl Drive {
         let moved = names.map(|(path, link)| (exchanged(&path, one, other), link));
         self.names = moved.collect();
         let (one, other) = (one.to_path_buf(), other.to_path_buf());
-        self.change(parent(&one.clone()), Act::ExchangeDirs { one, other });
+        self.change(
+            parent(&one.clone()),
+            NameChange::ExchangeDirs { one, other },
+        );
         Ok(())
     }
 
@@ -465,7 +469,7 @@ impl Drive {
         if !self.list(dir)?.is_empty() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        self.sync_dir(dir, self.stamp);
+        self.sync_dir(dir, self.sequence);
         self.dirs.remove(dir);
         Ok(())
     }
@@ -477,7 +481,7 @@ impl Drive {
         let link = self.names.remove(path).ok_or_else(not_found)?;
         self.change(
             parent(path),
-            Act::Unlink {
+            NameChange::Unlink {
                 path: path.to_path_buf(),
                 link,
             },
@@ -485,26 +489,26 @@ impl Drive {
         Ok(())
     }
 
-    fn change(&mut self, dir: &Path, act: Act) {
-        self.stamp += 1;
+    fn change(&mut self, dir: &Path, act: NameChange) {
+        self.sequence += 1;
         self.changes.push(Change {
             dir: dir.to_path_buf(),
-            stamp: self.stamp,
+            sequence: self.sequence,
             act,
         });
     }
 
     /// Returns the sequence number up to which a directory sync that begins now makes changes durable.
-    pub(super) fn dir_mark(&self, dir: &Path) -> io::Result<u64> {
+    pub(super) fn dir_sync_point(&self, dir: &Path) -> io::Result<u64> {
         self.has_dir(dir)
-            .then_some(self.stamp)
+            .then_some(self.sequence)
             .ok_or_else(not_found)
     }
 
-    pub(super) fn sync_dir(&mut self, dir: &Path, mark: u64) {
+    pub(super) fn sync_dir(&mut self, dir: &Path, sync_point: u64) {
         for change in std::mem::take(&mut self.changes) {
-            if change.dir == dir && change.stamp <= mark {
-                self.keep(change.act);
+            if change.dir == dir && change.sequence <= sync_point {
+                self.persist(change.act);
             } else {
                 self.changes.push(change);
             }
@@ -512,39 +516,39 @@ impl Drive {
     }
 
     /// Puts one name change on stable storage.
-    fn keep(&mut self, act: Act) {
+    fn persist(&mut self, act: NameChange) {
         match act {
-            Act::Link { path, link } => {
-                self.kept.insert(path, link);
+            NameChange::Link { path, link } => {
+                self.durable.insert(path, link);
             }
-            Act::Unlink { path, link } => self.unkeep(&path, &link),
-            Act::Rename { from, to, link } => {
-                self.unkeep(&from, &link);
-                self.kept.insert(to, link);
+            NameChange::Unlink { path, link } => self.persist_unlink(&path, &link),
+            NameChange::Rename { from, to, link } => {
+                self.persist_unlink(&from, &link);
+                self.durable.insert(to, link);
             }
-            Act::ExchangeDirs { one, other } => {
-                let kept = std::mem::take(&mut self.kept).into_iter();
-                let moved = kept.map(|(path, link)| (exchanged(&path, &one, &other), link));
-                self.kept = moved.collect();
+            NameChange::ExchangeDirs { one, other } => {
+                let durable = std::mem::take(&mut self.durable).into_iter();
+                let moved = durable.map(|(path, link)| (exchanged(&path, &one, &other), link));
+                self.durable = moved.collect();
             }
         }
     }
 
-    fn unkeep(&mut self, path: &Path, link: &Link) {
+    fn persist_unlink(&mut self, path: &Path, link: &Link) {
         if self
-            .kept
+            .durable
             .get(path)
-            .is_some_and(|kept| Rc::ptr_eq(kept, link))
+            .is_some_and(|stored| Rc::ptr_eq(stored, link))
         {
-            self.kept.remove(path);
+            self.durable.remove(path);
         }
     }
 
     /// Called when the process that uses this drive has ended. With `power_lost`, unsynced changes survive at random.
     pub(super) fn end(&mut self, power_lost: bool, rng: &mut fastrand::Rng) {
-        for flight in std::mem::take(&mut self.flights).into_values() {
+        for write in std::mem::take(&mut self.pending_writes).into_values() {
             if power_lost || rng.bool() {
-                flight.link.borrow_mut().write(flight.pos, &flight.bytes);
+                write.link.borrow_mut().write(write.pos, &write.bytes);
             }
         }
         if !power_lost {
@@ -554,20 +558,20 @@ impl Drive {
         let changes = std::mem::take(&mut self.changes);
         let prefix = rng.bool().then(|| rng.usize(..=changes.len()));
         for (index, change) in changes.into_iter().enumerate() {
-            let kept = match (loss, prefix) {
+            let survives = match (loss, prefix) {
                 (Loss::Mixed | Loss::Torn, Some(prefix)) => index < prefix,
-                _ => loss.spares(rng),
+                _ => loss.survives(rng),
             };
             match change.act {
-                act if kept => self.keep(act),
-                Act::ExchangeDirs { one, other } => self.exchange_names(&one, &other),
+                act if survives => self.persist(act),
+                NameChange::ExchangeDirs { one, other } => self.exchange_names(&one, &other),
                 _ => {}
             }
         }
-        for link in self.kept.values() {
+        for link in self.durable.values() {
             link.borrow_mut().tear(loss, rng);
         }
-        self.names = self.kept.clone();
+        self.names = self.durable.clone();
     }
 }
 

@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use super::Life;
+use super::Incarnation;
 use super::net::Signal;
 use crate::base::hash::Map;
 use crate::base::time::Instant;
@@ -37,7 +37,7 @@ pub(super) struct Exec {
     rng: RefCell<fastrand::Rng>,
     now_ns: Cell<u64>,
     /// The last time at which no task was runnable.
-    rested_ns: Cell<u64>,
+    last_idle_ns: Cell<u64>,
     trace: Cell<u64>,
     tasks: RefCell<Map<u64, Task>>,
     serial: Cell<u64>,
@@ -66,7 +66,7 @@ pub(super) enum Step {
 }
 
 struct Task {
-    life: Rc<Life>,
+    incarnation: Rc<Incarnation>,
     /// Absent while it is being polled.
     future: Option<Pin<Box<dyn Future<Output = ()>>>>,
     waker: Arc<TaskWaker>,
@@ -105,7 +105,7 @@ impl Exec {
         Exec {
             rng: RefCell::new(fastrand::Rng::with_seed(seed)),
             now_ns: Cell::new(0),
-            rested_ns: Cell::new(0),
+            last_idle_ns: Cell::new(0),
             trace: Cell::new(seed),
             tasks: RefCell::default(),
             serial: Cell::new(0),
@@ -119,18 +119,18 @@ impl Exec {
     }
 
     /// Returns the last time at which no task was runnable, so that the clock jumped.
-    pub(super) fn rested(&self) -> Instant {
-        Instant(self.rested_ns.get())
+    pub(super) fn last_idle(&self) -> Instant {
+        Instant(self.last_idle_ns.get())
     }
 
     /// Draws from the world's random numbers. `draw` must not call this again.
-    pub(super) fn chance<T>(&self, draw: impl FnOnce(&mut fastrand::Rng) -> T) -> T {
+    pub(super) fn with_rng<T>(&self, draw: impl FnOnce(&mut fastrand::Rng) -> T) -> T {
         draw(&mut self.rng.borrow_mut())
     }
 
     /// Mixes a value into the trace hash.
-    pub(super) fn note(&self, fact: u64) {
-        let mixed = (self.trace.get() ^ fact).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    pub(super) fn record(&self, value: u64) {
+        let mixed = (self.trace.get() ^ value).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.trace.set(mixed.rotate_left(23));
     }
 
@@ -147,11 +147,15 @@ impl Exec {
 
     /// Adds a task and polls it at once, inside the spawning task, as glommio does. This exposes a `RefCell` that both
     /// tasks borrow.
-    pub(super) fn spawn(&self, life: &Rc<Life>, future: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(
+        &self,
+        incarnation: &Rc<Incarnation>,
+        future: impl Future<Output = ()> + 'static,
+    ) {
         let waker = self.waker();
         let id = waker.id;
         let task = Task {
-            life: Rc::clone(life),
+            incarnation: Rc::clone(incarnation),
             future: Some(Box::pin(future)),
             waker,
         };
@@ -178,14 +182,14 @@ impl Exec {
             if ready.is_empty() {
                 None
             } else {
-                let at = self.chance(|rng| rng.usize(..ready.len()));
+                let at = self.with_rng(|rng| rng.usize(..ready.len()));
                 Some(ready.swap_remove(at))
             }
         };
         if let Some(waker) = picked {
             waker.queued.store(false, Ordering::Relaxed);
-            self.note(waker.id ^ self.now_ns.get() << 20);
-            let cost_ns = self.chance(|rng| rng.u64(100..2_000));
+            self.record(waker.id ^ self.now_ns.get() << 20);
+            let cost_ns = self.with_rng(|rng| rng.u64(100..2_000));
             self.now_ns.set(self.now_ns.get() + cost_ns);
             return Step::Task(waker.id);
         }
@@ -194,7 +198,7 @@ impl Exec {
             None => Step::Stuck,
             Some(at) => {
                 self.now_ns.set(at.min(until).0.max(self.now_ns.get()));
-                self.rested_ns.set(self.now_ns.get());
+                self.last_idle_ns.set(self.now_ns.get());
                 Step::Moved
             }
         }
@@ -219,8 +223,8 @@ impl Exec {
     /// Polls one spawned task, if it still exists. If its process is paused, it is polled after the pause.
     pub(super) fn poll_task(&self, id: u64) {
         let taken = self.tasks.borrow_mut().get_mut(&id).and_then(|task| {
-            let held = task.life.holds(&task.waker);
-            let future = task.future.take_if(|_| !held)?;
+            let is_deferred = task.incarnation.defer_if_paused(&task.waker);
+            let future = task.future.take_if(|_| !is_deferred)?;
             Some((future, Arc::clone(&task.waker)))
         });
         let Some((mut future, waker)) = taken else {
@@ -231,7 +235,7 @@ impl Exec {
         let finished = {
             let mut tasks = self.tasks.borrow_mut();
             match tasks.get_mut(&id) {
-                Some(task) if done.is_pending() && task.life.is_alive() => {
+                Some(task) if done.is_pending() && task.incarnation.is_alive() => {
                     task.future = Some(future);
                     None
                 }
@@ -244,7 +248,7 @@ impl Exec {
 
     /// Drops the tasks of processes that have ended.
     pub(super) fn drop_dead_tasks(&self) {
-        self.drop_tasks_where(|task| !task.life.is_alive());
+        self.drop_tasks_where(|task| !task.incarnation.is_alive());
     }
 
     /// Drops every task: breaks the cycles world -> task -> runtime -> world.
@@ -280,8 +284,8 @@ impl Exec {
     /// Replaces the waker of a pending alarm; false when it has fired.
     fn refresh_alarm(&self, key: AlarmKey, waker: &Waker) -> bool {
         match self.alarms.borrow_mut().get_mut(&key) {
-            Some(Alarm::Wake(held)) => {
-                held.clone_from(waker);
+            Some(Alarm::Wake(stored)) => {
+                stored.clone_from(waker);
                 true
             }
             _ => false,

@@ -1,7 +1,7 @@
 //! File operations of a simulated process: when each begins, how long it takes, and what a fault leaves of it.
 //!
 //! ```text
-//! begin: counted, crash point checked, writes enter `flights`   <- a crash from here on tears them
+//! begin: counted, crash point checked, writes enter `pending_writes`   <- a crash from here on tears them
 //! a random virtual pause                                         <- other tasks and operations go on
 //! end:   the effect takes place
 //! ```
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Process;
-use super::disk::{Drive, Fault, Flight, Link, Op, parent};
+use super::disk::{Drive, Fault, Link, Op, PendingWrite, parent};
 use super::exec::Sleep;
 use super::inode::SECTOR_BYTES;
 use crate::rt::file::Mode;
@@ -37,19 +37,23 @@ struct InFlight<'a> {
 }
 
 impl InFlight<'_> {
-    fn land(&self) -> Option<Flight> {
-        self.process.drive(|drive| drive.flights.remove(&self.id))
+    fn take_pending(&self) -> Option<PendingWrite> {
+        self.process
+            .drive(|drive| drive.pending_writes.remove(&self.id))
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        // After a crash `flights` is empty already, and there is nothing left to decide.
-        let Some(flight) = self.land() else {
+        // After a crash `pending_writes` is empty already, and there is nothing left to decide.
+        let Some(pending_write) = self.take_pending() else {
             return;
         };
-        if self.process.shared.exec.chance(fastrand::Rng::bool) {
-            flight.link.borrow_mut().write(flight.pos, &flight.bytes);
+        if self.process.shared.exec.with_rng(fastrand::Rng::bool) {
+            pending_write
+                .link
+                .borrow_mut()
+                .write(pending_write.pos, &pending_write.bytes);
         }
     }
 }
@@ -63,14 +67,14 @@ impl Process {
     /// Starts an operation and returns its injected fault. If the node crashes here, `half` may be applied first, as
     /// the operation's partial effect.
     async fn begin(&self, kind: Op, half: impl FnOnce(&mut Drive)) -> Option<Fault> {
-        self.live().await;
+        self.halt_if_dead().await;
         let exec = &self.shared.exec;
-        exec.note((kind as u64) << 32 | u64::from(self.node));
-        let verdict = self.drive(|drive| drive.begin(kind));
-        match verdict {
+        exec.record((kind as u64) << 32 | u64::from(self.node));
+        let result = self.drive(|drive| drive.begin(kind));
+        match result {
             Ok(fault) => fault,
             Err(()) => {
-                if exec.chance(fastrand::Rng::bool) {
+                if exec.with_rng(fastrand::Rng::bool) {
                     self.drive(half);
                 }
                 self.shared.end(self.node, true);
@@ -80,14 +84,14 @@ impl Process {
     }
 
     /// Waits for the simulated device latency: usually microseconds, and occasionally a stall.
-    async fn device(&self) {
-        let pause_ns = self.shared.exec.chance(|rng| match rng.u8(..32) {
+    async fn device_latency(&self) {
+        let pause_ns = self.shared.exec.with_rng(|rng| match rng.u8(..32) {
             0 => rng.u64(1_000_000..20_000_000),
             _ => rng.u64(5_000..200_000),
         });
         let pause = Duration::from_nanos(pause_ns) + self.drive(|drive| drive.slowness);
         Sleep::lasting(&self.shared.exec, pause).await;
-        self.live().await;
+        self.halt_if_dead().await;
     }
 
     /// Runs one atomic operation on directory entries.
@@ -99,7 +103,7 @@ impl Process {
     ) -> io::Result<T> {
         let half = |drive: &mut Drive| drop(act(drive));
         let fault = self.begin(kind, half).await;
-        self.device().await;
+        self.device_latency().await;
         let changes = fault == Some(Fault::ReadOnly) && matches!(kind, Op::Rename | Op::Remove);
         let takes_space = takes_space || changes;
         match fault.and_then(|fault| fault.error(takes_space)) {
@@ -120,7 +124,7 @@ impl Process {
                 false => drive.find(path),
             })
             .await?;
-        let len = link.borrow().seen().len() as u64;
+        let len = link.borrow().visible().len() as u64;
         Ok(File {
             process: self.clone(),
             link,
@@ -130,14 +134,14 @@ impl Process {
         })
     }
 
-    pub(in crate::rt) async fn read_whole(&self, path: &Path) -> io::Result<Vec<u8>> {
+    pub(in crate::rt) async fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
         let fault = self.begin(Op::ReadWhole, |_| ()).await;
-        self.device().await;
+        self.device_latency().await;
         if let Some(error) = fault.and_then(|fault| fault.error(false)) {
             return Err(error);
         }
         let link = self.drive(|drive| drive.find(path))?;
-        let bytes = link.borrow().seen().to_vec();
+        let bytes = link.borrow().visible().to_vec();
         Ok(self.damaged(bytes, fault))
     }
 
@@ -192,14 +196,14 @@ impl Process {
 
     pub(in crate::rt) async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let fault = self.begin(Op::SyncDir, |_| ()).await;
-        let mark = self.drive(|drive| drive.dir_mark(dir))?;
-        self.device().await;
+        let sync_point = self.drive(|drive| drive.dir_sync_point(dir))?;
+        self.device_latency().await;
         match fault.and_then(|fault| fault.error(false)) {
             Some(error) => Err(error),
             None => {
                 self.drive(|drive| {
-                    if !drive.pretends(Op::SyncDir, dir) {
-                        drive.sync_dir(dir, mark);
+                    if !drive.ignores_sync(Op::SyncDir, dir) {
+                        drive.sync_dir(dir, sync_point);
                     }
                 });
                 Ok(())
@@ -209,7 +213,10 @@ impl Process {
 
     fn damaged(&self, mut bytes: Vec<u8>, fault: Option<Fault>) -> Vec<u8> {
         if fault == Some(Fault::FlipRead) && !bytes.is_empty() {
-            let bit = self.shared.exec.chance(|rng| rng.usize(..bytes.len() * 8));
+            let bit = self
+                .shared
+                .exec
+                .with_rng(|rng| rng.usize(..bytes.len() * 8));
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
         bytes
@@ -223,22 +230,28 @@ impl File {
 
     pub(in crate::rt) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
         let fault = self.process.begin(Op::Read, |_| ()).await;
-        self.process.device().await;
+        self.process.device_latency().await;
         if let Some(error) = fault.and_then(|fault| fault.error(false)) {
             return Err(error);
         }
         let found = usize::try_from(pos)
             .ok()
-            .and_then(|pos| self.link.borrow().seen().read(pos, len));
+            .and_then(|pos| self.link.borrow().visible().read(pos, len));
         let bytes = found.ok_or(io::ErrorKind::UnexpectedEof)?;
         let chance = |one_in| {
             self.process
                 .shared
                 .exec
-                .chance(|rng| rng.u32(..one_in) == 0)
+                .with_rng(|rng| rng.u32(..one_in) == 0)
         };
-        let rots = self.process.drive(|drive| drive.rots(&self.path, chance));
-        let fault = if rots { Some(Fault::FlipRead) } else { fault };
+        let is_corrupt = self
+            .process
+            .drive(|drive| drive.corrupts_read(&self.path, chance));
+        let fault = if is_corrupt {
+            Some(Fault::FlipRead)
+        } else {
+            fault
+        };
         Ok(self.process.damaged(bytes, fault))
     }
 
@@ -250,32 +263,32 @@ impl File {
         let len = bytes.len();
         let end = pos + len as u64;
         let pos = usize::try_from(pos).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let flight = Flight {
+        let pending_write = PendingWrite {
             link: self.link.clone(),
             pos,
             bytes,
         };
         let id = self.process.shared.exec.serial();
-        let half = Cell::new(Some(flight));
-        let fly = |drive: &mut Drive| {
-            if let Some(flight) = half.take() {
-                drive.flights.insert(id, flight);
+        let half = Cell::new(Some(pending_write));
+        let register = |drive: &mut Drive| {
+            if let Some(pending_write) = half.take() {
+                drive.pending_writes.insert(id, pending_write);
             }
         };
-        let fault = self.process.begin(Op::Write, fly).await;
-        self.process.drive(fly);
-        let flying = InFlight {
+        let fault = self.process.begin(Op::Write, register).await;
+        self.process.drive(register);
+        let in_flight = InFlight {
             process: &self.process,
             id,
         };
-        self.process.device().await;
-        let Some(flight) = flying.land() else {
+        self.process.device_latency().await;
+        let Some(pending_write) = in_flight.take_pending() else {
             unreachable!("a living process finds its write where it left it")
         };
-        let fits = self.fitting(&flight, fault);
-        let bytes = &flight.bytes[..fits];
+        let fits = self.accepted_bytes(&pending_write, fault);
+        let bytes = &pending_write.bytes[..fits];
         match self.mode {
-            Mode::WriteDurable if fits == len && !self.pretends(Op::Write) => {
+            Mode::WriteDurable if fits == len && !self.ignores_sync(Op::Write) => {
                 self.link.borrow_mut().write_through(pos, bytes);
             }
             _ => self.link.borrow_mut().write(pos, bytes),
@@ -294,22 +307,28 @@ impl File {
         self.write_at(vec![0; bytes], 0).await
     }
 
-    fn pretends(&self, kind: Op) -> bool {
-        self.process.drive(|drive| drive.pretends(kind, &self.path))
+    fn ignores_sync(&self, kind: Op) -> bool {
+        self.process
+            .drive(|drive| drive.ignores_sync(kind, &self.path))
     }
 
     /// Returns how many bytes of a write the device accepts.
-    fn fitting(&self, flight: &Flight, fault: Option<Fault>) -> usize {
-        let len = flight.bytes.len();
+    fn accepted_bytes(&self, pending_write: &PendingWrite, fault: Option<Fault>) -> usize {
+        let len = pending_write.bytes.len();
         let cut = || {
             let sectors = len.div_ceil(SECTOR_BYTES);
-            let taken = self.process.shared.exec.chance(|rng| rng.usize(..sectors));
+            let taken = self
+                .process
+                .shared
+                .exec
+                .with_rng(|rng| rng.usize(..sectors));
             taken * SECTOR_BYTES
         };
         if fault.is_some_and(|fault| fault.error(true).is_some()) {
             return cut();
         }
-        let grown = (flight.pos + len).saturating_sub(flight.link.borrow().seen().len());
+        let grown =
+            (pending_write.pos + len).saturating_sub(pending_write.link.borrow().visible().len());
         if grown as u64 > self.process.drive(|drive| drive.free_bytes()) {
             return cut();
         }
@@ -318,18 +337,18 @@ impl File {
 
     pub(in crate::rt) async fn sync(&self) -> io::Result<()> {
         let fault = self.process.begin(Op::Sync, |_| ()).await;
-        let mark = self.link.borrow().mark();
-        self.process.device().await;
+        let sync_point = self.link.borrow().sync_point();
+        self.process.device_latency().await;
         // A read-only file system has nothing to sync, so this fault does not apply.
         let fault = fault.filter(|fault| *fault != Fault::ReadOnly);
         match fault.and_then(|fault| fault.error(true)) {
             Some(error) => {
-                self.link.borrow_mut().abandon(mark);
+                self.link.borrow_mut().abandon(sync_point);
                 Err(error)
             }
             None => {
-                if !self.pretends(Op::Sync) {
-                    self.link.borrow_mut().sync(mark);
+                if !self.ignores_sync(Op::Sync) {
+                    self.link.borrow_mut().sync(sync_point);
                 }
                 Ok(())
             }

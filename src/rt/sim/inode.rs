@@ -39,7 +39,7 @@ impl Loss {
     }
 
     /// Decides whether one unsynced atomic change survives.
-    pub(super) fn spares(self, rng: &mut fastrand::Rng) -> bool {
+    pub(super) fn survives(self, rng: &mut fastrand::Rng) -> bool {
         match self {
             Loss::All => false,
             Loss::None => true,
@@ -50,17 +50,17 @@ impl Loss {
 
 #[derive(Default)]
 pub(super) struct Inode {
-    seen: Pages,
-    kept: Pages,
+    visible: Pages,
+    durable: Pages,
     /// Writes no sync has covered, oldest first.
     pending: Vec<Write>,
-    /// True if the file was truncated since the last sync, so that a crash may restore all of `kept`.
-    cut: bool,
-    stamp: u64,
+    /// True if the file was truncated since the last sync, so that a crash may restore all of `durable`.
+    is_truncated: bool,
+    sequence: u64,
 }
 
 struct Write {
-    stamp: u64,
+    sequence: u64,
     /// A page boundary.
     pos: usize,
     bytes: Pages,
@@ -70,7 +70,7 @@ struct Write {
 
 impl Write {
     /// Copies in the overlapping bytes of a newer, durable write, so that they survive whatever happens to this write.
-    fn yield_to(&mut self, newer: &Write) {
+    fn overlay(&mut self, newer: &Write) {
         if newer.pos >= self.pos {
             self.bytes.put_within(newer.pos - self.pos, &newer.bytes);
         } else {
@@ -82,8 +82,8 @@ impl Write {
 
 /// The point in a file's history up to which a sync persists writes.
 #[derive(Clone, Copy)]
-pub(super) struct Mark {
-    stamp: u64,
+pub(super) struct SyncPoint {
+    sequence: u64,
     len: usize,
 }
 
@@ -92,33 +92,33 @@ impl Inode {
     pub(super) fn stored(bytes: &[u8]) -> Inode {
         let bytes = Pages::of(bytes);
         Inode {
-            seen: bytes.clone(),
-            kept: bytes,
+            visible: bytes.clone(),
+            durable: bytes,
             ..Inode::default()
         }
     }
 
-    pub(super) fn seen(&self) -> &Pages {
-        &self.seen
+    pub(super) fn visible(&self) -> &Pages {
+        &self.visible
     }
 
-    pub(super) fn kept(&self) -> &Pages {
-        &self.kept
+    pub(super) fn durable(&self) -> &Pages {
+        &self.durable
     }
 
     pub(super) fn truncate(&mut self) {
-        self.seen = Pages::default();
+        self.visible = Pages::default();
         self.pending.clear();
-        self.cut = true;
+        self.is_truncated = true;
     }
 
     /// A write that the next sync will save. `pos` is a page boundary.
     pub(super) fn write(&mut self, pos: usize, bytes: &[u8]) {
         let bytes = Pages::of(bytes);
-        self.stamp += 1;
-        self.seen.put(pos, &bytes);
+        self.sequence += 1;
+        self.visible.put(pos, &bytes);
         self.pending.push(Write {
-            stamp: self.stamp,
+            sequence: self.sequence,
             pos,
             bytes,
             abandoned: false,
@@ -128,66 +128,69 @@ impl Inode {
     /// A write that is on stable storage at once.
     pub(super) fn write_through(&mut self, pos: usize, bytes: &[u8]) {
         let bytes = Pages::of(bytes);
-        self.settle_cut();
-        self.seen.put(pos, &bytes);
-        self.kept.put(pos, &bytes);
+        self.persist_truncation();
+        self.visible.put(pos, &bytes);
+        self.durable.put(pos, &bytes);
         let write = Write {
-            stamp: self.stamp,
+            sequence: self.sequence,
             pos,
             bytes,
             abandoned: false,
         };
         for older in &mut self.pending {
-            older.yield_to(&write);
+            older.overlay(&write);
         }
     }
 
-    pub(super) fn mark(&self) -> Mark {
-        Mark {
-            stamp: self.stamp,
-            len: self.seen.len(),
+    pub(super) fn sync_point(&self) -> SyncPoint {
+        SyncPoint {
+            sequence: self.sequence,
+            len: self.visible.len(),
         }
     }
 
     /// Persists everything that was written up to the sync point.
-    pub(super) fn sync(&mut self, mark: Mark) {
-        self.settle_cut();
+    pub(super) fn sync(&mut self, sync_point: SyncPoint) {
+        self.persist_truncation();
         let (covered, mut rest): (Vec<Write>, Vec<Write>) = std::mem::take(&mut self.pending)
             .into_iter()
-            .partition(|write| write.stamp <= mark.stamp && !write.abandoned);
+            .partition(|write| write.sequence <= sync_point.sequence && !write.abandoned);
         for write in &covered {
-            self.kept.put(write.pos, &write.bytes);
-            for older in rest.iter_mut().filter(|other| other.stamp < write.stamp) {
-                older.yield_to(write);
+            self.durable.put(write.pos, &write.bytes);
+            for older in rest
+                .iter_mut()
+                .filter(|other| other.sequence < write.sequence)
+            {
+                older.overlay(write);
             }
         }
         self.pending = rest;
         // A gap never written reads as zeroes.
-        if self.kept.len() < mark.len.min(self.seen.len()) {
-            self.kept.resize(mark.len);
+        if self.durable.len() < sync_point.len.min(self.visible.len()) {
+            self.durable.resize(sync_point.len);
         }
     }
 
     /// Records that a sync up to this sync point has failed.
-    pub(super) fn abandon(&mut self, mark: Mark) {
+    pub(super) fn abandon(&mut self, sync_point: SyncPoint) {
         for write in &mut self.pending {
-            write.abandoned |= write.stamp <= mark.stamp;
+            write.abandoned |= write.sequence <= sync_point.sequence;
         }
     }
 
     /// Applies a power loss to the unsynced writes.
     pub(super) fn tear(&mut self, loss: Loss, rng: &mut fastrand::Rng) {
         let pending = std::mem::take(&mut self.pending);
-        if self.cut && !loss.spares(rng) {
-            self.seen.clone_from(&self.kept);
-            self.cut = false;
+        if self.is_truncated && !loss.survives(rng) {
+            self.visible.clone_from(&self.durable);
+            self.is_truncated = false;
             return;
         }
-        if pending.is_empty() && !self.cut && self.kept.len() == self.seen.len() {
+        if pending.is_empty() && !self.is_truncated && self.durable.len() == self.visible.len() {
             return;
         }
-        self.settle_cut();
-        let (old_len, new_len) = (self.kept.len(), self.seen.len());
+        self.persist_truncation();
+        let (old_len, new_len) = (self.durable.len(), self.visible.len());
         let len = match loss {
             Loss::All => old_len,
             Loss::None => new_len,
@@ -207,16 +210,16 @@ impl Inode {
         }
         for (sector, versions) in sectors {
             if let Some(bytes) = survivor(&versions, loss, rng) {
-                self.kept.put_bytes(sector * SECTOR_BYTES, &bytes);
+                self.durable.put_bytes(sector * SECTOR_BYTES, &bytes);
             }
         }
-        self.kept.resize(len);
-        self.seen.clone_from(&self.kept);
+        self.durable.resize(len);
+        self.visible.clone_from(&self.durable);
     }
 
-    fn settle_cut(&mut self) {
-        if std::mem::take(&mut self.cut) {
-            self.kept = Pages::default();
+    fn persist_truncation(&mut self) {
+        if std::mem::take(&mut self.is_truncated) {
+            self.durable = Pages::default();
         }
     }
 }

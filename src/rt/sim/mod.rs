@@ -36,13 +36,13 @@ use std::time::Duration;
 use self::disk::{Disk, Drive};
 use self::exec::{Exec, Sleep, Step, TaskWaker};
 use self::net::Network;
-use super::room::Room;
+use super::memory_pool::MemoryPool;
 use super::stop::Stop;
 use super::{Inner, Rt};
 use crate::base::time::Instant;
 
-pub(in crate::rt) use self::file::File;
-pub(in crate::rt) use self::socket::{Detached, Net};
+pub(super) use self::file::File;
+pub(super) use self::socket::{Detached, Net};
 
 /// Virtual wall clock at the start of the world: 2023-11-14, with thirteen digits like any real time.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -68,30 +68,30 @@ struct Shared {
     exec: Rc<Exec>,
     drives: RefCell<BTreeMap<u16, Drive>>,
     net: RefCell<Network>,
-    lives: RefCell<BTreeMap<u16, Rc<Life>>>,
+    incarnations: RefCell<BTreeMap<u16, Rc<Incarnation>>>,
     skews_ms: RefCell<BTreeMap<u16, i64>>,
     /// True if a process has ended and its tasks may not have been dropped yet.
-    unburied: Cell<bool>,
+    has_dead_tasks: Cell<bool>,
 }
 
 /// One incarnation of a node.
-struct Life {
+struct Incarnation {
     alive: Cell<bool>,
     stop: Stop,
-    room: Room,
+    memory_pool: MemoryPool,
     paused: Cell<bool>,
     /// The tasks that were scheduled while the process was paused.
-    held: RefCell<Vec<Arc<TaskWaker>>>,
+    deferred: RefCell<Vec<Arc<TaskWaker>>>,
 }
 
-impl Life {
-    fn new() -> Life {
-        Life {
+impl Incarnation {
+    fn new() -> Incarnation {
+        Incarnation {
             alive: Cell::new(true),
             stop: Stop::default(),
-            room: Room::default(),
+            memory_pool: MemoryPool::default(),
             paused: Cell::new(false),
-            held: RefCell::default(),
+            deferred: RefCell::default(),
         }
     }
 
@@ -100,16 +100,16 @@ impl Life {
     }
 
     /// If the process is paused, defers the task until it resumes, and returns true.
-    fn holds(&self, task: &Arc<TaskWaker>) -> bool {
+    fn defer_if_paused(&self, task: &Arc<TaskWaker>) -> bool {
         if self.paused.get() {
-            self.held.borrow_mut().push(Arc::clone(task));
+            self.deferred.borrow_mut().push(Arc::clone(task));
         }
         self.paused.get()
     }
 
     fn resume(&self) {
         self.paused.set(false);
-        for task in self.held.take() {
+        for task in self.deferred.take() {
             task.wake_by_ref();
         }
     }
@@ -124,9 +124,9 @@ impl World {
                 exec: Rc::new(Exec::new(seed)),
                 drives: RefCell::default(),
                 net: RefCell::default(),
-                lives: RefCell::default(),
+                incarnations: RefCell::default(),
                 skews_ms: RefCell::default(),
-                unburied: Cell::new(false),
+                has_dead_tasks: Cell::new(false),
             }),
         }
     }
@@ -143,8 +143,8 @@ impl World {
 
     /// Returns the last time at which no task was runnable. If that is long ago, some task is spinning.
     #[must_use]
-    pub fn rested(&self) -> Instant {
-        self.shared.exec.rested()
+    pub fn last_idle(&self) -> Instant {
+        self.shared.exec.last_idle()
     }
 
     /// Returns a hash of the history so far, by which two runs can be compared.
@@ -163,17 +163,17 @@ impl World {
     /// Starts a process on the node: one runtime per core. A process still running there is killed first.
     pub fn boot(&self, node: u16, cores: usize) -> Vec<Rt> {
         self.kill(node);
-        let life = Rc::new(Life::new());
+        let incarnation = Rc::new(Incarnation::new());
         self.shared
-            .lives
+            .incarnations
             .borrow_mut()
-            .insert(node, Rc::clone(&life));
+            .insert(node, Rc::clone(&incarnation));
         self.shared.drives.borrow_mut().entry(node).or_default();
         (0..cores)
             .map(|core| {
                 Rt(Inner::Sim(Process {
                     shared: Rc::clone(&self.shared),
-                    life: Rc::clone(&life),
+                    incarnation: Rc::clone(&incarnation),
                     node,
                     core,
                 }))
@@ -195,25 +195,25 @@ impl World {
         let Inner::Sim(process) = &rt.0 else {
             unreachable!("a world runs simulated runtimes only")
         };
-        let life = Rc::clone(&process.life);
+        let incarnation = Rc::clone(&process.incarnation);
         let task = self.shared.exec.waker();
         let waker = Waker::from(Arc::clone(&task));
         let mut cx = Context::from_waker(&waker);
         let mut future = pin!(future);
         task.wake_by_ref();
         for _ in 0..STEPS_MAX {
-            if !life.is_alive() {
+            if !incarnation.is_alive() {
                 return Err(Crashed);
             }
             match self.shared.exec.step(Instant(u64::MAX)) {
                 Step::Task(picked) if picked == task.id => {
-                    if !life.holds(&task)
+                    if !incarnation.defer_if_paused(&task)
                         && let Poll::Ready(out) = future.as_mut().poll(&mut cx)
-                        && life.is_alive()
+                        && incarnation.is_alive()
                     {
                         return Ok(out);
                     }
-                    self.shared.bury();
+                    self.shared.reap_dead_tasks();
                 }
                 Step::Stuck => panic!(
                     "SEED={}: deadlock at {:?}: nothing is runnable and no timer is set",
@@ -245,41 +245,41 @@ impl World {
     /// Simulates a power loss: tasks are dropped, connections are reset, and unsynced disk state may be lost or torn.
     pub fn crash(&self, node: u16) {
         self.shared.end(node, true);
-        self.shared.bury();
+        self.shared.reap_dead_tasks();
     }
 
     /// Simulates SIGKILL: tasks are dropped and connections are reset, but all completed writes stay.
     pub fn kill(&self, node: u16) {
         self.shared.end(node, false);
-        self.shared.bury();
+        self.shared.reap_dead_tasks();
     }
 
     /// SIGTERM: raises the node's `Stop`.
     pub fn stop(&self, node: u16) {
-        if let Some(life) = self.shared.lives.borrow().get(&node) {
-            life.stop.raise();
+        if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
+            incarnation.stop.raise();
         }
     }
 
     /// Simulates SIGSTOP: none of the node's tasks runs until [`World::resume`]. Its kernel still accepts connections
     /// and data, up to its socket buffers. A disk operation in flight completes after the pause.
     pub fn pause(&self, node: u16) {
-        if let Some(life) = self.shared.lives.borrow().get(&node) {
-            life.paused.set(true);
+        if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
+            incarnation.paused.set(true);
         }
     }
 
     /// SIGCONT.
     pub fn resume(&self, node: u16) {
-        if let Some(life) = self.shared.lives.borrow().get(&node) {
-            life.resume();
+        if let Some(incarnation) = self.shared.incarnations.borrow().get(&node) {
+            incarnation.resume();
         }
     }
 
     /// Whether the node's process runs.
     #[must_use]
     pub fn is_up(&self, node: u16) -> bool {
-        self.shared.lives.borrow().contains_key(&node)
+        self.shared.incarnations.borrow().contains_key(&node)
     }
 
     /// Sets a node's wall clock this far from the true time, for this and later incarnations.
@@ -331,7 +331,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        let nodes: Vec<u16> = self.shared.lives.borrow().keys().copied().collect();
+        let nodes: Vec<u16> = self.shared.incarnations.borrow().keys().copied().collect();
         for node in nodes {
             self.shared.end(node, false);
         }
@@ -346,26 +346,26 @@ impl Shared {
             Step::Task(id) => self.exec.poll_task(id),
             Step::Moved | Step::Stuck => {}
         }
-        self.bury();
+        self.reap_dead_tasks();
     }
 
     /// Ends the node's incarnation now; its tasks are dropped by the caller or after the current poll.
     fn end(&self, node: u16, power_lost: bool) {
-        let Some(life) = self.lives.borrow_mut().remove(&node) else {
+        let Some(incarnation) = self.incarnations.borrow_mut().remove(&node) else {
             return;
         };
-        life.alive.set(false);
-        self.exec.note(u64::from(node) | 1 << 40);
+        incarnation.alive.set(false);
+        self.exec.record(u64::from(node) | 1 << 40);
         self.net.borrow_mut().end_node(node, &self.exec);
         if let Some(drive) = self.drives.borrow_mut().get_mut(&node) {
-            self.exec.chance(|rng| drive.end(power_lost, rng));
+            self.exec.with_rng(|rng| drive.end(power_lost, rng));
         }
-        self.unburied.set(true);
+        self.has_dead_tasks.set(true);
     }
 
     /// Drops the tasks of a process that crashed in the middle of a poll.
-    fn bury(&self) {
-        if self.unburied.replace(false) {
+    fn reap_dead_tasks(&self) {
+        if self.has_dead_tasks.replace(false) {
             self.exec.drop_dead_tasks();
         }
     }
@@ -373,42 +373,42 @@ impl Shared {
 
 /// One core of one incarnation: what [`Rt`] holds.
 #[derive(Clone)]
-pub(in crate::rt) struct Process {
+pub(super) struct Process {
     shared: Rc<Shared>,
-    life: Rc<Life>,
+    incarnation: Rc<Incarnation>,
     node: u16,
     core: usize,
 }
 
 impl Process {
-    pub(in crate::rt) fn core(&self) -> usize {
+    pub(super) fn core(&self) -> usize {
         self.core
     }
 
-    pub(in crate::rt) fn now(&self) -> Instant {
+    pub(super) fn now(&self) -> Instant {
         self.shared.exec.now()
     }
 
-    pub(in crate::rt) fn wall_ms(&self) -> u64 {
+    pub(super) fn wall_ms(&self) -> u64 {
         let skew = self.shared.skews_ms.borrow().get(&self.node).copied();
         wall_ms_at(self.now()).saturating_add_signed(skew.unwrap_or(0))
     }
 
-    pub(in crate::rt) fn entropy(&self) -> u64 {
-        self.shared.exec.chance(|rng| rng.u64(..))
+    pub(super) fn entropy(&self) -> u64 {
+        self.shared.exec.with_rng(|rng| rng.u64(..))
     }
 
-    pub(in crate::rt) async fn sleep(&self, pause: Duration) {
+    pub(super) async fn sleep(&self, pause: Duration) {
         Sleep::lasting(&self.shared.exec, pause).await;
-        self.live().await;
+        self.halt_if_dead().await;
     }
 
     /// In simulation this is an ordinary yield.
-    pub(in crate::rt) async fn give_way(&self, _crowd: bool) {
+    pub(super) async fn yield_event_loop(&self, _is_busy: bool) {
         self.yield_now().await;
     }
 
-    pub(in crate::rt) async fn yield_now(&self) {
+    pub(super) async fn yield_now(&self) {
         let mut yielded = false;
         poll_fn(|cx| {
             if std::mem::replace(&mut yielded, true) {
@@ -418,26 +418,26 @@ impl Process {
             Poll::Pending
         })
         .await;
-        self.live().await;
+        self.halt_if_dead().await;
     }
 
-    pub(in crate::rt) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        if self.life.is_alive() {
-            self.shared.exec.spawn(&self.life, task);
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        if self.incarnation.is_alive() {
+            self.shared.exec.spawn(&self.incarnation, task);
         }
     }
 
-    pub(in crate::rt) fn room(&self) -> &Room {
-        &self.life.room
+    pub(super) fn memory_pool(&self) -> &MemoryPool {
+        &self.incarnation.memory_pool
     }
 
-    pub(in crate::rt) fn stop(&self) -> &Stop {
-        &self.life.stop
+    pub(super) fn stop(&self) -> &Stop {
+        &self.incarnation.stop
     }
 
     /// Returns at once while the process lives, and never otherwise.
-    async fn live(&self) {
-        if !self.life.is_alive() {
+    async fn halt_if_dead(&self) {
+        if !self.incarnation.is_alive() {
             pending::<()>().await;
         }
     }
@@ -523,14 +523,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "SEED=11: deadlock")]
-    fn a_deadlock_is_told_with_its_seed() {
+    fn deadlock_is_reported_with_its_seed() {
         let world = World::new(11);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, pending::<()>());
     }
 
     #[test]
-    fn a_paused_process_does_nothing_and_then_goes_on_where_it_was() {
+    fn paused_process_runs_nothing_until_it_is_resumed() {
         let world = World::new(5);
         let (rt, other) = (world.boot(1, 1).remove(0), world.boot(2, 1).remove(0));
         let ticks = [0, 1].map(|_| Rc::new(Cell::new(0)));
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn stop_wakes_those_who_wait_for_it() {
+    fn stop_wakes_its_waiters() {
         let world = World::new(2);
         let rt = world.boot(1, 1).remove(0);
         let waiting = rt.clone();

@@ -60,11 +60,11 @@ pub(super) struct Signal(u64);
 #[derive(Default)]
 pub(super) struct Network {
     pub(super) hosts: BTreeMap<u64, Host>,
-    pub(super) ends: Map<u64, End>,
+    pub(super) endpoints: Map<u64, Endpoint>,
     /// By receiving end. A pipe may outlive both ends.
     pub(super) pipes: BTreeMap<u64, Pipe>,
-    cuts: BTreeSet<(u16, u16)>,
-    /// See [`super::World::widen_sockets`].
+    partitions: BTreeSet<(u16, u16)>,
+    /// See [`crate::rt::sim::World::widen_sockets`].
     pub(super) wide: bool,
     pub(super) ports_used: u16,
     pub(super) counters: Counters,
@@ -84,7 +84,7 @@ pub(super) struct Host {
 }
 
 /// One endpoint of a connection.
-pub(super) struct End {
+pub(super) struct Endpoint {
     pub(super) host: u64,
     pub(super) peer_addr: SocketAddr,
     pub(super) connected: bool,
@@ -102,13 +102,13 @@ pub(super) struct End {
 pub(super) struct Pipe {
     pub(super) from: u16,
     pub(super) to: u16,
-    pub(super) queue: VecDeque<Parcel>,
+    pub(super) queue: VecDeque<Packet>,
     pub(super) bytes: usize,
     /// True if a timer is set for the first packet.
-    pub(super) moving: bool,
+    pub(super) is_scheduled: bool,
 }
 
-pub(super) enum Parcel {
+pub(super) enum Packet {
     /// The receiving end does not exist before this arrives.
     Connect {
         from: SocketAddr,
@@ -136,11 +136,11 @@ impl Network {
     }
 
     pub(super) fn partition(&mut self, from: u16, to: u16) {
-        self.cuts.insert((from, to));
+        self.partitions.insert((from, to));
     }
 
     pub(super) fn heal(&mut self, exec: &Exec) {
-        self.cuts.clear();
+        self.partitions.clear();
         let ids: Vec<u64> = self.pipes.keys().copied().collect();
         for id in ids {
             self.start(id, exec);
@@ -154,7 +154,7 @@ impl Network {
         let ids: Vec<u64> = pipes.map(|(id, _)| *id).collect();
         let mut severed = 0;
         for id in ids {
-            if exec.chance(fastrand::Rng::bool) {
+            if exec.with_rng(fastrand::Rng::bool) {
                 severed += 1;
                 for end in [id, id ^ 1] {
                     if let Some(pipe) = self.pipes.get_mut(&end) {
@@ -162,7 +162,7 @@ impl Network {
                         pipe.bytes = 0;
                     }
                     self.counters.resets += 1;
-                    self.send(end, Parcel::Rst, exec);
+                    self.send(end, Packet::Rst, exec);
                 }
             }
         }
@@ -206,21 +206,21 @@ impl Network {
 
     /// Forgets an end and sends its peer an RST.
     pub(super) fn reset(&mut self, end: u64, exec: &Exec) {
-        if self.ends.remove(&end).is_some() {
+        if self.endpoints.remove(&end).is_some() {
             self.counters.resets += 1;
-            self.send(end ^ 1, Parcel::Rst, exec);
+            self.send(end ^ 1, Packet::Rst, exec);
         }
     }
 
     /// Queues a packet in the pipe towards `to`.
-    pub(super) fn send(&mut self, to: u64, parcel: Parcel, exec: &Exec) {
+    pub(super) fn send(&mut self, to: u64, packet: Packet, exec: &Exec) {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
         };
-        if let Parcel::Bytes(bytes) = &parcel {
+        if let Packet::Bytes(bytes) = &packet {
             pipe.bytes += bytes.len();
         }
-        pipe.queue.push_back(parcel);
+        pipe.queue.push_back(packet);
         self.start(to, exec);
     }
 
@@ -229,11 +229,14 @@ impl Network {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
         };
-        if pipe.moving || pipe.queue.is_empty() || self.cuts.contains(&(pipe.from, pipe.to)) {
+        if pipe.is_scheduled
+            || pipe.queue.is_empty()
+            || self.partitions.contains(&(pipe.from, pipe.to))
+        {
             return;
         }
-        pipe.moving = true;
-        let delay_ns = exec.chance(|rng| match rng.u8(..32) {
+        pipe.is_scheduled = true;
+        let delay_ns = exec.with_rng(|rng| match rng.u8(..32) {
             0 => rng.u64(1_000_000..30_000_000),
             _ => rng.u64(5_000..300_000),
         });
@@ -246,17 +249,17 @@ impl Network {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
         };
-        pipe.moving = false;
-        if self.cuts.contains(&(pipe.from, pipe.to)) {
+        pipe.is_scheduled = false;
+        if self.partitions.contains(&(pipe.from, pipe.to)) {
             return;
         }
-        let Some(parcel) = pipe.queue.pop_front() else {
+        let Some(packet) = pipe.queue.pop_front() else {
             return;
         };
-        exec.note(to << 32 | self.counters.bytes);
-        let parcel = match parcel {
-            Parcel::Bytes(mut bytes) => {
-                let taken = exec.chance(|rng| match rng.u8(..4) {
+        exec.record(to << 32 | self.counters.bytes);
+        let packet = match packet {
+            Packet::Bytes(mut bytes) => {
+                let taken = exec.with_rng(|rng| match rng.u8(..4) {
                     0 => rng.usize(1..=bytes.len()),
                     1 => 1,
                     _ => bytes.len(),
@@ -264,43 +267,43 @@ impl Network {
                 let rest = bytes.split_off(taken);
                 pipe.bytes -= taken;
                 if !rest.is_empty() {
-                    pipe.queue.push_front(Parcel::Bytes(rest));
+                    pipe.queue.push_front(Packet::Bytes(rest));
                 }
-                Parcel::Bytes(bytes)
+                Packet::Bytes(bytes)
             }
             other => other,
         };
-        self.deliver(to, parcel, exec);
+        self.deliver(to, packet, exec);
         self.start(to, exec);
         self.forget_pipes(to);
     }
 
-    fn deliver(&mut self, to: u64, parcel: Parcel, exec: &Exec) {
-        if let Parcel::Connect { from, to: address } = parcel {
+    fn deliver(&mut self, to: u64, packet: Packet, exec: &Exec) {
+        if let Packet::Connect { from, to: address } = packet {
             self.arrive(to, from, address, exec);
             return;
         }
-        let Some(end) = self.ends.get_mut(&to) else {
+        let Some(end) = self.endpoints.get_mut(&to) else {
             // Bytes for a closed end are answered with an RST, anything else is dropped.
-            if matches!(parcel, Parcel::Bytes(_)) {
+            if matches!(packet, Packet::Bytes(_)) {
                 self.counters.resets += 1;
-                self.send(to ^ 1, Parcel::Rst, exec);
+                self.send(to ^ 1, Packet::Rst, exec);
             }
             return;
         };
-        match parcel {
-            Parcel::Connect { .. } => {}
-            Parcel::Connected => end.connected = true,
-            Parcel::Refused => end.error = Some(io::ErrorKind::ConnectionRefused),
-            Parcel::Bytes(bytes) => {
+        match packet {
+            Packet::Connect { .. } => {}
+            Packet::Connected => end.connected = true,
+            Packet::Refused => end.error = Some(io::ErrorKind::ConnectionRefused),
+            Packet::Bytes(bytes) => {
                 self.counters.deliveries += 1;
                 self.counters.bytes += bytes.len() as u64;
                 end.inbox.extend(bytes);
             }
-            Parcel::Fin => end.eof = true,
-            Parcel::Rst => {
+            Packet::Fin => end.eof = true,
+            Packet::Rst => {
                 end.error = Some(io::ErrorKind::ConnectionReset);
-                if exec.chance(fastrand::Rng::bool) {
+                if exec.with_rng(fastrand::Rng::bool) {
                     end.inbox.clear();
                 }
             }
@@ -323,29 +326,29 @@ impl Network {
                     && host
                         .listen
                         .iter()
-                        .any(|at| answers(*at, host.node, to, caller))
+                        .any(|at| listener_matches(*at, host.node, to, caller))
             })
             .map(|(host, _)| *host)
             .collect();
         if listening.is_empty() {
             self.counters.refused += 1;
-            self.send(id ^ 1, Parcel::Refused, exec);
+            self.send(id ^ 1, Packet::Refused, exec);
             return;
         }
-        let host = listening[exec.chance(|rng| rng.usize(..listening.len()))];
+        let host = listening[exec.with_rng(|rng| rng.usize(..listening.len()))];
         self.counters.connects += 1;
-        self.ends.insert(id, End::new(host, from, true));
+        self.endpoints.insert(id, Endpoint::new(host, from, true));
         if let Some(host) = self.hosts.get_mut(&host) {
             host.backlog.push_back(id);
         }
-        self.send(id ^ 1, Parcel::Connected, exec);
+        self.send(id ^ 1, Packet::Connected, exec);
         self.wake(host);
     }
 
     /// Drops the pipes of a pair that nobody will use again.
     pub(super) fn forget_pipes(&mut self, id: u64) {
         let idle = |id: u64| {
-            !self.ends.contains_key(&id)
+            !self.endpoints.contains_key(&id)
                 && self.pipes.get(&id).is_none_or(|pipe| pipe.queue.is_empty())
         };
         if idle(id) && idle(id ^ 1) {
@@ -362,21 +365,24 @@ impl Network {
     }
 
     /// How many more bytes this end may send to its peer.
-    pub(super) fn room(&self, end: u64) -> usize {
-        let waiting = self.ends.get(&(end ^ 1)).map_or(0, |peer| peer.inbox.len());
-        let moving = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
+    pub(super) fn send_capacity(&self, end: u64) -> usize {
+        let waiting = self
+            .endpoints
+            .get(&(end ^ 1))
+            .map_or(0, |peer| peer.inbox.len());
+        let in_flight = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
         let size = if self.wide {
             WIDE_SOCKET_BYTES
         } else {
             SOCKET_BYTES
         };
-        size.saturating_sub(waiting + moving)
+        size.saturating_sub(waiting + in_flight)
     }
 
-    fn readiness(&self, id: u64, end: &End) -> Option<Event> {
+    fn readiness(&self, id: u64, end: &Endpoint) -> Option<Event> {
         let over = end.error.is_some();
         let readable = end.wants_read && (over || end.eof || !end.inbox.is_empty());
-        let writable = end.wants_write && (over || (end.connected && self.room(id) > 0));
+        let writable = end.wants_write && (over || (end.connected && self.send_capacity(id) > 0));
         (readable || writable).then_some(Event::Ready {
             token: Token(id),
             readable,
@@ -389,14 +395,14 @@ impl Network {
         let host = self.hosts.get(&host);
         let accepts = host.is_some_and(|host| host.accepting && !host.backlog.is_empty());
         let own = host.into_iter().flat_map(|host| &host.own);
-        let ready = own.filter_map(|id| self.readiness(*id, self.ends.get(id)?));
+        let ready = own.filter_map(|id| self.readiness(*id, self.endpoints.get(id)?));
         accepts.then_some(Event::Accept).into_iter().chain(ready)
     }
 }
 
-impl End {
-    pub(super) fn new(host: u64, peer_addr: SocketAddr, connected: bool) -> End {
-        End {
+impl Endpoint {
+    pub(super) fn new(host: u64, peer_addr: SocketAddr, connected: bool) -> Endpoint {
+        Endpoint {
             host,
             peer_addr,
             connected,
@@ -422,7 +428,7 @@ pub(super) fn node_of(address: SocketAddr, caller: u16) -> u16 {
 }
 
 /// Whether a listener at `at` on `node` takes a connect from `caller` to `to`.
-fn answers(at: SocketAddr, node: u16, to: SocketAddr, caller: u16) -> bool {
+fn listener_matches(at: SocketAddr, node: u16, to: SocketAddr, caller: u16) -> bool {
     let local = to.ip().is_loopback() && caller == node;
     let wild = at.ip().is_unspecified() && (local || to.ip() == World::ip(node));
     at.port() == to.port() && (wild || at.ip() == to.ip())
@@ -435,7 +441,7 @@ impl Pipe {
             to,
             queue: VecDeque::new(),
             bytes: 0,
-            moving: false,
+            is_scheduled: false,
         }
     }
 }

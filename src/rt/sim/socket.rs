@@ -1,4 +1,4 @@
-//! One core's sockets: the simulated half of the `rt::net` facade, on top of the network of [`super::net`].
+//! One core's sockets: the simulated half of the `rt::net` facade, on top of the network of [`crate::rt::sim::net`].
 //!
 //! Every call ends at once; only [`Net::park`] waits. Tokens of other cores and of closed connections are
 //! `NotConnected`.
@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use super::exec::{Exec, Sleep};
-use super::net::{End, Host, Network, Parcel, Pipe, node_of};
+use super::net::{Endpoint, Host, Network, Packet, Pipe, node_of};
 use super::{Process, World};
 use crate::base::time::Instant;
 use crate::rt::net::{Event, Token};
@@ -41,7 +41,7 @@ impl Process {
             own: BTreeSet::new(),
             waker: None,
         };
-        if self.life.is_alive() {
+        if self.incarnation.is_alive() {
             self.shared.net.borrow_mut().hosts.insert(host, fresh);
         }
         Ok(Net {
@@ -64,14 +64,14 @@ impl Net {
     }
 
     /// Acts on a connection of this core; any other token is `NotConnected`.
-    fn with_end<T>(
+    fn with_endpoint<T>(
         &self,
         token: Token,
         act: impl FnOnce(&mut Network, &Exec) -> io::Result<T>,
     ) -> io::Result<T> {
         self.with(|network, exec, host| {
             let known = network
-                .ends
+                .endpoints
                 .get(&token.0)
                 .is_some_and(|end| end.host == host);
             if known {
@@ -85,7 +85,7 @@ impl Net {
     pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         self.with(|network, exec, host| {
             let mut ready: Vec<Event> = network.ready(host).collect();
-            exec.chance(|rng| rng.shuffle(&mut ready));
+            exec.with_rng(|rng| rng.shuffle(&mut ready));
             events.extend(ready.into_iter().take(EVENTS_MAX));
         });
         Ok(())
@@ -95,7 +95,7 @@ impl Net {
         Ok(self.with(|network, _, host| {
             let host = network.hosts.get_mut(&host)?;
             let id = host.backlog.pop_front()?;
-            let end = network.ends.get(&id)?;
+            let end = network.endpoints.get(&id)?;
             host.own.insert(id);
             Some((Token(id), end.peer_addr))
         }))
@@ -124,7 +124,7 @@ impl Net {
 
     pub(in crate::rt) fn connect(&mut self, to: SocketAddr) -> io::Result<Token> {
         let caller = self.process.node;
-        if !self.process.life.is_alive() {
+        if !self.process.incarnation.is_alive() {
             return Err(io::ErrorKind::NetworkDown.into());
         }
         Ok(self.with(|network, exec, host| {
@@ -137,27 +137,27 @@ impl Net {
             } else {
                 World::ip(caller)
             };
-            network.ends.insert(id, End::new(host, to, false));
+            network.endpoints.insert(id, Endpoint::new(host, to, false));
             network.own(host, id);
             network.pipes.insert(id, Pipe::new(callee, caller));
             network.pipes.insert(id ^ 1, Pipe::new(caller, callee));
             let from = SocketAddr::new(ip, port);
-            network.send(id ^ 1, Parcel::Connect { from, to }, exec);
+            network.send(id ^ 1, Packet::Connect { from, to }, exec);
             Token(id)
         }))
     }
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
-        self.with_end(token, |network, _| {
+        self.with_endpoint(token, |network, _| {
             network.calls.entry(self.process.node).or_default().receives += 1;
-            let was_full = network.room(token.0 ^ 1) == 0;
-            let Some(end) = network.ends.get_mut(&token.0) else {
+            let was_full = network.send_capacity(token.0 ^ 1) == 0;
+            let Some(end) = network.endpoints.get_mut(&token.0) else {
                 return Err(io::ErrorKind::NotConnected.into());
             };
             let taken = end.inbox.len().min(buf.len());
             end.inbox.read_exact(&mut buf[..taken])?;
             if taken > 0 {
-                let peer = network.ends.get(&(token.0 ^ 1)).map(|peer| peer.host);
+                let peer = network.endpoints.get(&(token.0 ^ 1)).map(|peer| peer.host);
                 if let Some(peer) = peer.filter(|_| was_full) {
                     network.wake(peer);
                 }
@@ -172,9 +172,9 @@ impl Net {
     }
 
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
-        self.with_end(token, |network, exec| {
-            let room = network.room(token.0);
-            let Some(end) = network.ends.get(&token.0) else {
+        self.with_endpoint(token, |network, exec| {
+            let capacity = network.send_capacity(token.0);
+            let Some(end) = network.endpoints.get(&token.0) else {
                 return Err(io::ErrorKind::NotConnected.into());
             };
             if let Some(kind) = end.error {
@@ -186,19 +186,19 @@ impl Net {
             if bytes.is_empty() {
                 return Ok(0);
             }
-            if !end.connected || room == 0 {
+            if !end.connected || capacity == 0 {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let most = room.min(bytes.len());
-            let taken = exec.chance(|rng| match rng.u8(..4) {
+            let most = capacity.min(bytes.len());
+            let taken = exec.with_rng(|rng| match rng.u8(..4) {
                 0 => rng.usize(1..=most),
                 _ => most,
             });
             let calls = network.calls.entry(self.process.node).or_default();
             calls.sends += 1;
             calls.bytes_sent += taken as u64;
-            let parcel = Parcel::Bytes(bytes[..taken].to_vec());
-            network.send(token.0 ^ 1, parcel, exec);
+            let packet = Packet::Bytes(bytes[..taken].to_vec());
+            network.send(token.0 ^ 1, packet, exec);
             Ok(taken)
         })
     }
@@ -209,8 +209,8 @@ impl Net {
         readable: bool,
         writable: bool,
     ) -> io::Result<()> {
-        self.with_end(token, |network, _| {
-            if let Some(end) = network.ends.get_mut(&token.0) {
+        self.with_endpoint(token, |network, _| {
+            if let Some(end) = network.endpoints.get_mut(&token.0) {
                 end.wants_read = readable;
                 end.wants_write = writable;
             }
@@ -225,27 +225,29 @@ impl Net {
 
     pub(in crate::rt) fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         let token = Token(connection.0);
-        self.with(|network, _, host| match network.ends.get_mut(&token.0) {
-            Some(end) => {
-                let before = std::mem::replace(&mut end.host, host);
-                network.disown(before, token.0);
-                network.own(host, token.0);
-                Ok(())
-            }
-            None => Err(io::Error::from(io::ErrorKind::NotConnected)),
-        })?;
+        self.with(
+            |network, _, host| match network.endpoints.get_mut(&token.0) {
+                Some(end) => {
+                    let before = std::mem::replace(&mut end.host, host);
+                    network.disown(before, token.0);
+                    network.own(host, token.0);
+                    Ok(())
+                }
+                None => Err(io::Error::from(io::ErrorKind::NotConnected)),
+            },
+        )?;
         self.set_interest(token, true, false)?;
         Ok(token)
     }
 
     pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
-        let shut = self.with_end(token, |network, exec| {
+        let shut = self.with_endpoint(token, |network, exec| {
             let first = network
-                .ends
+                .endpoints
                 .get_mut(&token.0)
                 .is_some_and(|end| !std::mem::replace(&mut end.shut, true));
             if first {
-                network.send(token.0 ^ 1, Parcel::Fin, exec);
+                network.send(token.0 ^ 1, Packet::Fin, exec);
             }
             Ok(())
         });
@@ -253,16 +255,16 @@ impl Net {
     }
 
     pub(in crate::rt) fn close(&mut self, token: Token) {
-        let closed = self.with_end(token, |network, exec| {
-            let Some(end) = network.ends.remove(&token.0) else {
+        let closed = self.with_endpoint(token, |network, exec| {
+            let Some(end) = network.endpoints.remove(&token.0) else {
                 return Ok(());
             };
             network.disown(end.host, token.0);
             if !end.inbox.is_empty() {
                 network.counters.resets += 1;
-                network.send(token.0 ^ 1, Parcel::Rst, exec);
+                network.send(token.0 ^ 1, Packet::Rst, exec);
             } else if !end.shut {
-                network.send(token.0 ^ 1, Parcel::Fin, exec);
+                network.send(token.0 ^ 1, Packet::Fin, exec);
             }
             network.forget_pipes(token.0);
             Ok(())
@@ -275,7 +277,7 @@ impl Net {
         until: Option<Instant>,
         ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
     ) -> io::Result<()> {
-        self.process.live().await;
+        self.process.halt_if_dead().await;
         let mut deadline = until.map(|at| Sleep::until(&self.process.shared.exec, at));
         poll_fn(|cx| {
             let due = deadline

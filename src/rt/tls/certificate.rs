@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_read_in_both_forms_and_a_cut_certificate_has_none() {
+    fn both_date_formats_are_parsed_and_truncation_is_rejected() {
         for (from, to) in [(1975, 2049), (2000, 2050), (2050, 9999)] {
             let mut wanted = CertificateParams::default();
             let times = [from, to].map(|year| date_time_ymd(year, 12, 31));

@@ -7,7 +7,7 @@
 //! session       one connection: plain bytes <-> records, over any socket that does not block
 //! ```
 //!
-//! `linux::secured` adds sessions to a core's sockets, and `plain::net` to the sockets of the client commands. The
+//! `linux::tls_socket` adds sessions to a core's sockets, and `threaded::net` to the sockets of the client commands. The
 //! simulator has no TLS. The reasons are in docs/decisions/0016-tls.md.
 
 mod certificate;
@@ -65,7 +65,7 @@ pub struct Tls {
     /// For links to other members.
     client: Arc<ClientConfig>,
     pub(super) is_required: bool,
-    end: u64,
+    expiry: u64,
 }
 
 impl Tls {
@@ -84,19 +84,19 @@ impl Tls {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.ticketer =
             ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
-        let end = chain.earliest_expiry(members.authorities());
+        let expiry = chain.earliest_expiry(members.authorities());
         Ok(Tls {
             server: Arc::new(server),
             client: members.config(&[&TLS13]),
             is_required: mode == Mode::Require,
-            end,
+            expiry,
         })
     }
 
     /// The earliest expiry of any certificate in the chain, the issuing authority's included, in seconds since 1970.
     #[must_use]
-    pub fn end(&self) -> u64 {
-        self.end
+    pub fn expiry(&self) -> u64 {
+        self.expiry
     }
 
     pub(super) fn accept(&self) -> io::Result<Session> {

@@ -14,12 +14,13 @@ use rustls::Connection;
 
 use super::Binding;
 use super::diagnosis::explain;
-use crate::base::planted::{self, Bug};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 
 /// Size of the buffer through which the sessions of one thread read records.
 pub(in crate::rt) const SCRATCH_BYTES: usize = 64 << 10;
 /// The most bytes that are encrypted at once. The next chunk waits until the socket has accepted these.
-const SEALED_BYTES_MAX: usize = 64 << 10;
+const ENCRYPT_CHUNK_BYTES: usize = 64 << 10;
 /// The measured memory of an idle session: its keys, its state and the buffer that rustls keeps.
 const IDLE_BYTES: usize = 8 << 10;
 /// The first byte of every TLS connection, in both directions. No HTTP message begins with it.
@@ -33,8 +34,8 @@ pub(in crate::rt) struct Session {
     /// records.
     unfinished: usize,
     /// The first byte of the next write has been encrypted already.
-    is_ahead: bool,
-    has_heard: bool,
+    has_held_back_byte: bool,
+    has_received: bool,
     has_ended: bool,
     failure: Option<(ErrorKind, String)>,
 }
@@ -46,8 +47,8 @@ impl Session {
             connection,
             unread: VecDeque::new(),
             unfinished: 0,
-            is_ahead: false,
-            has_heard: false,
+            has_held_back_byte: false,
+            has_received: false,
             has_ended: false,
             failure: None,
         }
@@ -59,7 +60,8 @@ impl Session {
 
     /// True if `read` can return data, the end of the stream or an error without reading the socket.
     pub(in crate::rt) fn is_readable(&self) -> bool {
-        let has_bytes = !self.unread.is_empty() && !planted::is(Bug::DecryptedUnreported);
+        let has_bytes =
+            !self.unread.is_empty() && !injected_bugs::is_active(Bug::DecryptedUnreported);
         has_bytes || self.has_ended || self.failure.is_some()
     }
 
@@ -70,7 +72,7 @@ impl Session {
 
     /// Estimates the session's memory in bytes, including the data that the peer causes it to buffer.
     pub(in crate::rt) fn held_bytes(&self) -> usize {
-        let unsent = usize::from(self.is_ahead) * SEALED_BYTES_MAX;
+        let unsent = usize::from(self.has_held_back_byte) * ENCRYPT_CHUNK_BYTES;
         IDLE_BYTES + self.unread.len() + self.unfinished + unsent
     }
 
@@ -128,7 +130,7 @@ impl Session {
     }
 
     /// Takes the handshake as far as the socket allows.
-    pub(in crate::rt) fn shake_hands(
+    pub(in crate::rt) fn drive_handshake(
         &mut self,
         socket: &mut (impl Read + Write),
         scratch: &mut [u8],
@@ -175,7 +177,7 @@ impl Session {
         }
         match socket.read(scratch) {
             Ok(0) => self.end(),
-            Ok(count) => return (count, self.take_in(socket, &scratch[..count], buf)),
+            Ok(count) => return (count, self.process_records(socket, &scratch[..count], buf)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => self.fail(error.kind(), &error.to_string()),
         }
@@ -193,13 +195,13 @@ impl Session {
     }
 
     /// Decrypts bytes from the socket into `buf`, keeps what does not fit, and sends what TLS has to reply.
-    pub(in crate::rt) fn take_in(
+    pub(in crate::rt) fn process_records(
         &mut self,
         socket: &mut impl Write,
         mut records: &[u8],
         buf: &mut [u8],
     ) -> usize {
-        if !std::mem::replace(&mut self.has_heard, true) && records.starts_with(b"H") {
+        if !std::mem::replace(&mut self.has_received, true) && records.starts_with(b"H") {
             // A node at its connection limit sends 503 before it has seen whether the client uses TLS.
             match records.starts_with(b"HTTP/1.1 503") {
                 true => self.fail(ErrorKind::ConnectionRefused, "it has too many connections"),
@@ -252,17 +254,17 @@ impl Session {
         } else if bytes.is_empty() {
             return Ok(0);
         }
-        let mut taken = usize::from(std::mem::take(&mut self.is_ahead));
-        for piece in bytes[taken..].chunks(SEALED_BYTES_MAX) {
+        let mut taken = usize::from(std::mem::take(&mut self.has_held_back_byte));
+        for piece in bytes[taken..].chunks(ENCRYPT_CHUNK_BYTES) {
             self.connection.writer().write_all(piece)?;
             taken += piece.len();
             self.flush(socket);
             if self.connection.wants_write() {
-                self.is_ahead = !planted::is(Bug::EncryptedCountsAsSent);
+                self.has_held_back_byte = !injected_bugs::is_active(Bug::EncryptedCountsAsSent);
                 break;
             }
         }
-        match taken - usize::from(self.is_ahead) {
+        match taken - usize::from(self.has_held_back_byte) {
             0 => Err(ErrorKind::WouldBlock.into()),
             taken => Ok(taken),
         }
@@ -271,7 +273,7 @@ impl Session {
     /// Sends the records that wait, as far as the socket takes them.
     pub(in crate::rt) fn flush(&mut self, socket: &mut impl Write) {
         while self.has_unsent() {
-            match self.connection.write_tls(&mut Joined(socket)) {
+            match self.connection.write_tls(&mut CoalescingWriter(socket)) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) => self.fail(error.kind(), &error.to_string()),
@@ -287,9 +289,9 @@ impl Session {
 }
 
 /// Sends several records with one `send`: a copy costs less than a system call and a packet for each.
-struct Joined<'a, S>(&'a mut S);
+struct CoalescingWriter<'a, S>(&'a mut S);
 
-impl<S: Write> Write for Joined<'_, S> {
+impl<S: Write> Write for CoalescingWriter<'_, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }

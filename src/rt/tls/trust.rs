@@ -21,7 +21,7 @@ use super::session::Session;
 use crate::rt::reload::Latest;
 
 /// The TLS client configuration of the commands in this process.
-static OF_COMMANDS: LazyLock<Latest<Option<Arc<ClientConfig>>>> =
+static COMMAND_CONFIG: LazyLock<Latest<Option<Arc<ClientConfig>>>> =
     LazyLock::new(|| Latest::new(None));
 
 /// A trust store. It accepts the certificates that its authorities have signed, and the authorities' own certificates,
@@ -55,17 +55,17 @@ impl Trust {
         self
     }
 
-    /// Installs this trust store for all sockets of `plain::net`. Only the first call has an effect, and before it no
+    /// Installs this trust store for all sockets of `threaded::net`. Only the first call has an effect, and before it no
     /// certificate is trusted.
     pub fn install(self) {
-        if OF_COMMANDS.get().is_none() {
+        if COMMAND_CONFIG.get().is_none() {
             self.replace_installed();
         }
     }
 
-    /// Makes new connections of `plain::net` trust this instead of what was installed before.
+    /// Makes new connections of `threaded::net` trust this instead of what was installed before.
     pub(crate) fn replace_installed(self) {
-        OF_COMMANDS.set(Some(self.config(rustls::DEFAULT_VERSIONS)));
+        COMMAND_CONFIG.set(Some(self.config(rustls::DEFAULT_VERSIONS)));
     }
 
     pub(super) fn authorities(&self) -> &[CertificateDer<'static>] {
@@ -74,7 +74,7 @@ impl Trust {
 
     /// Starts a client session of a command with the server at `authority`.
     pub(in crate::rt) fn dial(authority: &str) -> io::Result<Session> {
-        let config = OF_COMMANDS.get();
+        let config = COMMAND_CONFIG.get();
         dial(
             &config.ok_or_else(|| io::Error::other("TLS: no authority is trusted"))?,
             authority,
@@ -84,9 +84,9 @@ impl Trust {
     /// Verifies a chain as if the server at `authority` had presented it.
     pub fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
         let name = name(authority).map_err(|error| error.to_string())?;
-        let judged =
+        let verified =
             self.verify_server_cert(&chain.0[0], &chain.0[1..], &name, &[], UnixTime::now());
-        judged.map(drop).map_err(|error| explain(&error))
+        verified.map(drop).map_err(|error| explain(&error))
     }
 
     pub(super) fn config(
@@ -108,15 +108,15 @@ impl Trust {
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let parsed = ParsedCertificate::try_from(shown)?;
-        if self.listed.contains(shown) {
-            let valid = validity(shown).ok_or(CertificateError::BadEncoding)?;
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        if self.listed.contains(end_entity) {
+            let valid = validity(end_entity).ok_or(CertificateError::BadEncoding)?;
             if now.as_secs() < *valid.start() {
                 return Err(CertificateError::NotValidYet.into());
             } else if now.as_secs() > *valid.end() {
@@ -127,7 +127,7 @@ impl ServerCertVerifier for Trust {
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,
-                between,
+                intermediates,
                 now,
                 algorithms,
             )?;
@@ -141,12 +141,12 @@ impl ServerCertVerifier for Trust {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(
             message,
-            shown,
+            end_entity,
             signed,
             &PROVIDER.signature_verification_algorithms,
         )
@@ -155,12 +155,12 @@ impl ServerCertVerifier for Trust {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature(
             message,
-            shown,
+            end_entity,
             signed,
             &PROVIDER.signature_verification_algorithms,
         )

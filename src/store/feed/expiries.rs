@@ -13,8 +13,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
-use crate::base::follow::Keys;
-use crate::base::limits::{FEED_LINGER, FEED_LINGER_CROWDED};
+use crate::base::changefeed::WatchedKeys;
+use crate::base::limits::{FEED_LINGER, FEED_LINGER_LOW_MEMORY};
 use crate::base::record::Row;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -25,18 +25,18 @@ const RANGE_OVERHEAD_BYTES: usize = 320;
 /// A range is scanned again this long before its horizon, if there is memory for the result.
 const RESCAN_LEAD_MS: u64 = 5000;
 /// The delay before a failed scan is retried.
-const RETRY_PAUSE_MS: u64 = 1000;
+const RETRY_DELAY_MS: u64 = 1000;
 
 /// The expiry time of a key, in milliseconds since 1970, and the key. The key orders expiries of the same millisecond.
 pub(super) type Expiry = (u64, Rc<[u8]>);
 
 /// A key range that watch streams subscribe to.
-struct Range {
-    keys: Keys,
+struct SubscribedRange {
+    keys: WatchedKeys,
     /// The feed has every expiry of this range from this sequence number on.
     since: u64,
     /// The time at which the subscription was last renewed.
-    asked_at: Cell<Instant>,
+    renewed_at: Cell<Instant>,
     /// Expiries from this one on may be missing from the index.
     horizon: RefCell<Option<Expiry>>,
     scan: RefCell<Option<Scan>>,
@@ -54,8 +54,8 @@ struct Scan {
 
 /// A request for the next page of a scan.
 pub(super) struct PageRequest {
-    range: Weak<Range>,
-    pub keys: Keys,
+    range: Weak<SubscribedRange>,
+    pub keys: WatchedKeys,
     pub after: Option<Box<[u8]>>,
     /// Rows that expire earlier are not needed.
     pub from_ms: u64,
@@ -71,15 +71,15 @@ pub(super) struct FoundPage {
 
 /// The expiry index of one shard, with its subscribed ranges.
 #[derive(Default)]
-pub(super) struct Expiries {
+pub(super) struct ExpiryIndex {
     by_key: BTreeMap<Rc<[u8]>, (u64, Version)>,
     by_time: BTreeSet<Expiry>,
     /// The subscribed ranges by prefix. The first map has those for a prefix, and the second those for one exact key.
-    ranges: [BTreeMap<Box<[u8]>, Rc<Range>>; 2],
+    ranges: [BTreeMap<Box<[u8]>, Rc<SubscribedRange>>; 2],
     /// The distinct lengths of the prefixes. A write costs one lookup for each length, however many ranges there are.
     prefix_lengths: BTreeSet<usize>,
     /// The ranges that have a horizon or a running scan. Scans are served round-robin in this order.
-    incomplete: VecDeque<Weak<Range>>,
+    incomplete: VecDeque<Weak<SubscribedRange>>,
     expiry_bytes: usize,
     range_bytes: usize,
     /// The memory limit. A quarter is for the ranges, and the rest for the expiries.
@@ -88,8 +88,8 @@ pub(super) struct Expiries {
     pub clock_ms: u64,
 }
 
-impl Range {
-    fn bytes(keys: &Keys) -> usize {
+impl SubscribedRange {
+    fn bytes(keys: &WatchedKeys) -> usize {
         2 * keys.prefix.len() + RANGE_OVERHEAD_BYTES
     }
 
@@ -97,11 +97,11 @@ impl Range {
         self.horizon.borrow().is_none() && self.scan.borrow().is_none()
     }
 
-    fn is_before_horizon(&self, ends_ms: u64, key: &[u8]) -> bool {
+    fn is_before_horizon(&self, expires_at_ms: u64, key: &[u8]) -> bool {
         let horizon = self.horizon.borrow();
         horizon
             .as_ref()
-            .is_none_or(|it| (ends_ms, key) < (it.0, &it.1))
+            .is_none_or(|it| (expires_at_ms, key) < (it.0, &it.1))
     }
 
     /// Returns the running scan, unless it is waiting to retry after a failure.
@@ -111,11 +111,11 @@ impl Range {
     }
 }
 
-impl Expiries {
-    pub(super) fn new(bytes_max: usize) -> Expiries {
-        Expiries {
+impl ExpiryIndex {
+    pub(super) fn new(bytes_max: usize) -> ExpiryIndex {
+        ExpiryIndex {
             bytes_max,
-            ..Expiries::default()
+            ..ExpiryIndex::default()
         }
     }
 
@@ -133,23 +133,28 @@ impl Expiries {
 
     /// Starts or renews the subscription to a range. `next_number` is the current position of the feed. Returns the
     /// sequence number from which the feed has the range's expiries, or `None` if there is no memory for another range.
-    pub(super) fn subscribe(&mut self, keys: &Keys, next_number: u64, now: Instant) -> Option<u64> {
+    pub(super) fn subscribe(
+        &mut self,
+        keys: &WatchedKeys,
+        next_number: u64,
+        now: Instant,
+    ) -> Option<u64> {
         let ranges = &mut self.ranges[usize::from(keys.exact)];
         if let Some(range) = ranges.get(&keys.prefix) {
-            range.asked_at.set(now);
+            range.renewed_at.set(now);
             return Some(range.since);
         }
-        if self.range_bytes + Range::bytes(keys) > self.bytes_max / 4 {
+        if self.range_bytes + SubscribedRange::bytes(keys) > self.bytes_max / 4 {
             return None;
         }
-        let range = Rc::new(Range {
+        let range = Rc::new(SubscribedRange {
             keys: keys.clone(),
             since: next_number,
-            asked_at: Cell::new(now),
+            renewed_at: Cell::new(now),
             horizon: RefCell::new(Some((self.clock_ms + 1, Rc::default()))),
             scan: RefCell::default(),
         });
-        self.range_bytes += Range::bytes(keys);
+        self.range_bytes += SubscribedRange::bytes(keys);
         self.incomplete.push_back(Rc::downgrade(&range));
         self.prefix_lengths
             .extend((!keys.exact).then_some(keys.prefix.len()));
@@ -161,13 +166,13 @@ impl Expiries {
     pub(super) fn drop_idle_ranges(&mut self, now: Instant) -> bool {
         let before = self.range_bytes;
         let linger = match before > self.bytes_max / 8 {
-            true => FEED_LINGER_CROWDED,
+            true => FEED_LINGER_LOW_MEMORY,
             false => FEED_LINGER,
         };
         for ranges in &mut self.ranges {
             ranges.retain(|_, range| {
-                let is_idle = now.since(range.asked_at.get()) >= linger;
-                self.range_bytes -= usize::from(is_idle) * Range::bytes(&range.keys);
+                let is_idle = now.since(range.renewed_at.get()) >= linger;
+                self.range_bytes -= usize::from(is_idle) * SubscribedRange::bytes(&range.keys);
                 !is_idle
             });
         }
@@ -178,7 +183,10 @@ impl Expiries {
         has_dropped
     }
 
-    fn ranges_with<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<Range>> {
+    fn ranges_containing<'a>(
+        &'a self,
+        key: &'a [u8],
+    ) -> impl Iterator<Item = &'a Rc<SubscribedRange>> {
         let lengths = self.prefix_lengths.range(..=key.len());
         let prefixes = lengths.filter_map(|length| self.ranges[0].get(&key[..*length]));
         prefixes.chain(self.ranges[1].get(key))
@@ -186,39 +194,39 @@ impl Expiries {
 
     /// Updates the index for a write. A value that has already expired on arrival is not indexed, because the write
     /// itself is reported.
-    pub(super) fn note_write(&mut self, row: Row<'_>) {
-        let ends_ms = row.entry.unwrapped().0.ends_ms;
-        let ends_ms = ends_ms.filter(|ends_ms| *ends_ms > self.clock_ms);
-        self.update(row.key, row.entry.version, ends_ms);
+    pub(super) fn on_write(&mut self, row: Row<'_>) {
+        let expires_at_ms = row.entry.split_meta().0.ends_ms;
+        let expires_at_ms = expires_at_ms.filter(|expires_at_ms| *expires_at_ms > self.clock_ms);
+        self.update(row.key, row.entry.version, expires_at_ms);
     }
 
     /// Replaces the expiry of a key, unless the index has that of a newer version.
-    fn update(&mut self, key: &[u8], version: Version, ends_ms: Option<u64>) {
+    fn update(&mut self, key: &[u8], version: Version, expires_at_ms: Option<u64>) {
         let known = match self.by_key.get(key) {
             Some((_, newer)) if *newer > version => return,
             Some(_) => self.remove(key),
             None => None,
         };
-        let is_wanted = |ends_ms: &u64| {
-            let mut ranges = self.ranges_with(key);
-            ranges.any(|range| range.is_before_horizon(*ends_ms, key))
+        let is_wanted = |expires_at_ms: &u64| {
+            let mut ranges = self.ranges_containing(key);
+            ranges.any(|range| range.is_before_horizon(*expires_at_ms, key))
         };
-        let Some(ends_ms) = ends_ms.filter(is_wanted) else {
+        let Some(expires_at_ms) = expires_at_ms.filter(is_wanted) else {
             return;
         };
         let key = known.unwrap_or_else(|| key.into());
         self.expiry_bytes += key.len() + EXPIRY_OVERHEAD_BYTES;
-        self.by_time.insert((ends_ms, Rc::clone(&key)));
-        self.by_key.insert(key, (ends_ms, version));
+        self.by_time.insert((expires_at_ms, Rc::clone(&key)));
+        self.by_key.insert(key, (expires_at_ms, version));
         while self.expiry_bytes > self.expiry_bytes_max() && self.by_time.len() > 1 {
             self.evict_latest();
         }
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Rc<[u8]>> {
-        let (key, (ends_ms, _)) = self.by_key.remove_entry(key)?;
+        let (key, (expires_at_ms, _)) = self.by_key.remove_entry(key)?;
         self.expiry_bytes -= key.len() + EXPIRY_OVERHEAD_BYTES;
-        let expiry = (ends_ms, key);
+        let expiry = (expires_at_ms, key);
         self.by_time.remove(&expiry);
         Some(expiry.1)
     }
@@ -229,7 +237,7 @@ impl Expiries {
         };
         self.remove(&latest.1);
         let mut incomplete = std::mem::take(&mut self.incomplete);
-        for range in self.ranges_with(&latest.1) {
+        for range in self.ranges_containing(&latest.1) {
             if range.is_complete() {
                 incomplete.push_back(Rc::downgrade(range));
             }
@@ -242,7 +250,9 @@ impl Expiries {
 
     /// The time of the earliest expiry in the index.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.by_time.first().map(|(ends_ms, _)| *ends_ms)
+        self.by_time
+            .first()
+            .map(|(expires_at_ms, _)| *expires_at_ms)
     }
 
     /// Removes and returns a key that has expired.
@@ -315,15 +325,15 @@ impl Expiries {
             return;
         };
         let Some(page) = page else {
-            let paused_until_ms = self.clock_ms + RETRY_PAUSE_MS;
+            let paused_until_ms = self.clock_ms + RETRY_DELAY_MS;
             range.scan.replace(Some(Scan {
                 paused_until_ms,
                 ..scan
             }));
             return;
         };
-        for ((ends_ms, key), version) in page.rows.iter().filter(|row| row.0 >= scan.from) {
-            self.update(key, *version, Some(*ends_ms));
+        for ((expires_at_ms, key), version) in page.rows.iter().filter(|row| row.0 >= scan.from) {
+            self.update(key, *version, Some(*expires_at_ms));
         }
         range.scan.replace(page.resume.map(|after| Scan {
             after: Some(after),

@@ -5,20 +5,20 @@
 
 use std::rc::Rc;
 
-use super::expiries::{Expiries, FoundPage, PageRequest};
+use super::expiries::{ExpiryIndex, FoundPage, PageRequest};
 use crate::base::limits::SCAN_PAGE_BYTES;
 use crate::store::Store;
+use crate::store::compaction::pace::Pace;
+use crate::store::error::FileError;
 use crate::store::format::edit::LEVELS;
 use crate::store::memtable::MemtableCursor;
 use crate::store::merge::{Merge, Source};
-use crate::store::pace::Pace;
-use crate::store::table::{Table, just_above};
-use crate::store::unreadable::Unreadable;
+use crate::store::table::{Table, successor_key};
 
 /// The most keys that one page examines.
 const PAGE_KEYS: usize = 1024;
 /// The maximum number of pages per call, after which other shards are served.
-const PAGES_PER_TURN: usize = 32;
+const PAGES_PER_CALL: usize = 32;
 /// The number of entries that a cursor reads ahead.
 const READ_AHEAD: usize = 128;
 
@@ -27,37 +27,38 @@ impl Store {
     pub(crate) async fn scan_for_expiries(&self) {
         let pace = Pace::new(&self.rt);
         let pages = async {
-            for _ in 0..PAGES_PER_TURN {
-                let request = self.with_expiries(Expiries::next_page).flatten();
+            for _ in 0..PAGES_PER_CALL {
+                let request = self.with_expiries(ExpiryIndex::next_page).flatten();
                 let Some(request) = request.filter(|_| !self.rt.stop().is_raised()) else {
                     return;
                 };
                 let page = self.read_expiries(&request).await;
-                let page = page.map_err(|error| self.met(error)).ok();
+                let page = page.map_err(|error| self.on_read_error(error)).ok();
                 self.with_expiries(|expiries| expiries.add_page(&request, page));
-                pace.breathe(|| false).await;
+                pace.yield_if_due(|| false).await;
             }
         };
         pace.drive(pages).await;
     }
 
-    fn with_expiries<T>(&self, act: impl FnOnce(&mut Expiries) -> T) -> Option<T> {
+    fn with_expiries<T>(&self, act: impl FnOnce(&mut ExpiryIndex) -> T) -> Option<T> {
         let mut feed = self.feed.borrow_mut();
         feed.as_mut().map(|feed| act(&mut feed.expiries))
     }
 
-    async fn read_expiries(&self, request: &PageRequest) -> Result<FoundPage, Unreadable> {
-        let above = request.after.as_deref().map(just_above);
+    async fn read_expiries(&self, request: &PageRequest) -> Result<FoundPage, FileError> {
+        let above = request.after.as_deref().map(successor_key);
         let from = above.as_deref().unwrap_or(&request.keys.prefix);
         let last = request.keys.last();
-        let (sources, to) = self.sources_with_fields(from, &last);
+        let (sources, to) = self.sources_with_row_meta(from, &last);
         let mut merge = Merge::seek(sources, from).await?;
         let (mut page, mut examined, mut bytes) = (FoundPage::default(), 0, 0);
-        while let Some((key, held)) = merge.head().filter(|(key, _)| **key <= *to) {
-            let ends_ms = held.entry.unwrapped().0.ends_ms;
-            if let Some(ends_ms) = ends_ms.filter(|it| *it >= request.from_ms) {
+        while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
+            let expires_at_ms = stored.entry.split_meta().0.ends_ms;
+            if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {
                 bytes += key.len();
-                page.rows.push(((ends_ms, key.into()), held.entry.version));
+                page.rows
+                    .push(((expires_at_ms, key.into()), stored.entry.version));
             }
             examined += 1;
             if examined >= PAGE_KEYS || bytes >= SCAN_PAGE_BYTES {
@@ -72,7 +73,7 @@ impl Store {
 
     /// Returns cursors over the memtables and over the tables with row metadata between two keys, and the last key that
     /// the cursors cover. Each level below level 0 contributes only its first such table.
-    fn sources_with_fields(&self, from: &[u8], last: &[u8]) -> (Vec<Source>, Box<[u8]>) {
+    fn sources_with_row_meta(&self, from: &[u8], last: &[u8]) -> (Vec<Source>, Box<[u8]>) {
         let state = self.state.borrow();
         let is_needed = |table: &&Rc<Table>| {
             let meta = table.meta();
@@ -80,10 +81,11 @@ impl Store {
         };
         let first_of = |level| state.levels.level(level).iter().find(is_needed);
         let sorted: Vec<_> = (1..LEVELS).filter_map(first_of).collect();
-        let ends = sorted.iter().map(|table| &table.meta().largest[..]);
-        let to = ends.fold(last, Ord::min).into();
+        let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
+        let to = largest_keys.fold(last, Ord::min).into();
         let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
-        let tables = tables.map(|table| Source::Table(table.cursor(None).expecting(READ_AHEAD)));
+        let tables =
+            tables.map(|table| Source::Table(table.cursor(None).with_expected_rows(READ_AHEAD)));
         let memtables = state.memtables();
         let memtables = memtables.map(|it| Source::Memtable(MemtableCursor::new(it, READ_AHEAD)));
         (memtables.chain(tables).collect(), to)

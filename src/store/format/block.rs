@@ -32,6 +32,9 @@ use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
+#[doc(hidden)]
+pub use crate::store::released::in_format_block::*;
+
 /// A data block in memory, verified and decompressed.
 #[derive(Debug)]
 pub struct Block {
@@ -42,7 +45,7 @@ pub struct Block {
 
 /// The entry that a block or memtable stores for a key, with its `late` flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held<'a> {
+pub struct StoredEntry<'a> {
     pub entry: Entry<'a>,
     /// True if an older memtable or table may hold a newer version of the key. When this entry arrived, its version was
     /// not newer than everything in the frozen memtables and the tables.
@@ -78,8 +81,8 @@ impl Block {
         let (_, count) = payload.split_last_chunk::<4>().ok_or(Short)?;
         let restarts = u32::from_le_bytes(*count) as usize;
         let table = restarts.checked_mul(4).and_then(|n| n.checked_add(4));
-        let room = payload.len() - PROLOGUE_BYTES;
-        if restarts == 0 || table.is_none_or(|table| table >= room) {
+        let available = payload.len() - PROLOGUE_BYTES;
+        if restarts == 0 || table.is_none_or(|table| table >= available) {
             return Err(Corrupt("restart points do not fit the block"));
         }
         let block = Block {
@@ -98,9 +101,9 @@ impl Block {
     }
 
     /// Returns the block's entry for `key`, if any.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Held<'_>>, Corrupt> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<StoredEntry<'_>>, Corrupt> {
         match self.find(key)? {
-            Some(found) if found.is_equal => found.raw.found(self.base).map(Some),
+            Some(found) if found.is_equal => found.raw.decode(self.base).map(Some),
             _ => Ok(None),
         }
     }
@@ -108,7 +111,7 @@ impl Block {
     /// Finds the first entry whose key is at least `key`. The prefix which that entry shares with its predecessor is
     /// also a prefix of `key`.
     #[inline]
-    fn find(&self, key: &[u8]) -> Result<Option<Found<'_>>, Corrupt> {
+    fn find(&self, key: &[u8]) -> Result<Option<SearchResult<'_>>, Corrupt> {
         let entries = self.entries_from(self.restart(self.restart_before(key)?.unwrap_or(0)));
         // The offset of each entry depends on the previous one, so without a prefetch the CPU would wait for one cache
         // miss after another.
@@ -116,14 +119,16 @@ impl Block {
         let mut cursor = Cursor::new(entries);
         // The previous entry is smaller than `key`, and shares `matched` leading bytes with it.
         let mut matched = 0;
-        let mut key_before_len = 0;
+        let mut previous_key_len = 0;
         while !cursor.is_empty() {
-            let left = cursor.rest().len();
-            let raw = Raw::read(&mut cursor)?;
-            if raw.shared > key_before_len {
-                return Err(Corrupt("an entry's shared prefix is longer than the previous key"));
+            let remaining = cursor.rest().len();
+            let raw = RawEntry::read(&mut cursor)?;
+            if raw.shared > previous_key_len {
+                return Err(Corrupt(
+                    "an entry's shared prefix is longer than the previous key",
+                ));
             }
-            key_before_len = raw.shared + raw.suffix.len();
+            previous_key_len = raw.shared + raw.suffix.len();
             if raw.shared > matched {
                 continue; // It differs from `key` at the same byte as the previous entry, so it is still smaller.
             }
@@ -131,17 +136,17 @@ impl Block {
             // previous entry had in common with `key`.
             let mut is_equal = false;
             if raw.shared == matched {
-                let wanted = key.get(matched..).unwrap_or_default();
-                let common = common_prefix(raw.suffix, wanted);
-                let (have, want) = (raw.suffix.get(common), wanted.get(common));
+                let key_suffix = key.get(matched..).unwrap_or_default();
+                let common = common_prefix(raw.suffix, key_suffix);
+                let (have, want) = (raw.suffix.get(common), key_suffix.get(common));
                 if have < want {
                     matched += common;
                     continue;
                 }
                 is_equal = have == want;
             }
-            let at = self.entries_end() - left;
-            return Ok(Some(Found { at, raw, is_equal }));
+            let at = self.entries_end() - remaining;
+            return Ok(Some(SearchResult { at, raw, is_equal }));
         }
         Ok(None)
     }
@@ -157,7 +162,7 @@ impl Block {
         let (mut low, mut high) = (0, self.restarts);
         while low < high {
             let middle = low + (high - low) / 2;
-            let raw = Raw::read(&mut Cursor::new(self.entries_from(self.restart(middle))))?;
+            let raw = RawEntry::read(&mut Cursor::new(self.entries_from(self.restart(middle))))?;
             if raw.shared != 0 {
                 return Err(Corrupt("a restart point shares bytes"));
             }
@@ -194,16 +199,16 @@ pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// The entry at which a search stopped.
-struct Found<'a> {
+struct SearchResult<'a> {
     /// Offset of the entry.
     at: usize,
-    raw: Raw<'a>,
+    raw: RawEntry<'a>,
     /// True if the entry's key equals the search key.
     is_equal: bool,
 }
 
 /// An entry in its encoded form, borrowed from the block.
-struct Raw<'a> {
+struct RawEntry<'a> {
     shared: usize,
     suffix: &'a [u8],
     value: &'a [u8],
@@ -212,12 +217,12 @@ struct Raw<'a> {
     version: Cursor<'a>,
 }
 
-impl<'a> Raw<'a> {
+impl<'a> RawEntry<'a> {
     #[inline(always)]
-    fn read(cursor: &mut Cursor<'a>) -> Result<Raw<'a>, Corrupt> {
-        let shared = small(cursor)?;
-        let unshared = small(cursor)?;
-        let value_len = small(cursor)?;
+    fn read(cursor: &mut Cursor<'a>) -> Result<RawEntry<'a>, Corrupt> {
+        let shared = read_length(cursor)?;
+        let unshared = read_length(cursor)?;
+        let value_len = read_length(cursor)?;
         if shared > STORED_KEY_BYTES_MAX || unshared > STORED_KEY_BYTES_MAX - shared {
             return Err(Corrupt("a key is longer than keys may be"));
         }
@@ -227,7 +232,7 @@ impl<'a> Raw<'a> {
         if meta & ORIGIN != 0 {
             cursor.skip_varint()?;
         }
-        Ok(Raw {
+        Ok(RawEntry {
             shared,
             suffix: cursor.bytes(unshared)?,
             value: cursor.bytes(value_len)?,
@@ -238,7 +243,7 @@ impl<'a> Raw<'a> {
 
     /// Validates the flags, and decodes the version relative to the block's `base`.
     #[inline(always)]
-    fn found(&self, base: Version) -> Result<Held<'a>, Corrupt> {
+    fn decode(&self, base: Version) -> Result<StoredEntry<'a>, Corrupt> {
         let state = match self.meta & (VALUE | TEXT) {
             0 if self.value.is_empty() => State::Deleted,
             kind if kind & VALUE != 0 => State::Live {
@@ -261,7 +266,7 @@ impl<'a> Raw<'a> {
             hlc: base.hlc.wrapping_add(delta),
             origin,
         };
-        Ok(Held {
+        Ok(StoredEntry {
             entry: Entry { version, state },
             late: self.meta & LATE != 0,
         })
@@ -270,7 +275,7 @@ impl<'a> Raw<'a> {
 
 /// Reads a varint that is a length.
 #[inline(always)]
-fn small(cursor: &mut Cursor<'_>) -> Result<usize, Corrupt> {
+fn read_length(cursor: &mut Cursor<'_>) -> Result<usize, Corrupt> {
     usize::try_from(cursor.varint()?).map_err(|_| Corrupt("a length exceeds the address space"))
 }
 
@@ -279,14 +284,14 @@ fn small(cursor: &mut Cursor<'_>) -> Result<usize, Corrupt> {
 pub struct BlockCursor {
     block: Rc<Block>,
     key: Vec<u8>,
-    here: Option<Here>,
+    current: Option<CurrentEntry>,
     /// Offset of the entry after the current one.
     next: usize,
 }
 
 /// The cursor's current entry. It is decoded once, because a merge inspects it many times.
 #[derive(Debug)]
-struct Here {
+struct CurrentEntry {
     version: Version,
     /// The value's position in the payload, or `None` for a tombstone.
     value: Option<Range<usize>>,
@@ -303,7 +308,7 @@ impl BlockCursor {
         BlockCursor {
             block,
             key: Vec::new(),
-            here: None,
+            current: None,
             next: PROLOGUE_BYTES,
         }
     }
@@ -334,17 +339,17 @@ impl BlockCursor {
             return Ok(false);
         }
         let mut cursor = Cursor::new(rest);
-        let raw = Raw::read(&mut cursor)?;
+        let raw = RawEntry::read(&mut cursor)?;
         if !self.ascends(&raw) {
             return Err(Corrupt("keys of a block do not ascend"));
         }
-        let found = raw.found(self.block.base)?;
+        let found = raw.decode(self.block.base)?;
         self.next = self.block.entries_end() - cursor.rest().len();
         let (value, text) = match found.entry.state {
             State::Deleted => (None, false),
             State::Live { value, text } => (Some(self.next - value.len()..self.next), text),
         };
-        self.here = Some(Here {
+        self.current = Some(CurrentEntry {
             version: found.entry.version,
             value,
             text,
@@ -358,36 +363,36 @@ impl BlockCursor {
     /// The current key and entry.
     #[must_use]
     #[inline]
-    pub fn head(&self) -> Option<(&[u8], Held<'_>)> {
-        let here = self.here.as_ref()?;
-        let state = match here.value.clone() {
+    pub fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
+        let current = self.current.as_ref()?;
+        let state = match current.value.clone() {
             None => State::Deleted,
             Some(range) => State::Live {
                 value: self.block.payload.get(range).unwrap_or_default(),
-                text: here.text,
+                text: current.text,
             },
         };
         let entry = Entry {
-            version: here.version,
+            version: current.version,
             state,
         };
-        let late = here.late;
-        Some((&self.key, Held { entry, late }))
+        let late = current.late;
+        Some((&self.key, StoredEntry { entry, late }))
     }
 
     /// The current key and version.
     #[must_use]
     #[inline]
     pub fn key(&self) -> Option<(&[u8], Version)> {
-        let here = self.here.as_ref()?;
-        Some((&self.key, here.version))
+        let current = self.current.as_ref()?;
+        Some((&self.key, current.version))
     }
 
     /// Returns true if the key of `raw` is greater than the current key. Except at restart points, the byte that
     /// decides this also proves that `shared` is the longest common prefix.
-    fn ascends(&self, raw: &Raw<'_>) -> bool {
+    fn ascends(&self, raw: &RawEntry<'_>) -> bool {
         match (self.key.get(raw.shared), raw.suffix.first()) {
-            (_, None) => self.here.is_none() && raw.shared == 0,
+            (_, None) => self.current.is_none() && raw.shared == 0,
             (None, Some(_)) => raw.shared == self.key.len(),
             (Some(_), Some(_)) if raw.shared == 0 => raw.suffix > self.key.as_slice(),
             (Some(before), Some(after)) => before < after,
@@ -396,7 +401,7 @@ impl BlockCursor {
 
     fn rewind(&mut self, offset: usize) {
         self.key.clear();
-        self.here = None;
+        self.current = None;
         self.next = offset;
     }
 }

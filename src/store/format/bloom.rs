@@ -31,7 +31,7 @@ const BITS_PER_KEY_MAX: u64 = 64;
 const BITS_PER_KEY: u64 = 10;
 /// The minimum bits per key above the last level, if the setting is in bits per table. The last level holds nearly all
 /// keys, while every other level adds its own false positives, so extra bits in those levels are cheap.
-const BITS_PER_KEY_ABOVE: u64 = 16;
+const BITS_PER_KEY_UPPER_LEVELS: u64 = 16;
 const LINE_BITS: u64 = 512;
 const LINE_BYTES: usize = 64;
 const PROBES: u32 = 6;
@@ -50,9 +50,9 @@ impl BloomSize {
 
     /// Returns the rule for a table that is not in the last level.
     #[must_use]
-    pub(crate) const fn above(self) -> BloomSize {
+    pub(crate) const fn for_upper_level(self) -> BloomSize {
         BloomSize {
-            per_key: BITS_PER_KEY_ABOVE,
+            per_key: BITS_PER_KEY_UPPER_LEVELS,
             ..self
         }
     }
@@ -73,20 +73,20 @@ impl BloomSize {
 
 /// The Bloom filter of one table, in memory.
 pub struct Filter {
-    lines: Vec<Line>,
+    lines: Vec<CacheLine>,
 }
 
 /// One aligned cache line of the filter, so that a lookup has only one cache miss.
 #[derive(Clone)]
 #[repr(align(64))]
-struct Line([u64; 8]);
+struct CacheLine([u64; 8]);
 
 impl Filter {
     /// Returns an empty filter sized for this many keys.
     #[must_use]
     pub fn new(size: BloomSize, keys: usize) -> Filter {
         Filter {
-            lines: vec![Line([0; 8]); size.lines(keys)],
+            lines: vec![CacheLine([0; 8]); size.lines(keys)],
         }
     }
 
@@ -95,11 +95,11 @@ impl Filter {
     #[inline]
     pub fn may_hold(&self, hash: KeyHash) -> bool {
         let hash = hash.bloom();
-        let Some(Line(words)) = self.lines.get(line_of(hash, self.lines.len())) else {
+        let Some(CacheLine(words)) = self.lines.get(line_of(hash, self.lines.len())) else {
             return true; // no filter
         };
         let mut missing = 0;
-        for (word, mask) in places(hash) {
+        for (word, mask) in probes(hash) {
             missing |= !words[word] & mask;
         }
         missing == 0
@@ -109,8 +109,8 @@ impl Filter {
     pub fn insert(&mut self, hash: KeyHash) {
         let hash = hash.bloom();
         let line = line_of(hash, self.lines.len());
-        if let Some(Line(words)) = self.lines.get_mut(line) {
-            for (word, mask) in places(hash) {
+        if let Some(CacheLine(words)) = self.lines.get_mut(line) {
+            for (word, mask) in probes(hash) {
                 words[word] |= mask;
             }
         }
@@ -136,7 +136,7 @@ impl Filter {
         }
         let lines = lines.iter().map(|bytes| {
             let (words, _) = bytes.as_chunks::<8>();
-            Line(std::array::from_fn(|i| u64::from_le_bytes(words[i])))
+            CacheLine(std::array::from_fn(|i| u64::from_le_bytes(words[i])))
         });
         Ok(Filter {
             lines: lines.collect(),
@@ -155,7 +155,7 @@ fn line_of(hash: u64, lines: usize) -> usize {
 }
 
 /// Returns, for each probe, the index of a word in the cache line and the mask of a bit in that word.
-fn places(hash: u64) -> impl Iterator<Item = (usize, u64)> {
+fn probes(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     let mixed = hash.wrapping_mul(0xd6e8_feb8_6659_fd93);
     (0..PROBES).map(move |i| {
         let bit = (mixed >> (55 - 9 * i)) & (LINE_BITS - 1);
@@ -177,12 +177,15 @@ mod tests {
     }
 
     #[test]
-    fn filters_above_the_last_level_have_more_bits_unless_a_number_was_chosen() {
+    fn upper_levels_get_more_bits_unless_bits_per_key_is_set() {
         let lines = |size: BloomSize| size.lines(32_000);
         let by_table = BloomSize::new(65);
-        assert_eq!((lines(by_table), lines(by_table.above())), (625, 1000));
+        assert_eq!(
+            (lines(by_table), lines(by_table.for_upper_level())),
+            (625, 1000)
+        );
         let by_key = BloomSize::new(8);
-        assert_eq!((lines(by_key), lines(by_key.above())), (500, 500));
+        assert_eq!((lines(by_key), lines(by_key.for_upper_level())), (500, 500));
     }
 
     #[test]
@@ -219,20 +222,26 @@ mod tests {
     }
 
     #[test]
-    fn absent_keys_pass_about_as_rarely_as_theory_says() {
+    fn false_positive_rate_matches_theory() {
         let present = keys_of_shard(0, 20_000);
         let absent = keys_of_shard(1 << 40, 20_000);
-        for (bits, passes_max) in [(8, 600), (10, 280), (12, 150)] {
+        for (bits, false_positives_max) in [(8, 600), (10, 280), (12, 150)] {
             let filter = filter_of(BloomSize::new(bits), present.iter().copied());
             assert!(present.iter().all(|&hash| filter.may_hold(hash)));
-            let passes = absent.iter().filter(|&&hash| filter.may_hold(hash)).count();
-            assert!(passes <= passes_max, "{passes} of 20000 at {bits} bits");
-            assert!(passes > 20, "{passes}: the test measures nothing");
+            let false_positives = absent.iter().filter(|&&hash| filter.may_hold(hash)).count();
+            assert!(
+                false_positives <= false_positives_max,
+                "{false_positives} of 20000 at {bits} bits"
+            );
+            assert!(
+                false_positives > 20,
+                "{false_positives}: the test measures nothing"
+            );
         }
     }
 
     #[test]
-    fn settings_mean_bits_per_key_or_a_floor() {
+    fn setting_means_bits_per_key_or_minimum_bits_per_table() {
         let bits = |setting, keys| BloomSize::new(setting).lines(keys) * 512;
         assert_eq!(bits(0, 1000), 0);
         assert_eq!(bits(10, 512), 5120);
@@ -248,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_do_not_add_up_are_refused() {
+    fn inconsistent_lengths_are_rejected() {
         let mut rng = Rng::with_seed(1);
         let mut good = 2u32.to_le_bytes().to_vec();
         good.extend((0..128).map(|_| rng.u8(..)));

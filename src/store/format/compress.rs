@@ -50,20 +50,20 @@ impl Compressor {
             return false;
         }
         let length = (payload.len() as u32).to_le_bytes();
-        let room = length.len() + get_maximum_output_size(payload.len());
-        if self.out.len() < room {
-            self.out.resize(room, 0);
+        let capacity = length.len() + get_maximum_output_size(payload.len());
+        if self.out.len() < capacity {
+            self.out.resize(capacity, 0);
         }
         let (head, body) = self.out.split_at_mut(length.len());
         head.copy_from_slice(&length);
         let written = compress_into_with_table(payload, body, &mut self.table);
         let bytes = length.len() + written.expect("there is room for the worst case");
-        let pays = bytes <= payload.len() - payload.len() / GAIN_MIN;
-        if pays {
+        let is_worthwhile = bytes <= payload.len() - payload.len() / GAIN_MIN;
+        if is_worthwhile {
             payload.clear();
             payload.extend_from_slice(&self.out[..bytes]);
         }
-        pays
+        is_worthwhile
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_shrinks_comes_back_and_the_rest_stays() {
+    fn compressible_payloads_round_trip_and_others_are_unchanged() {
         let mut rng = Rng::with_seed(1);
         let mut compressor = Compressor::default();
         let mut shrunk = 0;
@@ -124,21 +124,21 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_too_long_stays_plain() {
+    fn an_oversized_payload_stays_uncompressed() {
         let mut long = vec![0; COMPRESSED_PAYLOAD_BYTES_MAX + 1];
         assert!(!Compressor::default().compress(&mut long));
         assert_eq!(long.len(), COMPRESSED_PAYLOAD_BYTES_MAX + 1);
     }
 
     #[test]
-    fn wrong_bytes_are_an_error_and_nothing_else() {
+    fn corrupt_input_is_an_error_and_does_not_panic() {
         let mut rng = Rng::with_seed(2);
         let mut good = payload(&mut rng, 4096, 1);
         assert!(Compressor::default().compress(&mut good));
         for length in [0, 1, 4095, 4097, COMPRESSED_PAYLOAD_BYTES_MAX as u32] {
-            let mut lying = good.clone();
-            lying[..4].copy_from_slice(&length.to_le_bytes());
-            assert!(decompress(&lying).is_err(), "{length}");
+            let mut wrong_length = good.clone();
+            wrong_length[..4].copy_from_slice(&length.to_le_bytes());
+            assert!(decompress(&wrong_length).is_err(), "{length}");
         }
         let longer = [&u32::MAX.to_le_bytes()[..], &good[4..]].concat();
         let why = Corrupt("a compressed block longer than the maximum");

@@ -19,7 +19,7 @@
 //!   03 02 ac 02   04 01 01   05 0c 00.. (12 zero bytes)   07 08 00.. (8 zero bytes)
 //! ```
 //!
-//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption (`store/gaps.rs`)
+//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption (`store/recovery/gaps.rs`)
 //! instead of files. Only the keys and versions of its `table` entries are meaningful. Manifests of format 1 do not
 //! have this level.
 //!
@@ -129,7 +129,7 @@ impl Edit {
     }
 
     /// Returns true if this edit shows that the shard may hold rows with row metadata.
-    pub(crate) fn has_fields(&self) -> bool {
+    pub(crate) fn has_row_meta(&self) -> bool {
         self.promises.is_some() || self.added.iter().any(|(_, table)| table.thins_ms.is_some())
     }
 
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_noticed_and_no_bit_flip_panics() {
+    fn every_truncation_is_detected_and_no_bit_flip_panics() {
         let mut out = Vec::new();
         example().encode(3, &mut out);
         for cut in 0..out.len() {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_edits_are_rejected() {
         let mut out = Vec::new();
         Edit::default().encode(0, &mut out);
         let twice = [out.clone(), out.clone()].concat();

@@ -25,7 +25,7 @@
 //! repeat the number of the last DATA group, so that a file's first number says exactly which data precedes it.
 //!
 //! `durable_seq` states that, when this group was built, all groups up to that number were on stable storage and may
-//! have been acknowledged. The log reader (`walk.rs`) uses it to distinguish a torn tail, which was never acknowledged,
+//! have been acknowledged. The log reader (`log_reader.rs`) uses it to distinguish a torn tail, which was never acknowledged,
 //! from corruption.
 //!
 //! Group checksums are seeded with the salt, so groups left over from an earlier use of a recycled segment are invalid.
@@ -34,8 +34,9 @@
 
 use super::Owner;
 use crate::base::codec::{Cursor, Short};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::limits::DISK_PAGE_BYTES;
-use crate::base::planted::{self, Bug};
 
 /// The size of a group's head, which precedes its body.
 pub const GROUP_HEAD_BYTES: usize = 56;
@@ -49,7 +50,7 @@ pub(crate) const FORMAT: u16 = 1;
 /// The format version of manifests that list gaps.
 pub(crate) const FORMAT_WITH_GAPS: u16 = 2;
 /// The format version of manifests, with or without gaps, of shards whose rows may have row metadata.
-pub(crate) const FORMAT_WITH_FIELDS: u16 = 3;
+pub(crate) const FORMAT_WITH_ROW_META: u16 = 3;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +137,7 @@ impl Header {
             Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
         if !matches!(
             (log, format),
-            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS | FORMAT_WITH_FIELDS)
+            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS | FORMAT_WITH_ROW_META)
         ) {
             return Err(BadHeader::UnknownFormat(format));
         }
@@ -279,8 +280,8 @@ impl GroupHead {
     pub fn body<'a>(&self, group: &'a [u8], header: &Header) -> Option<&'a [u8]> {
         let len = usize::try_from(self.body_len).ok()?;
         let body = group.get(GROUP_HEAD_BYTES..)?.get(..len)?;
-        let sound = seeded_crc(header.salt ^ self.seq, body) == self.body_crc;
-        (sound || planted::is(Bug::GroupUnchecked)).then_some(body)
+        let is_intact = seeded_crc(header.salt ^ self.seq, body) == self.body_crc;
+        (is_intact || injected_bugs::is_active(Bug::GroupUnchecked)).then_some(body)
     }
 }
 
@@ -434,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_header_counts() {
+    fn any_bit_flip_or_truncation_of_a_header_is_detected() {
         let mut page = [0; DISK_PAGE_BYTES];
         header().encode(&mut page);
         for bit in 0..HEADER_BYTES * 8 {
@@ -450,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_others_are_told_apart() {
+    fn blank_foreign_and_newer_headers_are_distinguished() {
         let mut page = [0; DISK_PAGE_BYTES];
         let blank = Header::decode(Log::Wal, header().owner, &page);
         assert_eq!(blank, Err(BadHeader::Blank));
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_group_counts_and_another_salt_hides_it() {
+    fn any_bit_flip_or_another_salt_invalidates_a_group() {
         let mut page = [0; DISK_PAGE_BYTES];
         Chain::new(&header()).data(b"abc", &mut page);
         for bit in 0..(GROUP_HEAD_BYTES + 3) * 8 {

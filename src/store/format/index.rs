@@ -29,9 +29,9 @@ pub struct SparseIndex {
     offsets: Vec<u64>,
     /// The first eight bytes of each separator, starting with block 1, so that most of a search touches only this
     /// array.
-    heads: Vec<u64>,
+    separator_heads: Vec<u64>,
     /// The end offset in `slab` of each separator, starting with block 1.
-    ends: Vec<u32>,
+    separator_ends: Vec<u32>,
     /// The concatenated separators, without `prefix`.
     slab: Vec<u8>,
     entries: u64,
@@ -50,8 +50,8 @@ impl SparseIndex {
         let mut index = SparseIndex {
             prefix: prefix.into(),
             offsets: Vec::with_capacity(blocks + 1),
-            heads: Vec::with_capacity(blocks - 1),
-            ends: Vec::with_capacity(blocks - 1),
+            separator_heads: Vec::with_capacity(blocks - 1),
+            separator_ends: Vec::with_capacity(blocks - 1),
             slab: Vec::new(),
             entries: 0,
             tombstones: 0,
@@ -70,10 +70,10 @@ impl SparseIndex {
                 return Err(Corrupt("separators of the index do not ascend"));
             }
             last = Some(separator);
-            index.heads.push(head(separator));
+            index.separator_heads.push(separator_head(separator));
             index.slab.extend_from_slice(separator);
             let end = u32::try_from(index.slab.len()).map_err(|_| Corrupt("an index of 4 GiB"))?;
-            index.ends.push(end);
+            index.separator_ends.push(end);
         }
         if !cursor.is_empty() || index.offsets.last() != Some(&data_end) {
             return Err(Corrupt("the index does not cover the blocks"));
@@ -104,12 +104,12 @@ impl SparseIndex {
             return if key < &*self.prefix {
                 0
             } else {
-                self.heads.len()
+                self.separator_heads.len()
             };
         };
-        let want = head(rest);
-        let mut low = self.heads.partition_point(|&head| head < want);
-        let ties = &self.heads[low..];
+        let want = separator_head(rest);
+        let mut low = self.separator_heads.partition_point(|&head| head < want);
+        let ties = &self.separator_heads[low..];
         let mut high = match ties.first() {
             Some(&head) if head == want => low + ties.partition_point(|&head| head == want),
             _ => return low, // usually the eight bytes decide, and no separator is touched
@@ -139,9 +139,9 @@ impl SparseIndex {
     /// separator: for the first block, and beyond the last.
     #[must_use]
     pub fn bounds(&self, offset: u64) -> [Option<Vec<u8>>; 2] {
-        let behind = self.offsets.partition_point(|start| *start <= offset);
-        [behind.checked_sub(2), behind.checked_sub(1)].map(|separator| {
-            let separator = separator.filter(|i| *i < self.ends.len())?;
+        let next_block = self.offsets.partition_point(|start| *start <= offset);
+        [next_block.checked_sub(2), next_block.checked_sub(1)].map(|separator| {
+            let separator = separator.filter(|i| *i < self.separator_ends.len())?;
             Some([&self.prefix, self.separator(separator)].concat())
         })
     }
@@ -161,24 +161,25 @@ impl SparseIndex {
     /// Returns the memory that the index occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let arrays = 8 * (self.offsets.capacity() + self.heads.capacity());
-        (arrays + 4 * self.ends.capacity() + self.slab.capacity() + self.prefix.len()) as u64
+        let arrays = 8 * (self.offsets.capacity() + self.separator_heads.capacity());
+        (arrays + 4 * self.separator_ends.capacity() + self.slab.capacity() + self.prefix.len())
+            as u64
     }
 
     fn separator(&self, i: usize) -> &[u8] {
         let start = match i {
             0 => 0,
-            _ => self.ends[i - 1] as usize,
+            _ => self.separator_ends[i - 1] as usize,
         };
         self.slab
-            .get(start..self.ends[i] as usize)
+            .get(start..self.separator_ends[i] as usize)
             .unwrap_or_default()
     }
 }
 
 /// Returns the first eight bytes, padded with zeros, as an integer. These integers sort like the strings, except that
 /// equal integers do not imply equal strings.
-fn head(bytes: &[u8]) -> u64 {
+fn separator_head(bytes: &[u8]) -> u64 {
     let mut head = [0; 8];
     let len = bytes.len().min(8);
     head[..len].copy_from_slice(&bytes[..len]);
@@ -189,11 +190,11 @@ fn head(bytes: &[u8]) -> u64 {
 #[derive(Default)]
 pub struct IndexBuilder {
     /// One row per block: the end of its separator in `separators`, its size and its counts.
-    rows: Vec<Row>,
+    rows: Vec<IndexRow>,
     separators: Vec<u8>,
 }
 
-struct Row {
+struct IndexRow {
     separator_end: usize,
     bytes: u64,
     entries: u64,
@@ -207,7 +208,7 @@ impl IndexBuilder {
             let separator = &first_key[..=common_prefix(before, first_key)];
             self.separators.extend_from_slice(separator);
         }
-        self.rows.push(Row {
+        self.rows.push(IndexRow {
             separator_end: self.separators.len(),
             bytes: 0,
             entries: 0,
@@ -255,7 +256,7 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
-    use crate::store::table_write::fixture::random_rows;
+    use crate::store::table::writer::fixture::random_rows;
 
     const BLOCK_BYTES: u64 = 100;
 
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_sent_to_its_block() {
+    fn every_key_maps_to_its_block() {
         for seed in 0..300 {
             let mut rng = Rng::with_seed(seed);
             let count = rng.usize(1..200);
@@ -299,10 +300,10 @@ mod tests {
             // An absent key must map to the block of its successor, or to the block before that.
             for key in random_rows(&mut rng, 50).into_keys() {
                 let number = index.find(&key);
-                let above = blocks.iter().position(|keys| keys.last() >= Some(&key));
-                let above = above.unwrap_or(blocks.len());
+                let successor_block = blocks.iter().position(|keys| keys.last() >= Some(&key));
+                let successor_block = successor_block.unwrap_or(blocks.len());
                 assert!(
-                    number == above || number + 1 == above,
+                    number == successor_block || number + 1 == successor_block,
                     "SEED={seed} {key:?}"
                 );
             }
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_refused_or_survived() {
+    fn a_corrupt_index_is_rejected_or_stays_in_bounds() {
         for seed in 0..20_000 {
             let mut rng = Rng::with_seed(seed);
             let keys = random_rows(&mut rng, 10).into_keys();

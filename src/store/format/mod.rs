@@ -1,13 +1,13 @@
 //! Pure. The on-disk format of a data directory: the names of its files and their encodings. This module does no I/O.
 //!
 //! ```text
-//! <data>/NODE, NODE.bak            identity (cli/identity.rs)
+//! <data>/NODE, NODE.bak            identity (cli/server/identity.rs)
 //! <data>/shards/0000/
 //!     CURRENT                      names the live manifest; created before NODE, and never missing afterwards
 //!     MANIFEST-000007              log of manifest edits: frame + edit
 //!     wal/00000000000000a1.wal     write-ahead log segment: frame + record
 //!     sst/00000000000004d2.sst     table
-//!     reserve.tmp                  disk space held back for a full disk; has no data (store/reserve.rs)
+//!     reserve.tmp                  disk space held back for a full disk; has no data (store/space/reserve.rs)
 //!     *.tmp                        leftovers of a crash, removed when the shard is opened
 //! ```
 //!
@@ -19,15 +19,18 @@ pub mod bloom;
 pub mod compress;
 pub mod edit;
 pub mod frame;
-pub mod headless;
+pub mod header_recovery;
 pub mod index;
+pub mod log_reader;
 pub mod record;
 pub mod table;
-pub mod walk;
 
 use std::path::{Path, PathBuf};
 
 use crate::base::codec::Short;
+
+#[doc(hidden)]
+pub use crate::store::released::in_format::*;
 
 /// A decoding error caused by corrupt bytes. The caller reports the file and the offset, and never turns the error into
 /// "not found".
@@ -55,7 +58,7 @@ pub const CURRENT: &str = "CURRENT";
 pub const NO_MANIFEST: &str = "EMPTY";
 /// The suffix that is added to the name of a corrupt table, or of a corrupt shard's directory, once it has been
 /// replaced.
-pub const ASIDE_SUFFIX: &str = ".damaged";
+pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The suffix of unfinished files. They are not part of the shard, and are removed when it is opened.
 pub const TMP_SUFFIX: &str = ".tmp";
 /// The name of a shard's reserve file, which holds no data and only occupies disk space.
@@ -73,7 +76,7 @@ pub fn shard_dir(shard: u16) -> String {
 /// The file is made durable before `NODE`. A shard without `CURRENT` has therefore lost its files, and is not mistaken
 /// for an empty shard.
 #[must_use]
-pub fn newborn(shard: u16) -> (PathBuf, Vec<u8>) {
+pub fn initial_current(shard: u16) -> (PathBuf, Vec<u8>) {
     let path = Path::new(&shard_dir(shard)).join(CURRENT);
     (path, current_line(NO_MANIFEST))
 }
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip_and_near_misses_are_not_ours() {
+    fn file_names_round_trip_and_similar_names_are_rejected() {
         for id in [0, 1, 0xa1, 999_999, 1_000_000, u64::MAX] {
             assert_eq!(segment_id(&segment_name(id)), Some(id));
             assert_eq!(table_id(&table_name(id)), Some(id));
@@ -168,7 +171,7 @@ mod tests {
             assert_eq!(manifest_id(name), None, "{name}");
         }
         assert_eq!(shard_dir(12), "shards/0012");
-        let (path, line) = newborn(12);
+        let (path, line) = initial_current(12);
         assert_eq!(path, Path::new("shards/0012/CURRENT"));
         assert_eq!(line, b"EMPTY 9f93ff74\n");
     }

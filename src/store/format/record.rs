@@ -174,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_noticed_and_no_bit_flip_panics() {
+    fn every_truncation_is_detected_and_no_bit_flip_panics() {
         let body = example();
         for cut in 1..body.len() {
-            let noticed = Ops::new(&body[..cut]).any(|op| op.is_err());
-            assert!(noticed, "cut at {cut}");
+            let detected = Ops::new(&body[..cut]).any(|op| op.is_err());
+            assert!(detected, "cut at {cut}");
         }
         for bit in 0..body.len() * 8 {
             let mut flipped = body.clone();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_once_and_then_the_list_ends() {
+    fn an_invalid_operation_yields_one_error_and_ends_the_iterator() {
         let mut unknown_flag = example();
         unknown_flag[0] |= 8;
         let mut text_tombstone = example();

@@ -23,8 +23,9 @@ use super::Corrupt;
 use super::compress::{Compressor, decompress};
 use super::edit::TableMeta;
 use crate::base::codec::Cursor;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
 use crate::base::limits::DISK_PAGE_BYTES;
-use crate::base::planted::{self, Bug};
 
 /// The location of a block in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,12 +114,12 @@ pub(crate) fn verify(
     offset: u64,
 ) -> Result<(&[u8], u8), Corrupt> {
     let short = Corrupt("a block shorter than its trailer");
-    let (signed, crc) = block.split_last_chunk::<4>().ok_or(short)?;
-    let sound = block_crc(signed, table, offset) == u32::from_le_bytes(*crc);
-    if !sound && !planted::is(Bug::BlockUnchecked) {
+    let (covered, crc) = block.split_last_chunk::<4>().ok_or(short)?;
+    let is_intact = block_crc(covered, table, offset) == u32::from_le_bytes(*crc);
+    if !is_intact && !injected_bugs::is_active(Bug::BlockUnchecked) {
         return Err(Corrupt("the checksum of a block does not match"));
     }
-    let (payload, trailer) = signed.split_last_chunk::<6>().ok_or(short)?;
+    let (payload, trailer) = covered.split_last_chunk::<6>().ok_or(short)?;
     let [of_kind, compression, len @ ..] = *trailer;
     if of_kind != kind as u8 {
         return Err(Corrupt("a block of another kind"));
@@ -129,11 +130,11 @@ pub(crate) fn verify(
     Ok((payload, compression))
 }
 
-fn block_crc(signed: &[u8], table: u64, offset: u64) -> u32 {
+fn block_crc(covered: &[u8], table: u64, offset: u64) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&table.to_le_bytes());
     hasher.update(&offset.to_le_bytes());
-    hasher.update(signed);
+    hasher.update(covered);
     hasher.finalize()
 }
 
@@ -193,11 +194,11 @@ impl Footer {
         if page.len() != FOOTER_BYTES || !page.starts_with(MAGIC) {
             return Err(Corrupt("no table footer"));
         }
-        let (signed, crc) = page.split_last_chunk::<4>().ok_or(Corrupt("no footer"))?;
-        if crc32fast::hash(signed) != u32::from_le_bytes(*crc) {
+        let (covered, crc) = page.split_last_chunk::<4>().ok_or(Corrupt("no footer"))?;
+        if crc32fast::hash(covered) != u32::from_le_bytes(*crc) {
             return Err(Corrupt("the checksum of the footer does not match"));
         }
-        let mut cursor = Cursor::new(&signed[MAGIC.len()..]);
+        let mut cursor = Cursor::new(&covered[MAGIC.len()..]);
         let format = cursor.u64()?;
         let known = FORMATS.into_iter().find(|(known, _)| *known == format);
         let (_, (compressed, has_fields)) = known.ok_or(UNKNOWN_FORMAT)?;
@@ -214,10 +215,10 @@ impl Footer {
             return Err(Corrupt("the footer of another file"));
         }
         let body_end = file_bytes.checked_sub(FOOTER_BYTES as u64);
-        let chained = footer.index.end() == Some(footer.filter.offset)
+        let is_contiguous = footer.index.end() == Some(footer.filter.offset)
             && footer.filter.end() == Some(footer.props.offset)
             && footer.props.end().is_some_and(|end| Some(end) <= body_end);
-        if !chained {
+        if !is_contiguous {
             return Err(Corrupt("the footer points outside the file"));
         }
         Ok(footer)
@@ -279,15 +280,15 @@ mod tests {
             |footer| footer.props.offset = u64::MAX,
             |footer| footer.index.offset = u64::MAX - 50,
         ];
-        for (i, spoil) in wrong.iter().enumerate() {
+        for (i, corrupt) in wrong.iter().enumerate() {
             let mut footer = footer();
-            spoil(&mut footer);
+            corrupt(&mut footer);
             assert!(Footer::decode(&footer.encode(), 7, 8192).is_err(), "{i}");
         }
     }
 
     #[test]
-    fn a_length_that_lies_is_named_and_not_believed() {
+    fn a_bad_decompressed_length_or_unknown_compression_is_rejected() {
         let mut block = u32::MAX.to_le_bytes().to_vec();
         seal_as(&mut block, BlockType::Data, COMPRESSION_LZ4, 7, 0);
         let Err(Corrupt(why)) = unseal_data(&block, 7, 0) else {
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_of_the_format_is_named_as_such() {
+    fn an_unknown_format_version_is_reported_as_such() {
         let mut page = footer().encode();
         page[8] = 5;
         let crc = crc32fast::hash(&page[..FOOTER_BYTES - 4]);

@@ -1,4 +1,4 @@
-//! Tests of [`super`] on the simulated disk: rollovers, crashes, full disks and corruption.
+//! Tests of [`crate::store::manifest`] on the simulated disk: rollovers, crashes, full disks and corruption.
 
 use std::rc::Rc;
 
@@ -11,15 +11,15 @@ const DIR: &str = "/data/shards/0001";
 const NODE: u16 = 1;
 
 /// Returns a simulation with a shard that has been created, but never opened.
-fn made(seed: u64) -> World {
+fn world_with_new_shard(seed: u64) -> World {
     let world = World::new(seed);
     let current = Path::new(DIR).join(CURRENT);
     world.disk(NODE).write(&current, &current_line(NO_MANIFEST));
     world
 }
 
-async fn open(rt: &Rt) -> Result<(Manifest, Contents), Unreadable> {
-    let found = Found::read(rt, Path::new(DIR), OWNER).await?;
+async fn open(rt: &Rt) -> Result<(Manifest, Contents), FileError> {
+    let found = RecoveredManifest::read(rt, Path::new(DIR), OWNER).await?;
     let recovered = found.contents.clone();
     Ok((found.begin(rt).await?, recovered))
 }
@@ -68,7 +68,7 @@ fn expected(n: u64, key_len: usize) -> Contents {
 
 #[test]
 fn edits_add_up_over_restarts() {
-    let world = made(1);
+    let world = world_with_new_shard(1);
     for boot in 0..4u64 {
         let rt = world.boot(NODE, 1).remove(0);
         world.run(&rt, async {
@@ -86,8 +86,8 @@ fn edits_add_up_over_restarts() {
 }
 
 #[test]
-fn a_full_manifest_rolls_and_the_old_one_goes() {
-    let world = made(2);
+fn a_full_manifest_rolls_over_and_the_old_one_is_removed() {
+    let world = world_with_new_shard(2);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (manifest, _) = open(&rt).await.unwrap();
@@ -103,11 +103,11 @@ fn a_full_manifest_rolls_and_the_old_one_goes() {
 }
 
 #[test]
-fn a_disk_that_fills_up_while_the_manifest_rolls_leaves_the_old_one_in_force() {
+fn a_full_disk_during_a_rollover_keeps_the_old_manifest_current() {
     let mut refused = 0;
     for op in 0..12 {
         let what = format!("operation {op}");
-        let world = made(9);
+        let world = world_with_new_shard(9);
         let rt = world.boot(NODE, 1).remove(0);
         let disk = world.disk(NODE);
         world.run(&rt, async {
@@ -142,7 +142,7 @@ fn rolls_next(manifest: &Manifest, edit: &Edit) -> Option<bool> {
 
 #[test]
 fn edits_that_contradict_the_state_are_refused_and_change_nothing() {
-    let world = made(3);
+    let world = world_with_new_shard(3);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (manifest, _) = open(&rt).await.unwrap();
@@ -175,8 +175,8 @@ fn edits_that_contradict_the_state_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn overlapping_appends_take_turns() {
-    let world = made(4);
+fn overlapping_appends_are_serialised() {
+    let world = world_with_new_shard(4);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let manifest = Rc::new(open(&rt).await.unwrap().0);
@@ -203,11 +203,11 @@ fn overlapping_appends_take_turns() {
 }
 
 #[test]
-fn a_failed_write_leads_to_a_new_manifest_or_an_error_and_never_to_a_damaged_one() {
+fn a_failed_write_causes_a_rollover_or_an_error_but_no_corruption() {
     for fault in [Fault::Io, Fault::Full] {
         for skip in 0..14 {
             let what = format!("{fault:?} after {skip} operations");
-            let world = made(skip);
+            let world = world_with_new_shard(skip);
             let rt = world.boot(NODE, 1).remove(0);
             let disk = world.disk(NODE);
             world.run(&rt, async {
@@ -233,15 +233,15 @@ fn a_failed_write_leads_to_a_new_manifest_or_an_error_and_never_to_a_damaged_one
 
 /// Simulates one process run: opens the manifest, appends large edits so that it rolls over, and counts the
 /// acknowledged edits in `acked`.
-async fn life(rt: &Rt, acked: &Cell<u64>) {
+async fn process_run(rt: &Rt, acked: &Cell<u64>) {
     let (manifest, recovered) = open(rt).await.unwrap();
-    let in_force = recovered.next_file_id.saturating_sub(1);
+    let committed = recovered.next_file_id.saturating_sub(1);
     assert!(
-        [0, 1].contains(&(in_force - acked.get())),
+        [0, 1].contains(&(committed - acked.get())),
         "lost or invented"
     );
-    acked.set(in_force);
-    for n in in_force + 1..=in_force + 12 {
+    acked.set(committed);
+    for n in committed + 1..=committed + 12 {
         manifest.append(&edit(n, 30_000)).await.unwrap();
         acked.set(n);
     }
@@ -249,19 +249,22 @@ async fn life(rt: &Rt, acked: &Cell<u64>) {
 
 #[test]
 fn a_crash_at_any_operation_loses_no_edit() {
-    let world = made(5);
+    let world = world_with_new_shard(5);
     let rt = world.boot(NODE, 1).remove(0);
-    world.run(&rt, life(&rt, &Cell::new(0)));
+    world.run(&rt, process_run(&rt, &Cell::new(0)));
     let ops = world.disk(NODE).ops();
     assert!(ops > 40, "{ops}");
     for at in 0..ops {
-        let world = made(5);
+        let world = world_with_new_shard(5);
         let disk = world.disk(NODE);
         let acked = Cell::new(0);
         for boot in 0..2 {
             disk.crash_at(if boot == 0 { at } else { disk.ops() + at % 20 });
             let rt = world.boot(NODE, 1).remove(0);
-            assert!(world.try_run(&rt, life(&rt, &acked)).is_err(), "{at}");
+            assert!(
+                world.try_run(&rt, process_run(&rt, &acked)).is_err(),
+                "{at}"
+            );
             disk.heal();
         }
         let rt = world.boot(NODE, 1).remove(0);
@@ -278,8 +281,8 @@ fn a_crash_at_any_operation_loses_no_edit() {
 }
 
 #[test]
-fn damage_is_noticed_or_harmless() {
-    let world = made(6);
+fn corruption_is_detected_or_harmless() {
+    let world = world_with_new_shard(6);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (manifest, _) = open(&rt).await.unwrap();
@@ -289,64 +292,65 @@ fn damage_is_noticed_or_harmless() {
     });
     let disk = world.disk(NODE);
     let names = [CURRENT, "MANIFEST-000001"].map(|name| Path::new(DIR).join(name));
-    let whole = names.clone().map(|path| disk.read(&path).unwrap());
+    let intact = names.clone().map(|path| disk.read(&path).unwrap());
     let rt = world.boot(NODE, 1).remove(0);
-    let check = |what: &str| match world.run(&rt, Found::read(&rt, Path::new(DIR), OWNER)) {
-        Ok(found) => assert_eq!(found.contents, expected(3, 3), "{what}"),
-        Err(error) if error.io.is_none() => {}
-        Err(error) => panic!("{what}: {error}"),
-    };
-    for (path, whole) in names.iter().zip(&whole) {
-        let bytes = (0..whole.len().min(10 * PAGE)).filter(|byte| byte % PAGE < 160);
+    let check =
+        |what: &str| match world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), OWNER)) {
+            Ok(found) => assert_eq!(found.contents, expected(3, 3), "{what}"),
+            Err(error) if error.io.is_none() => {}
+            Err(error) => panic!("{what}: {error}"),
+        };
+    for (path, intact) in names.iter().zip(&intact) {
+        let bytes = (0..intact.len().min(10 * PAGE)).filter(|byte| byte % PAGE < 160);
         for byte in bytes {
             let mask = 1 << (byte % 8);
             assert!(disk.flip(path, byte as u64, mask));
             check(&format!("{} bit {mask} of {byte}", path.display()));
             disk.flip(path, byte as u64, mask);
         }
-        for cut in (0..whole.len()).filter(|cut| cut % 4096 == 0 || *cut < 100) {
-            disk.write(path, &whole[..cut]);
+        for cut in (0..intact.len()).filter(|cut| cut % 4096 == 0 || *cut < 100) {
+            disk.write(path, &intact[..cut]);
             check(&format!("{} cut at {cut}", path.display()));
         }
         disk.remove(path);
         check(&format!("{} removed", path.display()));
-        disk.write(path, whole);
+        disk.write(path, intact);
     }
     check("nothing wrong");
 }
 
-fn refusal(world: &World) -> String {
+fn open_error(world: &World) -> String {
     let rt = world.boot(NODE, 1).remove(0);
     let refused = world.run(&rt, open(&rt)).map(|_| ());
     refused.unwrap_err().to_string()
 }
 
 #[test]
-fn a_shard_is_empty_only_when_its_current_says_so_and_nothing_else_is_there() {
+fn a_shard_is_new_only_if_current_says_so_and_it_has_no_data_files() {
     for file in ["sst/0000000000000001.sst", "wal/0000000000000001.wal"] {
-        let world = made(7);
+        let world = world_with_new_shard(7);
         world.disk(NODE).write(&Path::new(DIR).join(file), b"data");
-        let refused = refusal(&world);
+        let refused = open_error(&world);
         assert!(refused.contains("CURRENT says that"), "{refused}");
     }
     // First the directory is missing entirely, and then it exists but has lost its CURRENT.
     let missing = "shards/0001/CURRENT at offset 0: the file is missing";
-    let refused = refusal(&World::new(7));
+    let refused = open_error(&World::new(7));
     assert!(refused.contains(missing), "{refused}");
-    let world = made(7);
+    let world = world_with_new_shard(7);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, open(&rt)).map(|_| ()).unwrap();
     world.disk(NODE).remove(&Path::new(DIR).join(CURRENT));
-    let refused = refusal(&world);
+    let refused = open_error(&world);
     assert!(refused.contains(missing), "{refused}");
 }
 
 #[test]
 fn the_manifest_of_another_shard_is_refused() {
-    let world = made(8);
+    let world = world_with_new_shard(8);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, open(&rt)).map(|_| ()).unwrap();
     let other = Owner { shard: 2, ..OWNER };
-    let refused = world.run(&rt, Found::read(&rt, Path::new(DIR), other));
+    let refused = world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), other));
     assert!(refused.is_err_and(|why| why.to_string().contains("belongs to shard 1")));
 }

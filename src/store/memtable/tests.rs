@@ -1,4 +1,4 @@
-//! Tests of [`super`] against a map of owned bytes.
+//! Tests of [`crate::store::memtable`] against a map of owned bytes.
 
 use super::*;
 use crate::base::record::OwnedEntry;
@@ -16,30 +16,30 @@ fn the_greatest_version_stays_whatever_the_order_of_arrival() {
     table.insert(b"k", live(5, b"five"), false, 1);
     table.insert(b"k", live(3, b"three"), true, 2);
     assert_eq!(
-        table.get(b"k").map(|held| held.entry),
+        table.get(b"k").map(|stored| stored.entry),
         Some(live(5, b"five"))
     );
-    let grave = Entry {
+    let tombstone = Entry {
         version: Version { hlc: 6, origin: 1 },
         state: State::Deleted,
     };
-    table.insert(b"k", grave, false, 4);
+    table.insert(b"k", tombstone, false, 4);
     assert_eq!(
         table.get(b"k"),
-        Some(Held {
-            entry: grave,
+        Some(StoredEntry {
+            entry: tombstone,
             late: false
         })
     );
     assert_eq!((table.last_seq(), table.max_version().hlc), (4, 6));
     assert_eq!(table.tombstones(), 1);
     table.insert(b"k", live(7, b"seven"), false, 5);
-    table.insert(b"k", grave, true, 6);
+    table.insert(b"k", tombstone, true, 6);
     assert_eq!(table.tombstones(), 0, "the newer value stays");
 }
 
 #[test]
-fn keys_with_equal_heads_are_told_apart() {
+fn keys_with_equal_prefixes_are_distinguished() {
     let mut table = Memtable::default();
     let zeros = b"a\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
     let keys: [&[u8]; 12] = [
@@ -63,7 +63,7 @@ fn keys_with_equal_heads_are_told_apart() {
     assert_eq!(seen, keys);
     for key in keys {
         assert_eq!(
-            table.get(key).and_then(|held| held.entry.value()),
+            table.get(key).and_then(|stored| stored.entry.value()),
             Some(key)
         );
     }
@@ -90,8 +90,8 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
     put(4, 2, &[99; 3000]);
     put(21, 1, b"in time");
     let mut seen = Vec::new();
-    while let Some((key, held)) = cursor.head() {
-        seen.push((key.to_vec(), held.entry.to_owned()));
+    while let Some((key, stored)) = cursor.head() {
+        seen.push((key.to_vec(), stored.entry.to_owned()));
         cursor.advance();
         if seen.len() == 12 {
             drop(table.take());
@@ -122,9 +122,9 @@ fn agrees_with_a_map_of_owned_bytes() {
             let value = vec![rng.u8(..); rng.usize(0..3_000)];
             let entry = live(rng.u64(0..500), &value);
             table.insert(&key, entry, false, 0);
-            let held = model.entry(key).or_insert_with(|| entry.to_owned());
-            if entry.order(&held.as_entry()) == Ordering::Greater {
-                *held = entry.to_owned();
+            let stored = model.entry(key).or_insert_with(|| entry.to_owned());
+            if entry.order(&stored.as_entry()) == Ordering::Greater {
+                *stored = entry.to_owned();
             }
         }
         let from: Vec<u8> = vec![b'a'; rng.usize(0..4)];

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::Wal;
-use crate::store::tape::Tape;
+use super::log_writer::LogWriter;
 
 /// Called between two groups, with the number of the last group in the old segments.
 pub(crate) type OnShrunk = Box<dyn FnOnce(u64)>;
@@ -11,7 +11,7 @@ pub(crate) type OnShrunk = Box<dyn FnOnce(u64)>;
 impl Wal {
     /// Total size of the log's segments, used or not.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.held_bytes() + self.pool.bytes()
+        self.retained_bytes() + self.pool.bytes()
     }
 
     /// Sets the size of the first segment after a start or a shrink, and of every segment on a full disk.
@@ -23,17 +23,21 @@ impl Wal {
     /// is not called if a write arrives first, or if that segment cannot be created.
     pub(crate) fn shrink(&self, on_shrunk: OnShrunk) {
         self.on_shrunk.set(Some(on_shrunk));
-        self.work.ring();
+        self.work.notify();
     }
 
     /// Carries out [`Wal::shrink`]. An error is a failed write, which poisons the log.
-    pub(super) async fn roll_to_base(&self, tape: Tape, on_shrunk: OnShrunk) -> io::Result<Tape> {
+    pub(super) async fn roll_to_base(
+        &self,
+        writer: LogWriter,
+        on_shrunk: OnShrunk,
+    ) -> io::Result<LogWriter> {
         let Ok(ready) = self.pool.shrink().await else {
             // The pool has logged the error and retries by itself.
-            return Ok(tape);
+            return Ok(writer);
         };
-        let tape = self.roll(tape, ready).await?;
-        on_shrunk(tape.seq());
-        Ok(tape)
+        let writer = self.roll(writer, ready).await?;
+        on_shrunk(writer.seq());
+        Ok(writer)
     }
 }

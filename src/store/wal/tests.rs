@@ -1,14 +1,14 @@
-//! Tests of [`super`] on the simulated disk: what was acknowledged survives crashes, full disks and failed syncs.
+//! Tests of [`crate::store::wal`] on the simulated disk: what was acknowledged survives crashes, full disks and failed syncs.
 
+use super::replay::{Replayed, replay};
 use super::*;
 use crate::base::limits::{DISK_PAGE_BYTES, VALUE_BYTES_MAX};
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
+use crate::store::error::FileError;
 use crate::store::format::record::Ops;
-use crate::store::replay::{Replayed, replay};
-use crate::store::unreadable::Unreadable;
 
 const OWNER: Owner = Owner { node: 7, shard: 1 };
 const DIR: &str = "/data/wal";
@@ -23,19 +23,19 @@ fn policy(segment_pages: usize) -> WalPolicy {
 
 /// Records what the commit task has reported, and up to which group the tables of a store would hold the data.
 #[derive(Default)]
-struct Seen {
+struct Observed {
     /// (seq, ticket) of durable records.
     durable: RefCell<Vec<(u64, u64)>>,
     failed: RefCell<Vec<(u64, io::ErrorKind)>>,
     ended: RefCell<Option<Result<(), String>>>,
     flushed_seq: Cell<u64>,
-    bell: Bell,
+    changed: Notify,
 }
 
-impl Seen {
-    async fn until(&self, done: impl Fn(&Seen) -> bool) {
+impl Observed {
+    async fn until(&self, done: impl Fn(&Observed) -> bool) {
         poll_fn(|cx| {
-            self.bell.register(cx);
+            self.changed.register(cx);
             match done(self) {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
@@ -44,13 +44,16 @@ impl Seen {
         .await;
     }
 
-    async fn answers(&self, count: usize) {
-        self.until(|seen| seen.durable.borrow().len() + seen.failed.borrow().len() >= count)
-            .await;
+    async fn wait_for_outcomes(&self, count: usize) {
+        self.until(|observed| {
+            observed.durable.borrow().len() + observed.failed.borrow().len() >= count
+        })
+        .await;
     }
 
     async fn end(&self) -> Result<(), String> {
-        self.until(|seen| seen.ended.borrow().is_some()).await;
+        self.until(|observed| observed.ended.borrow().is_some())
+            .await;
         self.ended.borrow().clone().unwrap()
     }
 
@@ -63,30 +66,30 @@ impl Seen {
     }
 }
 
-fn start(rt: &Rt, wal: &Rc<Wal>, seen: &Rc<Seen>) {
-    let (wal, seen) = (Rc::clone(wal), Rc::clone(seen));
+fn start(rt: &Rt, wal: &Rc<Wal>, observed: &Rc<Observed>) {
+    let (wal, observed) = (Rc::clone(wal), Rc::clone(observed));
     rt.spawn(async move {
         let outcome = Rc::clone(&wal).run(
             |group| {
                 assert_eq!(Ops::new(group.body).count(), group.tickets.len());
-                let answers = group.tickets.iter().map(|ticket| (group.seq, *ticket));
-                seen.durable.borrow_mut().extend(answers);
-                seen.bell.ring();
+                let outcomes = group.tickets.iter().map(|ticket| (group.seq, *ticket));
+                observed.durable.borrow_mut().extend(outcomes);
+                observed.changed.notify();
             },
             |tickets, error| {
-                let answers = tickets.iter().map(|ticket| (*ticket, error.kind()));
-                seen.failed.borrow_mut().extend(answers);
-                seen.bell.ring();
+                let outcomes = tickets.iter().map(|ticket| (*ticket, error.kind()));
+                observed.failed.borrow_mut().extend(outcomes);
+                observed.changed.notify();
             },
         );
         let outcome = outcome.await.map_err(|error| error.to_string());
-        seen.ended.replace(Some(outcome));
-        seen.bell.ring();
+        observed.ended.replace(Some(outcome));
+        observed.changed.notify();
     });
 }
 
 /// Appends one put whose key is its ticket.
-fn append(wal: &Wal, ticket: u64, value: &[u8]) -> Result<(), Refused> {
+fn append(wal: &Wal, ticket: u64, value: &[u8]) -> Result<(), WriteRejected> {
     let op = Row {
         key: &ticket.to_be_bytes(),
         entry: Entry {
@@ -100,7 +103,7 @@ fn append(wal: &Wal, ticket: u64, value: &[u8]) -> Result<(), Refused> {
     wal.append(&[op], ticket)
 }
 
-async fn read(rt: &Rt, flushed_seq: u64) -> Result<(Replayed, Vec<u64>), Unreadable> {
+async fn read(rt: &Rt, flushed_seq: u64) -> Result<(Replayed, Vec<u64>), FileError> {
     let mut tickets = Vec::new();
     let mut apply = |_: u64, op: Row<'_>| {
         let ticket = u64::from_be_bytes(op.key.try_into().unwrap());
@@ -132,14 +135,14 @@ async fn reopen(rt: &Rt, policy: WalPolicy, flushed_seq: u64) -> (Rc<Wal>, Vec<u
 /// Writes a WAL with `count` one-page records, one per group, and closes it.
 async fn write_and_close(rt: &Rt, policy: WalPolicy, count: u64) {
     let (wal, _) = reopen(rt, policy, 0).await;
-    let seen = Rc::new(Seen::default());
-    start(rt, &wal, &seen);
+    let observed = Rc::new(Observed::default());
+    start(rt, &wal, &observed);
     for ticket in 0..count {
         append(&wal, ticket, &[ticket as u8; 100]).unwrap();
-        seen.answers(ticket as usize + 1).await;
+        observed.wait_for_outcomes(ticket as usize + 1).await;
     }
     wal.close();
-    assert_eq!(seen.end().await, Ok(()));
+    assert_eq!(observed.end().await, Ok(()));
 }
 
 #[test]
@@ -168,13 +171,13 @@ fn many_waiters_share_one_sync() {
             ..policy(1024)
         };
         let (wal, _) = reopen(&rt, policy, 0).await;
-        let seen = Rc::new(Seen::default());
-        start(&rt, &wal, &seen);
+        let observed = Rc::new(Observed::default());
+        start(&rt, &wal, &observed);
         for ticket in 0..500 {
             append(&wal, ticket, b"").unwrap();
         }
         let before = wal.stats().syncs;
-        seen.answers(500).await;
+        observed.wait_for_outcomes(500).await;
         assert_eq!(wal.stats().syncs - before, 1);
     });
 }
@@ -185,22 +188,22 @@ fn a_batch_larger_than_a_segment_gets_a_segment_of_its_own() {
     let rt = world.boot(NODE, 1).remove(0);
     let released = world.run(&rt, async {
         let (wal, _) = reopen(&rt, policy(8), 0).await;
-        let seen = Rc::new(Seen::default());
-        start(&rt, &wal, &seen);
+        let observed = Rc::new(Observed::default());
+        start(&rt, &wal, &observed);
         append(&wal, 0, &[0; 10]).unwrap();
         let value = vec![1; VALUE_BYTES_MAX];
         append(&wal, 1, &value).unwrap();
         for ticket in 2..20 {
             append(&wal, ticket, &[ticket as u8; 5000]).unwrap();
         }
-        seen.answers(20).await;
+        observed.wait_for_outcomes(20).await;
         let (_, all) = read(&rt, 0).await.unwrap();
         assert_eq!(all, (0..20).collect::<Vec<u64>>());
-        let (seq, _) = seen.durable.borrow()[10];
+        let (seq, _) = observed.durable.borrow()[10];
         wal.release(seq).await.unwrap();
         append(&wal, 20, &[20; 5000]).unwrap();
         wal.close();
-        seen.end().await.unwrap();
+        observed.end().await.unwrap();
         seq
     });
     let rt = world.boot(NODE, 1).remove(0);
@@ -216,8 +219,8 @@ fn an_idle_log_is_sealed_once() {
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (wal, _) = reopen(&rt, policy(64), 0).await;
-        let seen = Rc::new(Seen::default());
-        start(&rt, &wal, &seen);
+        let observed = Rc::new(Observed::default());
+        start(&rt, &wal, &observed);
         rt.sleep(Duration::from_secs(1)).await;
         let before = wal.stats().syncs;
         append(&wal, 0, b"").unwrap();
@@ -234,11 +237,11 @@ fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
         let disk = world.disk(NODE);
         let acked = world.run(&rt, async {
             let (wal, _) = reopen(&rt, policy(64), 0).await;
-            let seen = Rc::new(Seen::default());
-            start(&rt, &wal, &seen);
+            let observed = Rc::new(Observed::default());
+            start(&rt, &wal, &observed);
             for ticket in 0..3 {
                 append(&wal, ticket, &[ticket as u8; 9000]).unwrap();
-                seen.answers(ticket as usize + 1).await;
+                observed.wait_for_outcomes(ticket as usize + 1).await;
             }
             rt.sleep(Duration::from_secs(1)).await;
             let fault = if seed % 2 == 0 {
@@ -250,16 +253,16 @@ fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
             for ticket in 3..20 {
                 append(&wal, ticket, &[ticket as u8; 9000]).unwrap();
             }
-            let ended = seen.end().await;
+            let ended = observed.end().await;
             assert!(ended.is_err_and(|why| why.contains(".wal")), "seed {seed}");
-            let failed = seen.failed.borrow();
+            let failed = observed.failed.borrow();
             assert!(
                 failed.iter().map(|(ticket, _)| *ticket).eq(3..20),
                 "seed {seed}"
             );
             assert!(failed.iter().all(|(_, kind)| *kind == io::ErrorKind::Other));
-            assert_eq!(append(&wal, 99, b""), Err(Refused::Closed));
-            seen.tickets()
+            assert_eq!(append(&wal, 99, b""), Err(WriteRejected::Closed));
+            observed.tickets()
         });
         assert_eq!(acked, [0, 1, 2], "seed {seed}");
         world.crash(NODE);
@@ -278,23 +281,23 @@ fn a_full_disk_refuses_writes_until_space_comes_back() {
     let world = World::new(6);
     let rt = world.boot(NODE, 1).remove(0);
     let disk = world.disk(NODE);
-    let told = Rc::new(RefCell::new(Vec::new()));
-    let log = Rc::clone(&told);
+    let logged = Rc::new(RefCell::new(Vec::new()));
+    let log = Rc::clone(&logged);
     let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));
     world.run(&rt, async {
         let (replayed, _) = read(&rt, 0).await.unwrap();
         let wal = open(&rt, policy(8), replayed.resume, log).await.unwrap();
-        let seen = Rc::new(Seen::default());
-        start(&rt, &wal, &seen);
+        let observed = Rc::new(Observed::default());
+        start(&rt, &wal, &observed);
         rt.sleep(Duration::from_secs(1)).await;
         disk.set_capacity(0);
         for ticket in 0..100 {
             append(&wal, ticket, &[ticket as u8; 100]).unwrap();
-            seen.answers(ticket as usize + 1).await;
+            observed.wait_for_outcomes(ticket as usize + 1).await;
             rt.sleep(Duration::from_millis(50)).await;
         }
-        let acked = seen.durable.borrow().len();
-        let refused = seen.failed.borrow().clone();
+        let acked = observed.durable.borrow().len();
+        let refused = observed.failed.borrow().clone();
         assert!(acked > 3 && acked + refused.len() == 100, "{acked}");
         assert!(
             refused
@@ -306,19 +309,23 @@ fn a_full_disk_refuses_writes_until_space_comes_back() {
         for ticket in 100..110 {
             append(&wal, ticket, &[ticket as u8; 100]).unwrap();
         }
-        seen.answers(110).await;
+        observed.wait_for_outcomes(110).await;
         wal.close();
-        assert_eq!(seen.end().await, Ok(()));
+        assert_eq!(observed.end().await, Ok(()));
         let (_, tickets) = read(&rt, 0).await.unwrap();
-        assert_eq!(tickets, seen.tickets());
+        assert_eq!(tickets, observed.tickets());
     });
-    let told = told.borrow();
-    assert_eq!(told.len(), 2, "once per change, not per attempt: {told:?}");
-    assert!(told[0].contains("are refused") && told[1].contains("writes go on"));
+    let logged = logged.borrow();
+    assert_eq!(
+        logged.len(),
+        2,
+        "once per change, not per attempt: {logged:?}"
+    );
+    assert!(logged[0].contains("are refused") && logged[1].contains("writes go on"));
 }
 
 #[test]
-fn a_log_that_does_not_open_leaves_nothing_running() {
+fn a_failed_open_leaves_no_background_task_running() {
     let failed = (0..16).filter(|op| {
         let world = World::new(*op);
         let rt = world.boot(NODE, 1).remove(0);
@@ -336,7 +343,7 @@ fn a_log_that_does_not_open_leaves_nothing_running() {
 }
 
 #[test]
-fn released_segments_are_used_again_and_old_boots_are_removed() {
+fn released_segments_are_recycled_and_those_of_earlier_runs_removed() {
     let world = World::new(8);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, write_and_close(&rt, policy(8), 20));
@@ -346,18 +353,18 @@ fn released_segments_are_used_again_and_old_boots_are_removed() {
         let (wal, tickets) = reopen(&rt, policy(8), 0).await;
         assert_eq!(tickets.len(), 20);
         wal.release(21).await.unwrap();
-        let seen = Rc::new(Seen::default());
-        start(&rt, &wal, &seen);
+        let observed = Rc::new(Observed::default());
+        start(&rt, &wal, &observed);
         for ticket in 20..120u64 {
             append(&wal, ticket, &[ticket as u8; 3000]).unwrap();
-            seen.answers(ticket as usize - 19).await;
-            let (seq, _) = *seen.durable.borrow().last().unwrap();
+            observed.wait_for_outcomes(ticket as usize - 19).await;
+            let (seq, _) = *observed.durable.borrow().last().unwrap();
             wal.release(seq - 1).await.unwrap();
-            assert!(wal.held.borrow().len() <= 1);
+            assert!(wal.retained.borrow().len() <= 1);
         }
         let files = world.disk(NODE).files().len();
         assert!(before > 4 && files <= 5, "{before} then {files} files");
-        let (seq, _) = *seen.durable.borrow().last().unwrap();
+        let (seq, _) = *observed.durable.borrow().last().unwrap();
         let (_, tickets) = read(&rt, seq - 1).await.unwrap();
         assert_eq!(tickets, [119]);
     });
@@ -365,22 +372,22 @@ fn released_segments_are_used_again_and_old_boots_are_removed() {
 
 /// Simulates one process run of the crash test: replays, writes, releases segments and closes. Returns the replayed
 /// tickets.
-async fn life(rt: &Rt, seen: &Rc<Seen>, seed: u64, first: u64) -> Vec<u64> {
-    let flushed_seq = seen.flushed_seq.get();
+async fn process_run(rt: &Rt, observed: &Rc<Observed>, seed: u64, first: u64) -> Vec<u64> {
+    let flushed_seq = observed.flushed_seq.get();
     let (wal, replayed) = reopen(rt, policy(8), flushed_seq).await;
-    start(rt, &wal, seen);
+    start(rt, &wal, observed);
     let mut rng = fastrand::Rng::with_seed(seed ^ first);
     for ticket in first..first + 24 {
         let value = vec![ticket as u8; rng.usize(0..6000)];
         append(&wal, ticket, &value).unwrap();
         if rng.u8(..4) == 0 {
-            let answered = seen.durable.borrow().len();
+            let answered = observed.durable.borrow().len();
             let waiting = (ticket - first + 1) as usize;
-            seen.answers(answered.max(waiting)).await;
+            observed.wait_for_outcomes(answered.max(waiting)).await;
         }
-        let some = pick(&mut rng, &seen.durable.borrow());
-        if let Some(seq) = some.filter(|seq| *seq > seen.flushed_seq.get()) {
-            seen.flushed_seq.set(seq);
+        let some = pick(&mut rng, &observed.durable.borrow());
+        if let Some(seq) = some.filter(|seq| *seq > observed.flushed_seq.get()) {
+            observed.flushed_seq.set(seq);
             wal.release(seq).await.unwrap();
         }
         if rng.u8(..8) == 0 {
@@ -388,7 +395,7 @@ async fn life(rt: &Rt, seen: &Rc<Seen>, seed: u64, first: u64) -> Vec<u64> {
         }
     }
     wal.close();
-    seen.end().await.unwrap();
+    observed.end().await.unwrap();
     replayed
 }
 
@@ -399,8 +406,8 @@ fn pick(rng: &mut fastrand::Rng, durable: &[(u64, u64)]) -> Option<u64> {
 }
 
 /// Checks that the acknowledged records were replayed once and in order, followed only by records that were appended.
-fn check(tickets: &[u64], seen: &Seen, flushed_seq: u64, what: &str) {
-    let acked = seen.durable.borrow();
+fn check(tickets: &[u64], observed: &Observed, flushed_seq: u64, what: &str) {
+    let acked = observed.durable.borrow();
     let kept = acked.iter().filter(|(seq, _)| *seq > flushed_seq);
     let kept: Vec<u64> = kept.map(|(_, ticket)| *ticket).collect();
     assert!(
@@ -416,7 +423,7 @@ fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
     for seed in 0..6 {
         let world = World::new(seed);
         let rt = world.boot(NODE, 1).remove(0);
-        world.run(&rt, life(&rt, &Rc::default(), seed, 0));
+        world.run(&rt, process_run(&rt, &Rc::default(), seed, 0));
         let ops = world.disk(NODE).ops();
         assert!(ops > 50, "seed {seed}: {ops} operations");
         for at in 0..ops {
@@ -432,16 +439,16 @@ fn crash_twice(seed: u64, at: u64) {
     let world = World::new(seed);
     let disk = world.disk(NODE);
     let rt = world.boot(NODE, 1).remove(0);
-    let one = Rc::new(Seen::default());
+    let one = Rc::new(Observed::default());
     disk.crash_at(at);
-    let lived = world.try_run(&rt, life(&rt, &one, seed, 0));
-    assert!(lived.is_err(), "{what}");
-    let two = Rc::new(Seen::default());
+    let result = world.try_run(&rt, process_run(&rt, &one, seed, 0));
+    assert!(result.is_err(), "{what}");
+    let two = Rc::new(Observed::default());
     two.flushed_seq.set(one.flushed_seq.get());
     disk.heal();
     disk.crash_at(disk.ops() + at % 40);
     let rt = world.boot(NODE, 1).remove(0);
-    if let Ok(tickets) = world.try_run(&rt, life(&rt, &two, seed, 1000)) {
+    if let Ok(tickets) = world.try_run(&rt, process_run(&rt, &two, seed, 1000)) {
         check(&tickets, &one, one.flushed_seq.get(), &what);
     }
     disk.heal();
@@ -455,7 +462,7 @@ fn crash_twice(seed: u64, at: u64) {
 }
 
 #[test]
-fn damage_to_a_sealed_log_is_noticed_or_harmless() {
+fn corruption_of_a_sealed_log_is_detected_or_harmless() {
     let world = World::new(9);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, write_and_close(&rt, policy(8), 8));
@@ -470,23 +477,23 @@ fn damage_to_a_sealed_log_is_noticed_or_harmless() {
     let files = disk.files();
     assert!(files.len() >= 3, "{files:?}");
     for (path, len) in &files {
-        let whole = disk.read(path).unwrap();
+        let intact = disk.read(path).unwrap();
         for page in 0..len / DISK_PAGE_BYTES as u64 {
             for byte in 0..180 {
                 let pos = page * DISK_PAGE_BYTES as u64 + byte;
                 let mask = 1 << (pos % 8);
                 assert!(disk.flip(path, pos, mask));
                 check(&format!("{} bit {mask} of {pos}", path.display()));
-                disk.write(path, &whole);
+                disk.write(path, &intact);
             }
         }
         for cut in (0..*len).step_by(512).chain(0..100) {
-            disk.write(path, &whole[..cut as usize]);
+            disk.write(path, &intact[..cut as usize]);
             check(&format!("{} cut at {cut}", path.display()));
         }
         disk.remove(path);
         check(&format!("{} removed", path.display()));
-        disk.write(path, &whole);
+        disk.write(path, &intact);
     }
 }
 

@@ -9,7 +9,7 @@ fn secret() -> Secret {
     Secret::new(b"correct horse battery").unwrap()
 }
 
-fn dialler() -> Hello<'static> {
+fn initiator() -> Hello<'static> {
     Hello {
         from: "a:8081",
         to: "b:8081",
@@ -22,18 +22,18 @@ fn dialler() -> Hello<'static> {
     }
 }
 
-fn answerer() -> Hello<'static> {
+fn responder() -> Hello<'static> {
     Hello {
         from: "b:8081",
         to: "a:8081",
         node: 0x18c7_0000_0000_0000_0000_0000_0000_0002,
         nonce: 0x77aa_0000_0000_0004,
-        ..dialler()
+        ..initiator()
     }
 }
 
 fn answer_head() -> Vec<u8> {
-    answerer().answer_head(&dialler(), 8, 16, Some(&secret()))
+    responder().answer_head(&initiator(), 8, 16, Some(&secret()))
 }
 
 /// Returns the blocks of the golden file, with HTTP line endings.
@@ -63,63 +63,66 @@ fn fields(head: &[u8]) -> Vec<(&str, &[u8])> {
 #[test]
 fn golden_handshake_both_ways() {
     let golden = golden();
-    let request = dialler().request_head("10.0.0.2:8081");
+    let request = initiator().request_head("10.0.0.2:8081");
     assert_eq!(String::from_utf8(request.clone()).unwrap(), golden[0]);
-    assert_eq!(Hello::read_request(fields(&request)), Ok(dialler()));
+    assert_eq!(Hello::read_request(fields(&request)), Ok(initiator()));
     let head = answer_head();
     assert_eq!(String::from_utf8(head.clone()).unwrap(), golden[1]);
-    let answer = Answer::read(fields(&head)).unwrap();
+    let answer = HelloResponse::read(fields(&head)).unwrap();
     let without_fields = Hello {
         fields: "",
-        ..answerer()
+        ..responder()
     };
     assert_eq!(answer.hello, without_fields);
     assert_eq!((answer.cores, answer.shards), (8, 16));
-    let mac = answer.accept(&dialler(), Some(&secret())).unwrap().unwrap();
+    let mac = answer
+        .accept(&initiator(), Some(&secret()))
+        .unwrap()
+        .unwrap();
     let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(format!("{digits}\r\n"), golden[2]);
-    let ends = Ends::of(&dialler(), &answerer());
-    assert!(secret().verify(Role::Dialler, &ends, &mac));
+    let context = HandshakeContext::of(&initiator(), &responder());
+    assert!(secret().verify(Role::Dialler, &context, &mac));
 }
 
 #[test]
-fn an_answer_may_say_that_the_dialler_replaces_another() {
+fn a_response_may_report_a_replaced_directory() {
     let mut head = answer_head();
-    let said = |head: &[u8]| is_replaced(fields(head));
-    assert!(!said(&head));
+    let says_replaced = |head: &[u8]| is_replaced(fields(head));
+    assert!(!says_replaced(&head));
     put_replaced(&mut head);
-    assert!(said(&head));
+    assert!(says_replaced(&head));
     assert_eq!(
-        Answer::read(fields(&head)),
-        Answer::read(fields(&answer_head()))
+        HelloResponse::read(fields(&head)),
+        HelloResponse::read(fields(&answer_head()))
     );
 }
 
 #[test]
-fn without_a_secret_nothing_is_proven() {
+fn without_a_secret_no_proof_is_sent() {
     let open = |hello: Hello<'static>| Hello {
         secret: false,
         ..hello
     };
-    let head = open(answerer()).answer_head(&open(dialler()), 1, 1, None);
+    let head = open(responder()).answer_head(&open(initiator()), 1, 1, None);
     assert!(!String::from_utf8(head.clone()).unwrap().contains(PROOF));
-    let answer = Answer::read(fields(&head)).unwrap();
-    assert_eq!(answer.accept(&open(dialler()), None), Ok(None));
+    let answer = HelloResponse::read(fields(&head)).unwrap();
+    assert_eq!(answer.accept(&open(initiator()), None), Ok(None));
 }
 
 #[test]
-fn an_end_with_a_secret_refuses_one_without_and_says_so() {
+fn a_node_with_a_secret_refuses_one_without_and_says_so() {
     let open = Hello {
         secret: false,
-        ..dialler()
+        ..initiator()
     };
-    let refused = judge(&answerer(), &open).unwrap_err();
+    let refused = check_compatible(&responder(), &open).unwrap_err();
     assert_eq!(refused.field, Field::Secret);
     assert_eq!(
         refused.to_string(),
         "cluster secret: b:8081 has a secret, a:8081 has none"
     );
-    let refused = judge(&open, &answerer()).unwrap_err();
+    let refused = check_compatible(&open, &responder()).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "cluster secret: a:8081 has none, b:8081 has a secret"
@@ -127,15 +130,15 @@ fn an_end_with_a_secret_refuses_one_without_and_says_so() {
 }
 
 #[test]
-fn the_dialler_proves_nothing_to_an_end_that_has_not_proven_itself() {
+fn the_initiator_sends_no_proof_to_an_unauthenticated_responder() {
     let accept = |head: &[u8]| {
-        Answer::read(fields(head))
+        HelloResponse::read(fields(head))
             .unwrap()
-            .accept(&dialler(), Some(&secret()))
+            .accept(&initiator(), Some(&secret()))
     };
     assert!(accept(&answer_head()).is_ok());
     let other = Secret::new(b"incorrect horse battery").unwrap();
-    let refusal = accept(&answerer().answer_head(&dialler(), 8, 16, Some(&other)));
+    let refusal = accept(&responder().answer_head(&initiator(), 8, 16, Some(&other)));
     let unproven = Refusal::Unproven {
         from: "b:8081".to_string(),
     };
@@ -147,24 +150,24 @@ fn the_dialler_proves_nothing_to_an_end_that_has_not_proven_itself() {
     // Replay a proof from an earlier connection.
     let earlier = Hello {
         nonce: 1,
-        ..dialler()
+        ..initiator()
     };
-    let replayed = answerer().answer_head(&earlier, 8, 16, Some(&secret()));
+    let replayed = responder().answer_head(&earlier, 8, 16, Some(&secret()));
     assert_eq!(accept(&replayed), Err(unproven));
 }
 
 /// Checks the text of each kind of mismatch between two hellos.
 #[test]
-fn judgements() {
-    let judged = |change: fn(&mut Hello<'static>)| {
-        let mut theirs = dialler();
+fn each_mismatch_is_described() {
+    let checked = |change: fn(&mut Hello<'static>)| {
+        let mut theirs = initiator();
         change(&mut theirs);
-        let judged = judge(&answerer(), &theirs);
-        judged.map_err(|mismatch| mismatch.to_string())
+        let checked = check_compatible(&responder(), &theirs);
+        checked.map_err(|mismatch| mismatch.to_string())
     };
-    let text = |change| judged(change).unwrap_err();
-    assert_eq!(judged(|_| {}), Ok(()));
-    assert_eq!(judged(|theirs| theirs.core = 9), Ok(()));
+    let text = |change| checked(change).unwrap_err();
+    assert_eq!(checked(|_| {}), Ok(()));
+    assert_eq!(checked(|theirs| theirs.core = 9), Ok(()));
     assert_eq!(
         text(|theirs| theirs.to = "c:8081"),
         "a:8081 dialled c:8081 and reached b:8081"
@@ -174,7 +177,7 @@ fn judgements() {
         "b:8081 dialled a:8081 and reached c:8081"
     );
     assert_eq!(
-        text(|theirs| theirs.node = answerer().node),
+        text(|theirs| theirs.node = responder().node),
         "b:8081 and a:8081 are one node, 18c70000000000000000000000000002: \
          it dialled itself, or its data directory was copied"
     );
@@ -182,9 +185,11 @@ fn judgements() {
         let theirs = Hello {
             fields,
             topology: 5,
-            ..dialler()
+            ..initiator()
         };
-        judge(&answerer(), &theirs).unwrap_err().to_string()
+        check_compatible(&responder(), &theirs)
+            .unwrap_err()
+            .to_string()
     };
     assert_eq!(
         with("n=3;vnodes=128;members=a:8081,b:8081,c:8081"),
@@ -210,20 +215,20 @@ fn judgements() {
         assert!(!with(nothing_said).is_empty());
     }
     assert_eq!(
-        with(dialler().fields),
+        with(initiator().fields),
         "topology differs in digest: b:8081 has 00c0ffee00000001, a:8081 has 0000000000000005"
     );
 }
 
 #[test]
-fn a_secret_is_asked_for_before_the_topology_is_told() {
+fn the_secret_is_checked_before_the_topology_is_revealed() {
     let theirs = Hello {
         secret: false,
         topology: 5,
         fields: "",
-        ..dialler()
+        ..initiator()
     };
-    let refused = judge(&answerer(), &theirs).unwrap_err();
+    let refused = check_compatible(&responder(), &theirs).unwrap_err();
     assert_eq!(refused.field, Field::Secret);
     assert!(!refused.to_string().contains("c:8081"));
 }
@@ -236,7 +241,7 @@ fn bad_fields_are_named() {
         let mut fields = fields(&head);
         fields.retain(|(known, _)| *known != name);
         fields.extend(value.map(|value| (name, value.as_bytes())));
-        let read = Answer::read(fields);
+        let read = HelloResponse::read(fields);
         read.map(|_| ()).map_err(|bad| bad.to_string())
     };
     for name in SINGLE {
@@ -250,7 +255,7 @@ fn bad_fields_are_named() {
         assert_eq!(with(name, None), Err(format!("{name}: {missing}")));
         let once_more = fields(&head).into_iter().chain([(name, &b"x"[..])]);
         let twice = bad(name, "occurs twice");
-        assert_eq!(Answer::read(once_more), Err(twice));
+        assert_eq!(HelloResponse::read(once_more), Err(twice));
         assert!(with(name, Some("\u{e9}")).is_err(), "{name}");
     }
     let long = "f".repeat(TOPOLOGY_BYTES_MAX + 1);
@@ -274,11 +279,11 @@ fn bad_fields_are_named() {
         (FIELDS, &long, "too long"),
     ];
     for (name, value, problem) in rows {
-        let wanted = match problem {
+        let expected = match problem {
             "" => "X-KV-Proof: present, although X-KV-Secret is no".to_string(),
             _ => format!("{name}: {problem}"),
         };
-        assert_eq!(with(name, Some(value)), Err(wanted), "{name} = {value}");
+        assert_eq!(with(name, Some(value)), Err(expected), "{name} = {value}");
     }
     assert!(with("X-KV-Later", Some("anything")).is_ok());
     assert!(with(UPGRADE, Some("kvpeer/2, KVPEER/1")).is_ok());
@@ -286,7 +291,7 @@ fn bad_fields_are_named() {
 }
 
 #[test]
-fn a_topology_too_long_for_a_head_is_cut_and_still_told_apart() {
+fn a_truncated_topology_still_causes_a_mismatch() {
     let members: Vec<String> = (0..256)
         .map(|at| format!("{at:0>250}.example:8081"))
         .collect();
@@ -294,17 +299,17 @@ fn a_topology_too_long_for_a_head_is_cut_and_still_told_apart() {
     let (here, there) = (with(3), with(5));
     let mine = Hello {
         fields: &here,
-        ..answerer()
+        ..responder()
     };
     let theirs = Hello {
         fields: &there,
         topology: 5,
-        ..dialler()
+        ..initiator()
     };
     let head = theirs.request_head("b:8081");
     assert!(head.len() < HEAD_BYTES_MAX, "{}", head.len());
     let read = Hello::read_request(fields(&head)).unwrap();
-    let refused = judge(&mine, &read).unwrap_err();
+    let refused = check_compatible(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("n".to_string()));
     // The topologies differ only in the truncated part.
     let same_start = Hello {
@@ -313,7 +318,7 @@ fn a_topology_too_long_for_a_head_is_cut_and_still_told_apart() {
     };
     let head = same_start.request_head("b:8081");
     let read = Hello::read_request(fields(&head)).unwrap();
-    let refused = judge(&mine, &read).unwrap_err();
+    let refused = check_compatible(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("digest".to_string()));
 }
 
@@ -331,15 +336,17 @@ fn refusals_are_short_whatever_a_peer_sends() {
         let theirs = Hello {
             fields,
             topology: 5,
-            ..dialler()
+            ..initiator()
         };
-        let text = judge(&answerer(), &theirs).unwrap_err().to_string();
+        let text = check_compatible(&responder(), &theirs)
+            .unwrap_err()
+            .to_string();
         assert!(text.len() < 800, "{text}");
     }
 }
 
 #[test]
-fn ring_names_are_what_a_list_and_a_field_can_hold() {
+fn ring_names_must_fit_into_lists_and_header_fields() {
     let longest = "n".repeat(RING_NAME_BYTES_MAX);
     for name in ["a", "10.0.0.1:8081", "[::1]:8081", "node_7=x", &longest] {
         assert!(is_ring_name(name), "{name}");
@@ -350,12 +357,12 @@ fn ring_names_are_what_a_list_and_a_field_can_hold() {
     }
 }
 
-/// A corrupt head either still parses or gives a `Bad` error, and what is parsed obeys the limits.
+/// A corrupt head either still parses or gives a `BadHandshake` error, and what is parsed obeys the limits.
 #[test]
-fn damaged_heads_are_judged_without_a_panic() {
+fn corrupt_heads_are_parsed_without_a_panic() {
     let seed = 5;
     let mut rng = fastrand::Rng::with_seed(seed);
-    let heads = [dialler().request_head("b:8081"), answer_head()];
+    let heads = [initiator().request_head("b:8081"), answer_head()];
     let (mut good, mut bad) = (0, 0);
     for round in 0..20_000 {
         let mut head = heads[round % 2].clone();
@@ -370,7 +377,7 @@ fn damaged_heads_are_judged_without_a_panic() {
         }
         let hello = match round % 2 {
             0 => Hello::read_request(fields(&head)),
-            _ => Answer::read(fields(&head)).map(|answer| answer.hello),
+            _ => HelloResponse::read(fields(&head)).map(|answer| answer.hello),
         };
         match hello {
             Ok(hello) => {

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use super::*;
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
-use crate::base::follow::{Follow, Followed, Keys, Position};
 use crate::base::slices::Slice;
-use crate::wire::compare::{Sum, Window};
-use crate::wire::epochs::Beat;
+use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
+use crate::wire::epochs::Generation;
 
 fn version(hlc: u64) -> Version {
     Version { hlc, origin: 7 }
@@ -47,12 +47,12 @@ fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
         shard: 258,
         of: 3,
         part: 2,
-        window: Window {
+        window: RepairFilter {
             young_from: 0x0102_0304_0506_0708,
             young_to: 1 << 63,
             graves_from: 9,
         },
-        sum: Sum {
+        sum: RangeDigest {
             rows: 4,
             sum: u64::MAX,
         },
@@ -113,7 +113,7 @@ fn requests() -> Vec<Message<'static>> {
     ]
 }
 
-fn answers() -> Vec<Message<'static>> {
+fn replies() -> Vec<Message<'static>> {
     let got = |state| Message::Got {
         entry: Some(row(b"", 5, state).entry),
     };
@@ -122,7 +122,7 @@ fn answers() -> Vec<Message<'static>> {
         owes,
         lacks,
     };
-    let mut answers = vec![
+    let mut replies = vec![
         pong(u64::MAX, Some(false), None),
         pong(258, None, None),
         pong(258, Some(true), Some(Box::new(slices()))),
@@ -147,7 +147,7 @@ fn answers() -> Vec<Message<'static>> {
         Message::Same,
         Message::Heads {
             heads: [5, 6]
-                .map(|hlc| Head {
+                .map(|hlc| KeyVersion {
                     key: hlc << 40,
                     version: version(hlc),
                 })
@@ -159,42 +159,42 @@ fn answers() -> Vec<Message<'static>> {
             resume: None,
         },
     ];
-    let whys = [
-        Why::Busy,
-        Why::Full,
-        Why::Closed,
-        Why::Unknown,
-        Why::Unreadable,
-        Why::Unsupported,
-        Why::Partial,
+    let reasons = [
+        RefusalReason::Busy,
+        RefusalReason::Full,
+        RefusalReason::Closed,
+        RefusalReason::Unknown,
+        RefusalReason::Unreadable,
+        RefusalReason::Unsupported,
+        RefusalReason::Partial,
     ];
-    answers.extend(whys.map(|why| Message::Refused { why }));
-    answers
+    replies.extend(reasons.map(|why| Message::Refused { why }));
+    replies
 }
 
-fn orders() -> Vec<Message<'static>> {
+fn paxos_messages() -> Vec<Message<'static>> {
     let (key, five) = (&b"a"[..], version(5));
-    let orders = [
-        Order::Newest {
+    let messages = [
+        PaxosMessage::Newest {
             horizon: five,
             keys: vec![key, b"bc"],
         },
-        Order::Put { rows: rows() },
-        Order::Look {
+        PaxosMessage::Put { rows: rows() },
+        PaxosMessage::Look {
             key,
             digest_only: true,
         },
-        Order::Promise {
+        PaxosMessage::Promise {
             key,
             ballot: five,
             adds: true,
         },
-        Order::Bound {
+        PaxosMessage::Bound {
             version: five,
             partial: true,
         },
-        Order::Outbid { by: five },
-        Order::Verdict {
+        PaxosMessage::Outbid { by: five },
+        PaxosMessage::Verdict {
             done: true,
             version: five,
         },
@@ -207,29 +207,29 @@ fn orders() -> Vec<Message<'static>> {
         Condition::Missed(five),
         Condition::Never,
     ];
-    let decides = conditions.map(|condition| Order::Decide {
+    let decides = conditions.map(|condition| PaxosMessage::Decide {
         key,
         condition,
         needed: 2,
         change: row(key, 0, live(b"xy", true)).entry,
     });
-    let orders = orders.into_iter().chain(decides).map(Message::Order);
-    orders
+    let messages = messages.into_iter().chain(decides).map(Message::Order);
+    messages
         .chain([Message::Refused {
-            why: Why::Contended,
+            why: RefusalReason::Contended,
         }])
         .collect()
 }
 
-fn observations() -> Vec<Message<'static>> {
-    let at = Position {
+fn watch_messages() -> Vec<Message<'static>> {
+    let at = FeedPosition {
         feed: 9,
         number: 258,
     };
     let follow = |exact: bool| {
-        Observe::Follow(Box::new(Follow {
+        WatchMessage::Follow(Box::new(FeedRequest {
             shard: 3,
-            keys: Keys {
+            keys: WatchedKeys {
                 prefix: (*b"a").into(),
                 exact,
             },
@@ -239,7 +239,7 @@ fn observations() -> Vec<Message<'static>> {
         }))
     };
     let followed = |more: bool| {
-        Observe::Followed(Cow::Owned(Followed {
+        WatchMessage::Followed(Cow::Owned(FeedResponse {
             rows: rows().into_iter().filter(|_| more).collect(),
             next: at,
             more,
@@ -247,8 +247,8 @@ fn observations() -> Vec<Message<'static>> {
         }))
     };
     let all = [
-        Observe::Tell,
-        Observe::Told { vitals: b"{}" },
+        WatchMessage::Tell,
+        WatchMessage::Told { vitals: b"{}" },
         follow(true),
         follow(false),
         followed(true),
@@ -261,22 +261,26 @@ pub(crate) fn all() -> Vec<Message<'static>> {
     let unknown = [0x7f, 0xff].map(Message::Unknown);
     [
         requests(),
-        answers(),
+        replies(),
         unknown.to_vec(),
-        orders(),
-        observations(),
+        paxos_messages(),
+        watch_messages(),
         [
-            Epochs::Mark {
+            EpochMessage::Mark {
                 oldest: 4,
                 newest: 258,
             },
-            Epochs::Ask(b"{}"),
-            Epochs::Answer(b"{}"),
+            EpochMessage::Ask(b"{}"),
+            EpochMessage::Answer(b"{}"),
         ]
         .map(Message::Epochs)
         .to_vec(),
-        vec![Message::Refused { why: Why::Outdated }],
-        vec![Message::Epochs(Epochs::Beat(Beat::first(7).next()))],
+        vec![Message::Refused {
+            why: RefusalReason::Outdated,
+        }],
+        vec![Message::Epochs(EpochMessage::Beat(
+            Generation::first(7).next(),
+        ))],
     ]
     .concat()
 }

@@ -40,7 +40,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
         let is_request =
             samples::all()[..13].contains(&message) || matches!(kind, 0x10..=0x27 | 0x7f);
-        assert_eq!(message.is_answer(), !is_request, "{message:?}");
+        assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
     for kind in 0..=255 {
@@ -51,18 +51,18 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
 }
 
 #[test]
-fn a_body_with_bytes_missing_or_left_over_is_none() {
+fn truncated_bodies_and_trailing_bytes_are_rejected() {
     for message in samples::all() {
         let kind = message.kind();
-        let whole = body(&message);
+        let encoded = body(&message);
         if message == Message::Unknown(kind) {
             continue;
         }
-        for cut in 0..whole.len() {
-            let read = Message::read(kind, &whole[..cut]);
+        for cut in 0..encoded.len() {
+            let read = Message::read(kind, &encoded[..cut]);
             assert_eq!(read, Err(Malformed), "{message:?} cut at {cut}");
         }
-        let longer = [&whole[..], &[0]].concat();
+        let longer = [&encoded[..], &[0]].concat();
         assert_eq!(Message::read(kind, &longer), Err(Malformed), "{message:?}");
     }
 }
@@ -70,14 +70,14 @@ fn a_body_with_bytes_missing_or_left_over_is_none() {
 /// The frame's checksum would catch such corruption, but a malicious or faulty sender computes a valid checksum.
 #[test]
 fn flipped_bits_and_noise_never_panic() {
-    let (mut sound, mut unsound) = (0, 0);
-    let mut tally = |is_sound: bool| if is_sound { sound += 1 } else { unsound += 1 };
+    let (mut valid, mut invalid) = (0, 0);
+    let mut count = |is_valid: bool| if is_valid { valid += 1 } else { invalid += 1 };
     for message in samples::all() {
-        let whole = body(&message);
-        for bit in 0..whole.len() * 8 {
-            let mut flipped = whole.clone();
+        let encoded = body(&message);
+        for bit in 0..encoded.len() * 8 {
+            let mut flipped = encoded.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            tally(check(
+            count(check(
                 message.kind(),
                 &flipped,
                 &format!("{message:?} {bit}"),
@@ -94,13 +94,13 @@ fn flipped_bits_and_noise_never_panic() {
         let noise: Vec<u8> = (0..rng.usize(0..70))
             .map(|_| if small { rng.u8(0..4) } else { rng.u8(..) })
             .collect();
-        tally(check(kind, &noise, &format!("seed {seed} round {round}")));
+        count(check(kind, &noise, &format!("seed {seed} round {round}")));
     }
-    assert!(sound > 3000 && unsound > 3000, "{sound} {unsound}");
+    assert!(valid > 3000 && invalid > 3000, "{valid} {invalid}");
 }
 
 #[test]
-fn counts_and_lengths_are_believed_only_as_far_as_bytes_have_come() {
+fn row_counts_are_bounded_by_the_bytes_received() {
     let row = [DELETED, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'k'];
     assert_eq!(row.len(), ROW_BYTES_MIN);
     // Returns the number of rows that the decoder allocates for, whether or not that many follow.
@@ -109,8 +109,8 @@ fn counts_and_lengths_are_believed_only_as_far_as_bytes_have_come() {
         put_varint(&mut bytes, count);
         bytes.extend_from_slice(&row.repeat(rows));
         let count = read_count(&mut Cursor::new(&bytes)).ok();
-        let whole = Message::read(WRITE, &bytes);
-        assert_eq!(whole.is_ok(), count == Some(rows));
+        let decoded = Message::read(WRITE, &bytes);
+        assert_eq!(decoded.is_ok(), count == Some(rows));
         count
     };
     assert_eq!(reserved(3, 3), Some(3));
@@ -153,7 +153,7 @@ fn keys_values_and_bounds_keep_their_limits() {
 }
 
 #[test]
-fn unknown_flags_and_states_are_not_guessed_at() {
+fn unknown_flags_and_states_are_rejected() {
     for (kind, known) in [(READ, 1), (SCAN, 15), (PAGE, 1)] {
         let sample = samples::all().into_iter().find(|m| m.kind() == kind);
         let mut bytes = body(&sample.unwrap());
@@ -165,12 +165,17 @@ fn unknown_flags_and_states_are_not_guessed_at() {
     let absent = [&[1, ABSENT][..], &[0; 20]].concat();
     assert_eq!(Message::read(WRITE, &absent), Err(Malformed));
     let later = Message::read(REFUSED, &[200]);
-    assert_eq!(later, Ok(Message::Refused { why: Why::Unknown }));
+    assert_eq!(
+        later,
+        Ok(Message::Refused {
+            why: RefusalReason::Unknown
+        })
+    );
 }
 
 /// No write or deletion could ever replace a row with such a version.
 #[test]
-fn a_version_no_clock_can_have_stamped_is_none() {
+fn impossible_versions_are_rejected() {
     for (wall_ms, good) in [
         (0, true),
         (WALL_MS_MAX, true),
@@ -205,7 +210,7 @@ fn a_version_no_clock_can_have_stamped_is_none() {
 }
 
 #[test]
-fn sums_tell_copies_apart_and_absence_from_emptiness() {
+fn checksums_distinguish_values_tombstones_and_absence() {
     let entry = |state| Entry {
         version: Version::ZERO,
         state,

@@ -6,9 +6,9 @@ pub(crate) mod promtool;
 
 use self::promtool::{Expected, Workload};
 use crate::browser::Browser;
-use crate::fleet::Fleet;
 use crate::process::Node;
-use crate::trio::{Trio, get, until};
+use crate::six_nodes::SixNodes;
+use crate::three_nodes::{ThreeNodes, get, wait_until};
 
 fn scrape<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
     let page = |node| get(node, "/metrics?format=prometheus").1;
@@ -18,7 +18,7 @@ fn scrape<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
 /// Waits until each node is ready, and returns their metrics.
 fn scrape_when_ready(nodes: &[&Node]) -> Vec<String> {
     let mut pages = Vec::new();
-    until("ready", || {
+    wait_until("ready", || {
         pages = scrape(nodes.iter().copied());
         let other = pages.iter().find(|it| !it.contains("\nkvstore_ready 1\n"));
         other.map_or(Ok(()), |page| Err(page.clone()))
@@ -27,7 +27,7 @@ fn scrape_when_ready(nodes: &[&Node]) -> Vec<String> {
 }
 
 /// Sends a request such as `PUT /kv/a`, checks its status, and returns the version in the answer.
-fn expect(node: &Node, request: &str, headers: &str, status: u16) -> String {
+fn expect_status(node: &Node, request: &str, headers: &str, status: u16) -> String {
     let mut client = node.connect();
     let head =
         format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 0\r\n\r\n");
@@ -41,27 +41,27 @@ fn expect(node: &Node, request: &str, headers: &str, status: u16) -> String {
 
 /// A holder takes and renews a lock, while others try to take it, wait for it and watch it.
 fn contend_for_a_lock(holder: &Node, other: &Node) {
-    let first = expect(holder, "PUT /kv/lock?if=absent&ttl=1h", "", 200);
-    let second = expect(holder, &format!("PUT /kv/lock?if={first}&ttl=1h"), "", 200);
-    expect(other, "PUT /kv/lock?if=absent&ttl=1h", "", 412);
-    expect(other, &format!("DELETE /kv/lock?if={first}"), "", 412);
+    let first = expect_status(holder, "PUT /kv/lock?if=absent&ttl=1h", "", 200);
+    let second = expect_status(holder, &format!("PUT /kv/lock?if={first}&ttl=1h"), "", 200);
+    expect_status(other, "PUT /kv/lock?if=absent&ttl=1h", "", 412);
+    expect_status(other, &format!("DELETE /kv/lock?if={first}"), "", 412);
     let outdated = format!("If-Match: \"{first}\"\r\n");
-    expect(other, "GET /kv/lock?r=2", &outdated, 412);
-    expect(
+    expect_status(other, "GET /kv/lock?r=2", &outdated, 412);
+    expect_status(
         other,
         "GET /kv/lock?r=3&wait=1s",
         "If-None-Match: *\r\n",
         304,
     );
-    expect(other, "GET /watch?key=lock", "", 200);
-    expect(holder, &format!("DELETE /kv/lock?if={second}"), "", 200);
-    expect(other, "GET /kv/lock?r=2", "", 404);
-    expect(other, "GET /kv/nothing?wait=1s", "", 404);
+    expect_status(other, "GET /watch?key=lock", "", 200);
+    expect_status(holder, &format!("DELETE /kv/lock?if={second}"), "", 200);
+    expect_status(other, "GET /kv/lock?r=2", "", 404);
+    expect_status(other, "GET /kv/nothing?wait=1s", "", 404);
 }
 
 /// Runs a workload once, and again until the status page shows all the `words`, because the page shows only rates.
 fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl Fn()) {
-    until("shown", || {
+    wait_until("shown", || {
         workload();
         let Some(browser) = browser else {
             return Ok(());
@@ -74,29 +74,29 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
 
 #[test]
 fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
-    let mut trio = Trio::start(&[("NETWORK_TIMEOUT", "30s")]);
+    let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
     let mut browser = Browser::start();
     // The chart of errors stays red for five minutes after an error.
     let has_shown_errors = |it: &mut Browser| it.run("!!document.querySelector('.charts .bad')");
-    let nodes = [0, 1, 2].map(|at| trio.node(at));
+    let nodes = [0, 1, 2].map(|at| cluster.node(at));
     let before = scrape_when_ready(&nodes);
     if let Some(browser) = &mut browser {
-        browser.open(trio.port(0), "/ui");
+        browser.open(cluster.port(0), "/ui");
     }
     run_until_shown(&mut browser, &["p50 ", "nothing needs doing"], || {
         contend_for_a_lock(nodes[0], nodes[1]);
     });
     assert_ne!(browser.as_mut().map(has_shown_errors), Some(true.into()));
-    let lock = Workload::quiet("a contended lock", before, scrape(nodes));
+    let lock = Workload::without_alerts("a contended lock", before, scrape(nodes));
 
-    trio.kill(2);
-    trio.knows_of_the_dead();
-    let node = trio.node(0);
+    cluster.kill(2);
+    cluster.wait_until_failure_detected();
+    let node = cluster.node(0);
     let before = scrape([node]);
     run_until_shown(&mut browser, &["failed write", "failed read"], || {
         for request in ["PUT /kv/a", "GET /kv/a"] {
-            expect(node, request, "", 200);
-            expect(node, &format!("{request}?consistency=all"), "", 503);
+            expect_status(node, request, "", 200);
+            expect_status(node, &format!("{request}?consistency=all"), "", 503);
         }
     });
     assert_ne!(browser.as_mut().map(has_shown_errors), Some(false.into()));
@@ -105,7 +105,7 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
             alerts: &["KvstoreErrors", "KvstorePeerDown", "KvstoreReadErrors"],
             failed_share: Some(0.5),
         },
-        ..Workload::quiet("requests for all replicas", before, scrape([node]))
+        ..Workload::without_alerts("requests for all replicas", before, scrape([node]))
     };
     promtool::check(&[lock, outage]);
 }
@@ -113,18 +113,18 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
 /// The move is so slow that it still runs when the nodes are scraped.
 #[test]
 fn removing_a_member_fires_no_alert() {
-    let mut fleet = Fleet::start(&[("MOVE_RATE", "1KB")]);
-    fleet.begin(3);
-    let before = scrape([0, 1, 2, 3].map(|at| fleet.node(at)));
-    fleet.says(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
-    fleet.is_whole(&[0, 1, 2, 3]);
-    let mut after = scrape_when_ready(&[0, 1, 3].map(|at| fleet.node(at)));
-    after.insert(2, scrape([fleet.node(2)]).remove(0));
+    let mut six_members = SixNodes::start(&[("MOVE_RATE", "1KB")]);
+    six_members.start_node(3);
+    let before = scrape([0, 1, 2, 3].map(|at| six_members.node(at)));
+    six_members.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    six_members.wait_until_healthy(&[0, 1, 2, 3]);
+    let mut after = scrape_when_ready(&[0, 1, 3].map(|at| six_members.node(at)));
+    after.insert(2, scrape([six_members.node(2)]).remove(0));
     assert!(after[2].contains("\nkvstore_ready 0\n"), "{}", after[2]);
-    promtool::check(&[Workload::quiet("a removal", before, after)]);
+    promtool::check(&[Workload::without_alerts("a removal", before, after)]);
 }
 
 #[test]
 fn the_rules_pass_their_own_test() {
-    promtool::test_rules(&promtool::shipped("prometheus/rules-test.yml"));
+    promtool::test_rules(&promtool::shipped_file("prometheus/rules-test.yml"));
 }

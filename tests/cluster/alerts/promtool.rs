@@ -13,7 +13,7 @@ use crate::process::scratch;
 
 const MINUTES: u32 = 5;
 /// These alerts describe the machine on which the tests run.
-const ABOUT_THE_MACHINE: &str = "KvstoreSlowDisk|KvstoreDiskFilling|KvstoreClockOff";
+const HOST_DEPENDENT_ALERTS: &str = "KvstoreSlowDisk|KvstoreDiskFilling|KvstoreClockOff";
 
 /// What the rules and the dashboard must show for a workload.
 #[derive(Clone, Copy, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// A workload that must fire no alert.
-    pub(crate) fn quiet(name: &str, before: Vec<String>, after: Vec<String>) -> Workload {
+    pub(crate) fn without_alerts(name: &str, before: Vec<String>, after: Vec<String>) -> Workload {
         Workload {
             name: name.to_owned(),
             before,
@@ -69,7 +69,8 @@ impl Workload {
     fn tests(&self) -> Value {
         let test = |query: &str, samples: Vec<Value>| json!({"expr": query, "eval_time": format!("{MINUTES}m"), "exp_samples": samples});
         let alert = |name| json!({"labels": format!("{{alertname=\"{name}\"}}"), "value": 1});
-        let alerts = format!("group by (alertname) (ALERTS{{alertname!~\"{ABOUT_THE_MACHINE}\"}})");
+        let alerts =
+            format!("group by (alertname) (ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}})");
         let mut tests = vec![test(
             &alerts,
             self.expected.alerts.iter().map(alert).collect(),
@@ -112,7 +113,7 @@ fn dashboard_queries() -> Vec<String> {
     queries
 }
 
-pub(super) fn shipped(name: &str) -> PathBuf {
+pub(super) fn shipped_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("deploy")
         .join(name)
@@ -122,7 +123,7 @@ pub(super) fn shipped(name: &str) -> PathBuf {
 pub(crate) fn check(workloads: &[Workload]) {
     let dir = scratch();
     for workload in workloads {
-        let rules = shipped("prometheus/rules.yml");
+        let rules = shipped_file("prometheus/rules.yml");
         let tests = json!({"rule_files": [rules], "tests": [workload.tests()]});
         // JSON is valid YAML. promtool names the file when a test fails.
         let name = workload.name.replace(|c: char| !c.is_alphanumeric(), "_");

@@ -1,17 +1,17 @@
 //! Client commands that reach a node that is not a member, or a member that has missed writes.
 
 use super::run;
-use crate::fleet::Fleet;
 use crate::process::{command, output, scratch};
-use crate::trio::{Trio, until};
+use crate::six_nodes::SixNodes;
+use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]
-fn commands_go_to_the_next_url_when_the_first_node_is_no_member() {
-    let (mut fleet, scratch) = (Fleet::start(&[]), scratch());
-    fleet.begin(3);
+fn commands_fail_over_when_the_first_node_is_not_a_member() {
+    let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
+    six_members.start_node(3);
     let (dir, urls) = (
         scratch.path(),
-        format!("{},{}", fleet.name(3), fleet.name(0)),
+        format!("{},{}", six_members.name(3), six_members.name(0)),
     );
     for (line, wanted) in [
         ("put -if absent k 1", ""),
@@ -28,7 +28,7 @@ fn commands_go_to_the_next_url_when_the_first_node_is_no_member() {
             "{line}"
         );
     }
-    fleet.kill(0);
+    six_members.kill(0);
     let alone = output(command(dir).args(["get", "k", "-url", &urls]));
     assert!(
         String::from_utf8_lossy(&alone.stderr).contains("waits to be taken in"),
@@ -38,15 +38,15 @@ fn commands_go_to_the_next_url_when_the_first_node_is_no_member() {
 
 #[test]
 fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
-    let (mut trio, scratch) = (Trio::start(&[]), scratch());
-    let (dir, ports) = (scratch.path(), [0, 2].map(|at| trio.port(at)));
-    trio.kill(2);
+    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let (dir, ports) = (scratch.path(), [0, 2].map(|at| cluster.port(at)));
+    cluster.kill(2);
     for key in ["u/1", "u/2"] {
         run(dir, &format!("put -w 2 -url {} {key} v", ports[0]));
     }
     // The hints are on the coordinator.
-    trio.kill(0);
-    trio.begin(2);
+    cluster.kill(0);
+    cluster.start_node(2);
     let attempt = |line: &str| {
         output(
             command(dir)
@@ -54,7 +54,7 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
                 .args(["-url", &ports[1].to_string()]),
         )
     };
-    until("a majority", || {
+    wait_until("a majority", || {
         let scan = attempt("scan -r 2 none");
         scan.status
             .success()
@@ -63,8 +63,8 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
     });
     assert_eq!(attempt("del -r 1 -prefix u/").stdout, b"0 keys deleted\n");
     assert_eq!(attempt("del -prefix u/").stdout, b"2 keys deleted\n");
-    trio.put(2, "u/3", "v");
-    trio.kill(1);
+    cluster.put(2, "u/3", "v");
+    cluster.kill(1);
     let alone = attempt("del -prefix u/");
     assert!(
         alone.status.success() && alone.stdout == b"1 key deleted\n",

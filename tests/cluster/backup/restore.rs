@@ -4,18 +4,20 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kvstore::base::sealed;
+use kvstore::base::checksummed;
 use serde_json::{Value, json};
 
 use super::run;
-use crate::authority::{Authority, settings};
-use crate::fleet::Fleet;
 use crate::process::{Node, command, output, scratch};
-use crate::trio::{Trio, get, is, list, member, ports, until};
+use crate::six_nodes::SixNodes;
+use crate::test_ca::{Authority, settings};
+use crate::three_nodes::{
+    ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until,
+};
 
-const ONE_COPY: [(&str, &str); 1] = [("CLUSTER_REPLICATION_FACTOR", "1")];
+const ONE_REPLICA: [(&str, &str); 1] = [("CLUSTER_REPLICATION_FACTOR", "1")];
 
-fn attempt(dir: &Path, line: &str) -> (i32, String, String) {
+fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
     let Output {
         status,
         stdout,
@@ -43,7 +45,7 @@ fn fill(dir: &Path, port: u16, value: &str) -> String {
 
 /// Restores a member into a directory whose name needs quotes, and returns the printed command.
 fn restore(dir: &Path, backup: &str, port: u16) -> String {
-    let (name, data) = (list(&[port]), format!("it's $(new) {port}"));
+    let (name, data) = (peer_list(&[port]), format!("it's $(new) {port}"));
     let run = output(command(dir).args(["restore", backup, &data, "-member", &name]));
     assert!(run.status.success(), "{run:?}");
     String::from_utf8(run.stdout).expect("text")
@@ -61,7 +63,7 @@ fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
 
 /// Returns N, W, R, the number of virtual nodes and the zone of each member.
 fn configuration(node: &Node) -> Value {
-    is(node, 200, "ok");
+    wait_for_health(node, 200, "ok");
     let all: Value = serde_json::from_str(&get(node, "/cluster").1).expect("JSON");
     let members = all["members"].as_array().expect("members");
     let zones: Value = members.iter().map(|it| it["zone"].clone()).collect();
@@ -69,24 +71,24 @@ fn configuration(node: &Node) -> Value {
 }
 
 /// Returns a cluster that was started with N = 1 and has since changed its configuration.
-fn changed_trio(dir: &Path) -> (Trio, Value) {
-    let trio = Trio::start(&ONE_COPY);
-    let first = list(&[trio.port(0)]);
+fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
+    let cluster = ThreeNodes::start(&ONE_REPLICA);
+    let first = peer_list(&[cluster.port(0)]);
     run(
         dir,
         &format!("cluster -at {first} set n=3 virtual-nodes=16 zone:{first}=east"),
     );
-    let decided = configuration(trio.node(0));
+    let decided = configuration(cluster.node(0));
     assert!(decided.to_string().starts_with("[3,2,2,16,") && decided.to_string().contains("east"));
-    (trio, decided)
+    (cluster, decided)
 }
 
 #[test]
-fn three_nights_of_the_cron_line_restore_the_third_night_with_its_n_and_zones() {
+fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
     let scratch = scratch();
     let dir = scratch.path();
-    let (trio, decided) = changed_trio(dir);
-    let ports = [0, 1, 2].map(|at| trio.port(at));
+    let (cluster, decided) = reconfigured_cluster(dir);
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
     let mut manual = include_str!("../../../docs/backup.md").lines();
     let nightly = manual.find_map(|line| line.strip_prefix("15 3 * * * kvstore "));
     let nightly = (nightly
@@ -106,12 +108,15 @@ fn three_nights_of_the_cron_line_restore_the_third_night_with_its_n_and_zones() 
             .count(),
         4
     );
-    assert_eq!(run(dir, &format!("backup -list {}", list(&ports))), "");
+    assert_eq!(run(dir, &format!("backup -list {}", peer_list(&ports))), "");
     assert!(run(dir, "check nights/latest").contains("nights/latest is whole"));
-    drop(trio);
+    drop(cluster);
 
-    let (code, _, error) = attempt(dir, "restore nights/latest data");
-    assert!(code == 2 && error.contains(&list(&ports[..1])), "{error}");
+    let (code, _, error) = run_with_status(dir, "restore nights/latest data");
+    assert!(
+        code == 2 && error.contains(&peer_list(&ports[..1])),
+        "{error}"
+    );
     let nodes = ports.map(|port| start_printed(dir, &restore(dir, "nights/latest", port), port));
     nodes
         .iter()
@@ -124,44 +129,45 @@ fn three_nights_of_the_cron_line_restore_the_third_night_with_its_n_and_zones() 
 fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_settings() {
     let scratch = scratch();
     let dir = scratch.path();
-    let (mut trio, decided) = changed_trio(dir);
-    let rows = fill(dir, trio.port(0), "v");
-    let all = list(&[0, 1, 2].map(|at| trio.port(at)));
+    let (mut cluster, decided) = reconfigured_cluster(dir);
+    let rows = fill(dir, cluster.port(0), "v");
+    let all = peer_list(&[0, 1, 2].map(|at| cluster.port(at)));
     for is_of_83fb99f in [true, false] {
         run(dir, &format!("backup b {all}"));
         for at in 0..3 {
             let copy = dir.join("copy");
-            fs::rename(trio.node(at).cwd.join("data/backups/b"), &copy).expect("it was made");
+            fs::rename(cluster.node(at).cwd.join("data/backups/b"), &copy).expect("it was made");
             if is_of_83fb99f {
                 let label = fs::read(copy.join("BACKUP")).expect("it has one");
-                let mut label: Value = sealed::decode(&label, 1).expect("it is intact");
+                let mut label: Value = checksummed::decode(&label, 1).expect("it is intact");
                 label
                     .as_object_mut()
                     .and_then(|it| it.remove("replication"))
                     .expect("it has one");
-                fs::write(copy.join("BACKUP"), sealed::encode(&label)).expect("it is ours");
+                fs::write(copy.join("BACKUP"), checksummed::encode(&label)).expect("it is ours");
             }
-            super::replace(&mut trio, at, &copy);
+            super::replace_data_dir(&mut cluster, at, &copy);
         }
-        (0..3).for_each(|at| trio.begin(at));
-        trio.running()
+        (0..3).for_each(|at| cluster.start_node(at));
+        cluster
+            .running()
             .for_each(|node| assert_eq!(configuration(node), decided));
     }
-    let cwd = trio.node(0).cwd.clone();
-    trio.kill(0);
+    let cwd = cluster.node(0).cwd.clone();
+    cluster.kill(0);
     fs::rename(cwd.join("data"), cwd.join("old")).expect("it is ours");
     run(&cwd, "reshard -shards 1 old data");
-    trio.begin(0);
-    assert_eq!(configuration(trio.node(0)), decided);
+    cluster.start_node(0);
+    assert_eq!(configuration(cluster.node(0)), decided);
     assert_eq!(run(dir, &format!("scan -url {all}")), rows);
 }
 
 #[test]
 fn a_cluster_is_restored_at_other_addresses() {
-    let (trio, scratch) = (Trio::start(&ONE_COPY), scratch());
+    let (cluster, scratch) = (ThreeNodes::start(&ONE_REPLICA), scratch());
     let (dir, old, new) = (
         scratch.path(),
-        [0, 1, 2].map(|at| trio.port(at)),
+        [0, 1, 2].map(|at| cluster.port(at)),
         ports::<3>(),
     );
     run(
@@ -170,7 +176,7 @@ fn a_cluster_is_restored_at_other_addresses() {
     );
     let rows = fill(dir, old[0], "v");
     run(dir, &format!("backup -to b {}", old[0]));
-    drop(trio);
+    drop(cluster);
     let lines = old.map(|port| {
         let rename = |line: String, (old, new): (&u16, u16)| {
             line.replace(&format!(":{old}"), &format!(":{new}"))
@@ -181,8 +187,8 @@ fn a_cluster_is_restored_at_other_addresses() {
     for flag in [" -reform", ""] {
         let start = |at: usize| start_printed(dir, &(lines[at].trim().to_owned() + flag), new[at]);
         let nodes = [0, 1, 2].map(start);
-        until("moved", || {
-            match attempt(dir, &format!("status {} {} {}", new[0], new[1], new[2])) {
+        wait_until("moved", || {
+            match run_with_status(dir, &format!("status {} {} {}", new[0], new[1], new[2])) {
                 (0, ..) => Ok(()),
                 (_, text, _) => Err(text),
             }
@@ -202,43 +208,47 @@ fn a_cluster_is_restored_at_other_addresses() {
 }
 
 #[test]
-fn members_that_were_added_come_back_with_the_first_peers_one_or_all() {
-    let (mut fleet, scratch) = (Fleet::start(&[]), scratch());
+fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
+    let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
     let dir = scratch.path();
-    fleet.begin(3);
-    fleet.says(0, "add @3", 0, "done after ");
+    six_members.start_node(3);
+    six_members.assert_command(0, "add @3", 0, "done after ");
     // The node that waits to be added is passed over.
-    fleet.begin(4);
+    six_members.start_node(4);
     run(
         dir,
-        &format!("backup -to b {} {}", fleet.name(4), fleet.name(0)),
+        &format!(
+            "backup -to b {} {}",
+            six_members.name(4),
+            six_members.name(0)
+        ),
     );
-    fleet.kill(4);
-    let restore = |fleet: &mut Fleet, at| {
-        fleet.lose(at);
+    six_members.kill(4);
+    let restore = |six_members: &mut SixNodes, at| {
+        six_members.kill_and_wipe(at);
         run(
             dir,
             &format!(
                 "restore b {} -member {}",
-                fleet.data(at).display(),
-                fleet.name(at)
+                six_members.data(at).display(),
+                six_members.name(at)
             ),
         );
     };
-    restore(&mut fleet, 3);
-    fleet.begin(3);
-    fleet.says(0, "replace @3 -force", 0, "done after ");
-    fleet.has_all(&[0, 1, 2, 3]);
-    (0..4).for_each(|at| restore(&mut fleet, at));
-    (0..4).for_each(|at| fleet.begin(at));
-    fleet.has_all(&[0, 1, 2, 3]);
-    fleet.shows(3, "4 members, 3 copies");
+    restore(&mut six_members, 3);
+    six_members.start_node(3);
+    six_members.assert_command(0, "replace @3 -force", 0, "done after ");
+    six_members.assert_all_keys(&[0, 1, 2, 3]);
+    (0..4).for_each(|at| restore(&mut six_members, at));
+    (0..4).for_each(|at| six_members.start_node(at));
+    six_members.assert_all_keys(&[0, 1, 2, 3]);
+    six_members.wait_for_status(3, "4 members, 3 copies");
 }
 
 #[test]
 fn too_few_members_are_never_reported_as_the_whole_cluster() {
-    let (mut trio, scratch) = (Trio::start(&ONE_COPY), scratch());
-    let (dir, ports) = (scratch.path(), [0, 1, 2].map(|at| trio.port(at)));
+    let (mut cluster, scratch) = (ThreeNodes::start(&ONE_REPLICA), scratch());
+    let (dir, ports) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)));
     fill(dir, ports[0], "v");
     run(dir, &format!("backup -to b {}", ports[0]));
     assert!(run(dir, "export -dir b").ends_with("{\"end\":true,\"rows\":200}\n"));
@@ -247,12 +257,12 @@ fn too_few_members_are_never_reported_as_the_whole_cluster() {
         "export -dir b/localhost_{0} -dir b/localhost_{0} -dir b/localhost_{0}",
         ports[0]
     );
-    let (code, rows, error) = attempt(dir, &thrice);
+    let (code, rows, error) = run_with_status(dir, &thrice);
     assert!(
         code == 3 && rows.is_empty() && error.contains("1 of 3 members"),
         "{error}"
     );
-    let (code, rows, warning) = attempt(dir, &format!("{thrice} -partial"));
+    let (code, rows, warning) = run_with_status(dir, &format!("{thrice} -partial"));
     assert!(
         code == 0
             && rows.contains("\"end\":true")
@@ -263,31 +273,40 @@ fn too_few_members_are_never_reported_as_the_whole_cluster() {
         let key = keys
             .find(|key| rows.contains(key) == is_held)
             .expect("there are both");
-        let code = attempt(dir, &format!("{thrice} -start {key} -end {key}")).0;
+        let code = run_with_status(dir, &format!("{thrice} -start {key} -end {key}")).0;
         assert_eq!(code, if is_held { 0 } else { 3 }, "{key}");
     }
     fs::remove_dir_all(dir.join(format!("b/localhost_{}", ports[1]))).expect("it is there");
     assert_eq!(
-        [attempt(dir, "check b").0, attempt(dir, "export -dir b").0],
+        [
+            run_with_status(dir, "check b").0,
+            run_with_status(dir, "export -dir b").0
+        ],
         [1, 3]
     );
 
-    let (_, _, warning) = attempt(
+    let (_, _, warning) = run_with_status(
         dir,
         &format!("backup -list {0} {0} 127.0.0.1:{0}", ports[0]),
     );
     assert!(warning.contains("this covers 1 of 3 members"), "{warning}");
-    trio.kill(2);
-    let (code, _, error) = attempt(dir, &format!("backup -to c {}", ports[0]));
-    assert!(code == 3 && error.contains(&list(&ports[2..])), "{error}");
+    cluster.kill(2);
+    let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
+    assert!(
+        code == 3 && error.contains(&peer_list(&ports[2..])),
+        "{error}"
+    );
     assert!(!dir.join("c").exists());
-    assert_eq!(run(dir, &format!("backup -list {}", list(&ports[..2]))), "");
+    assert_eq!(
+        run(dir, &format!("backup -list {}", peer_list(&ports[..2]))),
+        ""
+    );
 
-    let data = trio.node(0).cwd.with_file_name("node3").join("data");
+    let data = cluster.node(0).cwd.with_file_name("node3").join("data");
     fs::remove_dir_all(data).expect("it had data");
-    trio.begin(2);
-    is(trio.node(0), 503, "mismatch");
-    let (code, _, error) = attempt(dir, &format!("backup -to c {}", ports[0]));
+    cluster.start_node(2);
+    wait_for_health(cluster.node(0), 503, "mismatch");
+    let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
     assert!(
         code == 3 && error.contains("another data directory"),
         "{error}"
@@ -306,12 +325,12 @@ fn a_cluster_with_tls_and_tokens_is_backed_up() {
     let nodes = ports.map(|port| {
         let name = port.to_string();
         authority.issue(&scratch.path().join(&name), "localhost", 4000);
-        member(
+        start_member(
             scratch.path(),
             &name,
             port,
             &settings,
-            &["-cores", "1", "-peers", &list(&ports)],
+            &["-cores", "1", "-peers", &peer_list(&ports)],
         )
     });
     let back_up = |token: &str| {
@@ -325,7 +344,7 @@ fn a_cluster_with_tls_and_tokens_is_backed_up() {
         ]))
     };
     assert_eq!(back_up("a-token-that-is-wrong").status.code(), Some(3));
-    until("backed up", || {
+    wait_until("backed up", || {
         let run = back_up(TOKEN);
         run.status.success().then_some(()).ok_or(format!("{run:?}"))
     });

@@ -3,7 +3,7 @@
 use kvstore::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX, VALUE_BYTES_MAX};
 
 use super::proxy::{Program, Proxy};
-use super::{ask, send, single_node};
+use super::{send, send_expecting_response, single_node};
 
 #[test]
 fn large_values_and_odd_keys_reach_the_node_unchanged() {
@@ -21,9 +21,9 @@ fn large_values_and_odd_keys_reach_the_node_unchanged() {
         ] {
             let what = format!("{:?}: {key:.20}", proxy.program);
             let through = |method: &str, body: &[u8]| {
-                ask(proxy.port, &format!("{method} /kv/{key}"), "", body)
+                send_expecting_response(proxy.port, &format!("{method} /kv/{key}"), "", body)
             };
-            let direct = || ask(node.port, &format!("GET /kv/{same}"), "", b"");
+            let direct = || send_expecting_response(node.port, &format!("GET /kv/{same}"), "", b"");
             assert_eq!(through("PUT", value).text(), "OK", "{what}");
             for got in [through("GET", b""), direct()] {
                 assert!(got.status == 200 && got.body == value, "{what}");
@@ -40,15 +40,16 @@ fn a_client_pages_through_the_longest_keys() {
     let (_dir, node) = single_node();
     let stem = "%C3%BC".repeat(KEY_BYTES_MAX / 2 - 1);
     for last in ["a", "b"] {
-        let put = ask(node.port, &format!("PUT /kv/{stem}{last}"), "", b"1");
+        let put = send_expecting_response(node.port, &format!("PUT /kv/{stem}{last}"), "", b"1");
         assert_eq!(put.status, 200);
     }
     let cookie = format!("Cookie: a={}\r\n", "b".repeat(8000));
     for proxy in Proxy::all([node.port; 3]) {
-        let first = ask(proxy.port, "GET /scan?limit=1", "", b"");
+        let first = send_expecting_response(proxy.port, "GET /scan?limit=1", "", b"");
         assert_eq!(first.status, 200, "{:?}", proxy.program);
         let next = first.field("x-kv-next").expect("there is a second page");
-        let second = ask(proxy.port, &format!("GET /scan?start={next}"), &cookie, b"");
+        let second =
+            send_expecting_response(proxy.port, &format!("GET /scan?start={next}"), &cookie, b"");
         let text = second.text();
         assert!(text.ends_with("b\":\"1\"}\n"), "{:?}", proxy.program);
     }
@@ -91,7 +92,7 @@ fn long_polls_outlast_the_default_timeouts_and_take_no_node_out_of_service() {
     for (proxy, poll) in polls.collect::<Vec<_>>() {
         let answer = poll.and_then(|mut it| it.answer()).expect("an answer");
         assert_eq!(answer.status, 404, "{:?}", proxy.program);
-        let next = ask(proxy.port, "GET /kv/k", "", b"");
+        let next = send_expecting_response(proxy.port, "GET /kv/k", "", b"");
         assert_eq!(next.status, 404, "{:?}", proxy.program);
     }
 }

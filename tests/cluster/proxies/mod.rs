@@ -12,25 +12,25 @@ use tempfile::TempDir;
 
 use crate::client::{Answer, Connection};
 use crate::process::{Node, scratch};
-use crate::trio::{Trio, get, until};
+use crate::three_nodes::{ThreeNodes, get, wait_until};
 
 /// The name by which clients call the service.
 const HOST: &str = "kv.example";
 
 /// Starts three nodes with the settings that docs/operating.md recommends behind a proxy.
-fn cluster() -> Trio {
-    let trio = Trio::start(&[
+fn cluster() -> ThreeNodes {
+    let three_members = ThreeNodes::start(&[
         ("CLUSTER_WRITE_QUORUM", "2"),
         ("CLUSTER_READ_QUORUM", "2"),
         ("NETWORK_TIMEOUT", "30s"),
         ("NET_HOST_NAMES", HOST),
     ]);
-    trio.running().for_each(is_ready);
-    trio
+    three_members.running().for_each(wait_until_ready);
+    three_members
 }
 
-fn ports_of(trio: &Trio) -> [u16; 3] {
-    [0, 1, 2].map(|at| trio.port(at))
+fn ports_of(three_members: &ThreeNodes) -> [u16; 3] {
+    [0, 1, 2].map(|at| three_members.port(at))
 }
 
 /// Starts a node that stands for all three, for tests in which the nodes need not differ.
@@ -41,8 +41,8 @@ fn single_node() -> (TempDir, Node) {
 }
 
 /// Waits until `/ready` answers 200.
-fn is_ready(node: &Node) {
-    until("ready", || match get(node, "/ready") {
+fn wait_until_ready(node: &Node) {
+    wait_until("ready", || match get(node, "/ready") {
         (200, _) => Ok(()),
         (_, reasons) => Err(reasons),
     });
@@ -59,7 +59,7 @@ fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> io::Result<Conn
 }
 
 /// Sends a request such as `GET /kv/a`, and returns the answer.
-fn ask(port: u16, request: &str, headers: &str, body: &[u8]) -> Answer {
+fn send_expecting_response(port: u16, request: &str, headers: &str, body: &[u8]) -> Answer {
     let answer = send(port, request, headers, body).and_then(|mut it| it.answer());
     answer.unwrap_or_else(|error| panic!("{request:.60}: {error}"))
 }

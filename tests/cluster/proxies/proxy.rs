@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::client::Connection;
 use crate::process::scratch;
-use crate::trio::{ports, until};
+use crate::three_nodes::{ports, wait_until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Program {
@@ -121,7 +121,7 @@ impl Proxy {
             child,
             dir,
         };
-        until("listening", || {
+        wait_until("listening", || {
             let ended = proxy.child.try_wait().expect("it is our child");
             assert!(ended.is_none(), "{program:?} has ended");
             let opened = Connection::open(port);

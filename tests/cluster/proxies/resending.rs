@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Sender, channel};
 
-use super::ask;
 use super::proxy::{Program, Proxy};
-use crate::trio::ports;
+use super::send_expecting_response;
+use crate::three_nodes::ports;
 
 /// Acts as a node that is ready, but dies on each request for data. The exception is a request that it sees for the
 /// second time, to which it answers `200`.
@@ -60,7 +60,7 @@ fn a_read_is_repeated_when_a_node_dies_and_a_write_is_not() {
             ("POST /delete?key=a", "", 502, 1),
             ("GET /kv/b", "", 200, 2),
         ] {
-            let answer = ask(proxy.port, request, "", body.as_bytes());
+            let answer = send_expecting_response(proxy.port, request, "", body.as_bytes());
             let found = (answer.status, received.try_iter().count());
             assert_eq!(found, (status, attempts), "{program:?}: {request}");
         }
@@ -71,7 +71,7 @@ fn a_read_is_repeated_when_a_node_dies_and_a_write_is_not() {
 fn nginx_says_that_a_write_was_not_applied_when_no_node_runs() {
     if Program::installed().contains(&Program::Nginx) {
         let proxy = Proxy::start(Program::Nginx, Program::Nginx.shipped_file(), ports());
-        let answer = ask(proxy.port, "PUT /kv/a", "", b"1");
+        let answer = send_expecting_response(proxy.port, "PUT /kv/a", "", b"1");
         assert_eq!(answer.status, 502);
         assert!(answer.text().ends_with("outcome: not_applied\n"));
     }

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use super::proxy::{Program, Proxy};
 use super::routes::{CASES, prepare};
-use super::{HOST, ask, cluster, is_ready, ports_of, send};
-use crate::process::PATIENCE;
+use super::{HOST, cluster, ports_of, send, send_expecting_response, wait_until_ready};
+use crate::process::WAIT_TIMEOUT;
 
 /// The value of the key `signal` that ends the watchers and the long polls.
 const LAST_VALUE: &str = "restarted";
@@ -17,9 +17,14 @@ const LAST_VALUE: &str = "restarted";
 fn watch_until_the_last_value(proxy: &Proxy) {
     let (mut resume, since) = (String::new(), Instant::now());
     loop {
-        assert!(since.elapsed() < 3 * PATIENCE, "the value never arrives");
+        assert!(
+            since.elapsed() < 3 * WAIT_TIMEOUT,
+            "the value never arrives"
+        );
         let mut stream = TcpStream::connect(("127.0.0.1", proxy.port)).expect("the proxy accepts");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream
+            .set_read_timeout(Some(WAIT_TIMEOUT))
+            .expect("a timeout");
         let request = format!(
             "GET /watch?key=signal HTTP/1.1\r\nHost: {HOST}\r\nAccept: text/event-stream\r\n\
              Connection: close\r\n{resume}\r\n"
@@ -41,7 +46,7 @@ fn watch_until_the_last_value(proxy: &Proxy) {
 
 fn poll_until_the_last_value(proxy: &Proxy) {
     loop {
-        let answer = ask(proxy.port, "GET /kv/signal?wait=30s", "", b"");
+        let answer = send_expecting_response(proxy.port, "GET /kv/signal?wait=30s", "", b"");
         match answer.status {
             200 => return assert_eq!(answer.text(), LAST_VALUE),
             404 => {}
@@ -87,8 +92,8 @@ fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
         }
         for at in 0..3 {
             trio.stop(at);
-            trio.begin(at);
-            is_ready(trio.node(at));
+            trio.start_node(at);
+            wait_until_ready(trio.node(at));
         }
     });
 }
@@ -108,7 +113,7 @@ fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
                 let sent = send(proxy.port, &format!("{method} {key}"), "", body);
                 sent.and_then(|mut it| it.answer()).map(|it| it.status).ok()
             };
-            let stored = || ask(trio.port(1), &format!("GET {key}"), "", b"");
+            let stored = || send_expecting_response(trio.port(1), &format!("GET {key}"), "", b"");
             let what = format!("{:?}: {key}", proxy.program);
             if through("PUT", &value) == Some(200) {
                 assert!(stored().body == value, "{what}");

@@ -1,9 +1,9 @@
 //! A request for every method of every route, and the answer that it must get through a proxy.
 
 use super::proxy::Proxy;
-use super::{ask, cluster, ports_of, send, single_node};
+use super::{cluster, ports_of, send, send_expecting_response, single_node};
 use crate::client::Answer;
-use crate::trio::Trio;
+use crate::three_nodes::ThreeNodes;
 
 /// A request with its body, the statuses that it may get, and a part of the answer's body.
 pub(super) struct Case {
@@ -133,11 +133,11 @@ impl Case {
 }
 
 /// Stores what the cases expect to find.
-pub(super) fn prepare(trio: &Trio) {
-    let put = ask(trio.port(0), "PUT /kv/fixed?w=3", "", b"constant");
+pub(super) fn prepare(three_members: &ThreeNodes) {
+    let put = send_expecting_response(three_members.port(0), "PUT /kv/fixed?w=3", "", b"constant");
     assert_eq!(put.status, 200);
-    for node in trio.running() {
-        let made = ask(node.port, "POST /backup?name=everywhere", "", b"");
+    for node in three_members.running() {
+        let made = send_expecting_response(node.port, "POST /backup?name=everywhere", "", b"");
         assert_eq!(made.status, 200, "{}", made.text());
     }
 }
@@ -150,12 +150,13 @@ fn every_method_of_every_route_is_answered_through_each_proxy() {
     routes.dedup();
     assert_eq!(routes.len(), in_table, "each route needs a case");
 
-    let trio = cluster();
-    prepare(&trio);
-    for proxy in Proxy::all(ports_of(&trio)) {
+    let three_members = cluster();
+    prepare(&three_members);
+    for proxy in Proxy::all(ports_of(&three_members)) {
         for case in CASES {
             case.check(&proxy, false);
-            let options = ask(proxy.port, &format!("OPTIONS {}", case.target()), "", b"");
+            let options =
+                send_expecting_response(proxy.port, &format!("OPTIONS {}", case.target()), "", b"");
             let allowed = options.field("allow").expect("the node names its methods");
             for method in allowed.split(", ") {
                 let covers = |it: &Case| it.route() == case.route() && it.method() == method;
@@ -171,15 +172,15 @@ fn a_client_uses_conditions_and_versions_through_each_proxy() {
     let (_dir, node) = single_node();
     for proxy in Proxy::all([node.port; 3]) {
         let status = |method: &str, headers: &str| {
-            ask(proxy.port, &format!("{method} /kv/lock"), headers, b"").status
+            send_expecting_response(proxy.port, &format!("{method} /kv/lock"), headers, b"").status
         };
         let create = "If-None-Match: *\r\n";
         let once = format!("{create}Idempotency-Key: {}\r\n", proxy.port);
-        let take = || ask(proxy.port, "PUT /kv/lock?ttl=1h", &once, b"");
+        let take = || send_expecting_response(proxy.port, "PUT /kv/lock?ttl=1h", &once, b"");
         let taken = take();
         let tag = taken.field("etag").expect("a tag");
         let version = taken.field("x-kv-version").expect("a version");
-        let read = ask(proxy.port, "GET /kv/lock", "", b"");
+        let read = send_expecting_response(proxy.port, "GET /kv/lock", "", b"");
         assert!(read.field("x-kv-ttl").is_some(), "{:?}", proxy.program);
         let statuses = [
             take().status,

@@ -22,7 +22,7 @@ struct Page {
 impl Page {
     fn start(&self) -> Option<Sandbox> {
         let mut sandbox = Sandbox::open()?;
-        sandbox.must(match self.nodes {
+        sandbox.run_ok(match self.nodes {
             0 => "",
             1 => "start_node 1",
             _ => "for number in 1 2 3; do start_member $number & done; wait",
@@ -34,7 +34,7 @@ impl Page {
     fn scrape(&self, sandbox: &mut Sandbox) -> Vec<String> {
         let page = |port| {
             let url = format!("localhost:{port}/metrics?format=prometheus");
-            sandbox.must(&format!("retry is_settled {port}; curl -fsS '{url}'"))
+            sandbox.run_ok(&format!("retry is_settled {port}; curl -fsS '{url}'"))
         };
         (8081..8081 + self.nodes).map(page).collect()
     }
@@ -57,14 +57,18 @@ impl Page {
                 continue;
             }
             let script = recipe.script(&blocks, self.path);
-            sandbox.must(recipe.prepare);
+            sandbox.run_ok(recipe.prepare);
             let before = self.scrape(sandbox);
             let steps = recipe.run_twice(sandbox, &script);
             match recipe.kind {
                 Kind::Stubbed(why) | Kind::NotRun(why) => println!("not run: {name} {why}"),
                 // A block that shows a failed write would rightly fire an alert if it ran every minute.
                 _ if self.nodes == 0 || recipe.errors.contains(&503) => {}
-                _ => workloads.push(Workload::quiet(&name, before, self.scrape(sandbox))),
+                _ => workloads.push(Workload::without_alerts(
+                    &name,
+                    before,
+                    self.scrape(sandbox),
+                )),
             }
             recipe.fail_each_step(sandbox, &script, steps);
         }
@@ -139,7 +143,7 @@ fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
     let functions =
         ["write() {", "add() {", "stand() {"].map(|it| &*find(&blocks, page.path, it).script);
     let before = page.scrape(&mut sandbox);
-    let output = sandbox.must(&format!(
+    let output = sandbox.run_ok(&format!(
         r#"{{ {} }} >/dev/null
         fence=$(write "lock?if=absent&ttl=1h" me)
         write "lock?if=absent&ttl=1h" you || echo "busy $?"
@@ -153,5 +157,5 @@ fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
     ));
     assert_eq!(output, "busy 1\nfailed 2\n7\nfollows 1\nada");
     let after = page.scrape(&mut sandbox);
-    promtool::check(&[Workload::quiet("competing clients", before, after)]);
+    promtool::check(&[Workload::without_alerts("competing clients", before, after)]);
 }

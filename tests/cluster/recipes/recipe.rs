@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::blocks::Block;
-use super::sandbox::{Ran, Sandbox};
+use super::sandbox::{RunResult, Sandbox};
 
 /// Sizes and durations in the manual, and what the tests use instead.
 const SCALED_DOWN: [(&str, &str); 5] = [
@@ -108,7 +108,7 @@ impl Recipe {
             Kind::NotRun(_) => "bash -n ~/recipe".to_owned(),
         };
         for run in ["first", "second"] {
-            let Ran { succeeded, output } = self.run(sandbox, &command);
+            let RunResult { succeeded, output } = self.run(sandbox, &command);
             let what = format!("the {run} run of\n{script}printed\n{output}");
             assert!(succeeded, "{what}\nand failed");
             let mut rest = &*output;
@@ -121,12 +121,12 @@ impl Recipe {
             let errors = error_statuses(sandbox);
             assert!(errors.iter().eq(self.errors), "{what}\nand got {errors:?}");
             if run == "first" {
-                sandbox.must(self.undo);
+                sandbox.run_ok(self.undo);
             }
         }
         let steps = (1..).take_while(|it| sandbox.home(&format!("calls/{it}")).exists());
         let steps = steps.count();
-        sandbox.must(self.undo);
+        sandbox.run_ok(self.undo);
         steps
     }
 
@@ -141,11 +141,11 @@ impl Recipe {
             let call =
                 call.unwrap_or_else(|_| panic!("{script}has no step {step}:\n{}", ran.output));
             assert!(!ran.succeeded, "{script}hides a failure of {call}");
-            sandbox.must(self.repair);
+            sandbox.run_ok(self.repair);
         }
     }
 
-    fn run(&self, sandbox: &mut Sandbox, command: &str) -> Ran {
+    fn run(&self, sandbox: &mut Sandbox, command: &str) -> RunResult {
         let stubs = match self.kind {
             // With this PATH, a program that has no stub is not found.
             Kind::Stubbed(_) => "STUBBED=1 PATH=~/steps",

@@ -24,7 +24,7 @@ pub(super) struct Sandbox {
     dir: TempDir,
 }
 
-pub(super) struct Ran {
+pub(super) struct RunResult {
     pub(super) succeeded: bool,
     pub(super) output: String,
 }
@@ -49,7 +49,8 @@ impl Sandbox {
         }
         let dir = scratch();
         let kvstore = command(dir.path());
-        furnish(dir.path(), Path::new(kvstore.get_program())).expect("the directory is writable");
+        prepare_work_dir(dir.path(), Path::new(kvstore.get_program()))
+            .expect("the directory is writable");
         let (place, root) = (dir.path().display(), env!("CARGO_MANIFEST_DIR"));
         let path = std::env::var("PATH").expect("there is a PATH");
         let real_path = format!("{place}/program:{root}/target/openapi-venv/bin:{path}");
@@ -84,7 +85,7 @@ impl Sandbox {
     }
 
     /// Runs a script with the functions of `helpers.sh`. The script ends at its first error.
-    pub(super) fn run(&mut self, script: &str) -> Ran {
+    pub(super) fn run(&mut self, script: &str) -> RunResult {
         let script = format!(
             "set -eo pipefail\n{}\n{script}\n",
             include_str!("helpers.sh")
@@ -96,14 +97,14 @@ impl Sandbox {
         writeln!(self.driver.stdin.as_mut().expect("a pipe")).expect("the driver runs");
         self.exit_codes.read_line(&mut code).expect("an exit code");
         let output = std::fs::read(self.home("output")).expect("the driver has written it");
-        Ran {
+        RunResult {
             succeeded: code == "0\n",
             output: String::from_utf8_lossy(&output).into_owned(),
         }
     }
 
     /// Runs a script that must succeed, and returns its output.
-    pub(super) fn must(&mut self, script: &str) -> String {
+    pub(super) fn run_ok(&mut self, script: &str) -> String {
         let ran = self.run(script);
         assert!(ran.succeeded, "{script}\n{}", ran.output);
         ran.output
@@ -119,7 +120,7 @@ impl Drop for Sandbox {
 }
 
 /// Makes `work` look like a clone of the repository with `./kvstore` in it.
-fn furnish(dir: &Path, kvstore: &Path) -> std::io::Result<()> {
+fn prepare_work_dir(dir: &Path, kvstore: &Path) -> std::io::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for folder in ["program", "steps", "work"] {
         std::fs::create_dir(dir.join(folder))?;

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
-use super::{SETTINGS, agrees, compare, for_each_format, members, turn, write_on};
+use super::{
+    SETTINGS, assert_matches_listing, compare, for_each_format, lock_ports, members, write_more,
+};
 use crate::process::{Node, command, output};
-use crate::trio::{get, until};
+use crate::three_nodes::{get, wait_until};
 
 /// Replaces `<cwd>/data` with a copy that has `shards` shards.
 fn reshard(cwd: &Path, shards: &str) {
@@ -31,10 +33,10 @@ fn single_nodes_keep_their_rows_and_versions() {
             let cwd = dir.join("1");
             reshard(&cwd, "5");
             let node = Node::start(&cwd, &SETTINGS, &[]);
-            write_on(&node, "", &mut rows);
+            write_more(&node, "", &mut rows);
             node.kill();
             reshard(&cwd, "2");
-            agrees(&Node::start(&cwd, &SETTINGS, &[]), "", &rows);
+            assert_matches_listing(&Node::start(&cwd, &SETTINGS, &[]), "", &rows);
         });
     }
 }
@@ -56,9 +58,9 @@ fn a_manifest_with_a_gap_is_refused() {
 fn hints_are_delivered() {
     for_each_format("three-hints", |dir, rows| {
         reshard_members(dir);
-        let _turn = turn();
+        let _turn = lock_ports();
         let nodes = members(dir, "3");
-        until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
+        wait_until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
     });
 }
 
@@ -66,14 +68,14 @@ fn hints_are_delivered() {
 fn a_change_of_members_is_completed() {
     for_each_format("three-moving", |dir, rows| {
         reshard_members(dir);
-        let _turn = turn();
+        let _turn = lock_ports();
         for node in &members(dir, "2") {
-            until("calm", || {
+            wait_until("calm", || {
                 let (_, text) = get(node, "/metrics");
                 text.contains("\"epoch\":4").then_some(()).ok_or(text)
             });
             // With three copies every member answers from its own.
-            until("complete", || compare(node, "?r=1", &rows));
+            wait_until("complete", || compare(node, "?r=1", &rows));
         }
     });
 }

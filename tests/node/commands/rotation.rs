@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use crate::authority::{Authority, replace, settings};
-use crate::process::{Node, PATIENCE, command, output, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
+use crate::test_ca::{Authority, replace, settings};
 
 /// A running command, which is killed when this is dropped.
 struct Running(Child);
@@ -26,13 +26,13 @@ fn await_text(file: &Path, text: &str) -> String {
         if content.contains(text) {
             return content;
         }
-        assert!(since.elapsed() < PATIENCE, "no {text:?} in {content}");
+        assert!(since.elapsed() < WAIT_TIMEOUT, "no {text:?} in {content}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 #[test]
-fn a_watch_goes_on_after_the_token_and_the_authority_are_replaced_and_says_why_it_waits() {
+fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     let scratch = scratch();
     let (dir, printed) = (scratch.path(), scratch.path().join("watched"));
     let client_files = [

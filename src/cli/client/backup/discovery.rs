@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use crate::cli::StartError;
-use crate::cli::backups::set::MemberCopy;
+use crate::cli::backups::set::MemberBackup;
 use crate::cli::client::nodes::Nodes;
 use crate::cli::client::not_done;
 use crate::cluster::ring::ring_name;
-use crate::node::backups::Replication;
+use crate::node::shared::backup_files::Replication;
 use crate::remote::{HTTPS, split_scheme};
 
 /// The epoch and member list. They must be the same on all members from before the first backup until after the last.
@@ -34,7 +34,7 @@ impl Membership {
 pub(super) fn discover(
     nodes: &mut Nodes,
     backup: &str,
-) -> Result<(Membership, Vec<MemberCopy>), StartError> {
+) -> Result<(Membership, Vec<MemberBackup>), StartError> {
     let status = nodes.cluster_status()?;
     let (first, membership) = (nodes.current().to_owned(), Membership::of(&status));
     let refused = |error: String, hint| Err(not_done(StartError::new(error, hint)));
@@ -56,22 +56,22 @@ pub(super) fn discover(
         let error = format!("{first} does not list the members of its cluster");
         return refused(error, "-url or KVSTORE_URL names a node");
     }
-    let mut copies: Vec<MemberCopy> = Vec::new();
+    let mut parts: Vec<MemberBackup> = Vec::new();
     for name in &membership.names {
         let (url, status) = match name.is_empty() {
             true => (first.clone(), Value::Null),
             false => locate(nodes, name, &first, &membership)?,
         };
         let member = Some(name.clone()).filter(|name| !name.is_empty());
-        copies.push(MemberCopy {
-            folder: MemberCopy::folder_for(member.as_deref(), &copies),
+        parts.push(MemberBackup {
+            folder: MemberBackup::folder_for(member.as_deref(), &parts),
             backup: backup.to_owned(),
             replication: serde_json::from_value::<Replication>(status).ok(),
             member,
             url,
         });
     }
-    Ok((membership, copies))
+    Ok((membership, parts))
 }
 
 /// Returns the first URL that answers as the member `name`, with its response to `GET /cluster`.
@@ -81,16 +81,16 @@ fn locate(
     first: &str,
     membership: &Membership,
 ) -> Result<(String, Value), StartError> {
-    let own = urls_of(name, first);
+    let derived = urls_of(name, first);
     // A single URL may be a load balancer, so it is tried last. Several URLs are how the operator reaches members under
     // other names, so they are tried first.
-    let candidates = match &nodes.how().nodes[..] {
-        given @ [_] => [&own[..], given].concat(),
-        given => [given, &own[..]].concat(),
+    let candidates = match &nodes.options().nodes[..] {
+        given @ [_] => [&derived[..], given].concat(),
+        given => [given, &derived[..]].concat(),
     };
     let mut failure = None;
     for url in candidates {
-        let found = match Nodes::only(nodes.how(), &url)?.cluster_status() {
+        let found = match Nodes::for_node(nodes.options(), &url)?.cluster_status() {
             Ok(status) if status["me"] != name => {
                 StartError::new(format!("{url} is another node"), "check its name")
             }
@@ -101,7 +101,7 @@ fn locate(
             Ok(status) => return Ok((url, status)),
             Err(failure) => failure,
         };
-        if own.contains(&url) {
+        if derived.contains(&url) {
             failure.get_or_insert(found);
         }
     }

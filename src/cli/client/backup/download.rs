@@ -12,23 +12,23 @@ use std::path::{Path, PathBuf};
 use super::discovery::{Membership, discover};
 use super::{list, make, remove};
 use crate::cli::StartError;
-use crate::cli::backups::set::{BackupSet, MemberCopy};
+use crate::cli::backups::set::{BackupSet, MemberBackup};
 use crate::cli::backups::staging::{self, Staging};
 use crate::cli::backups::unpack::Unpacker;
 use crate::cli::backups::{first_damage, io_failure};
-use crate::cli::client::flags::How;
+use crate::cli::client::flags::CommonOptions;
 use crate::cli::client::nodes::Nodes;
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
-use crate::cli::log::escape;
+use crate::cli::server::log::escape;
 use crate::rt::linux;
-use crate::rt::plain::{threads, wall_ms};
 use crate::rt::stop::Stop;
+use crate::rt::threaded::{threads, wall_ms};
 
 /// The prefix of a backup's name on a node. Later runs recognise the leftovers of a failed run by it.
 const NAME_PREFIX: &str = "download-";
 
-const FAREWELL: &str = "error: a second signal ends the backup at once\n\
+const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the backup at once\n\
     hint: kvstore backup -list shows what is left on the nodes\n";
 
 /// Where a backup is stored.
@@ -50,31 +50,31 @@ enum Event {
 }
 
 /// One backup of a cluster, from its creation on the nodes until its removal from them.
-struct Run {
-    how: How,
+struct BackupRun {
+    options: CommonOptions,
     /// The name of the backup on the nodes.
     name: String,
-    copies: Vec<MemberCopy>,
+    members: Vec<MemberBackup>,
     stop: Stop,
 }
 
-pub(super) fn download(target: &Target, how: How) -> Result<(), StartError> {
+pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), StartError> {
     linux::prepare_process();
-    let (quiet, dated) = (how.quiet, staging::dated_name(wall_ms()));
+    let (quiet, dated) = (options.quiet, staging::dated_name(wall_ms()));
     let dir = match target {
         Target::New(dir) => dir.clone(),
         Target::Dated { parent, .. } => parent.join(&dated),
     };
-    let mut nodes = Nodes::new(how)?;
+    let mut nodes = Nodes::new(options)?;
     let stop = Stop::default();
-    linux::raise_on_signals(&stop, || {}, FAREWELL).map_err(io_failure(&dir))?;
+    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(&dir))?;
     let staging = Staging::begin(&dir)?;
     let name = format!("{NAME_PREFIX}{dated}-{:04x}", linux::random_u64() as u16);
-    let (membership, copies) = discover(&mut nodes, &name)?;
-    let run = Run {
-        how: nodes.how().clone(),
+    let (membership, members) = discover(&mut nodes, &name)?;
+    let run = BackupRun {
+        options: nodes.options().clone(),
         name,
-        copies,
+        members,
         stop,
     };
     let bytes = run
@@ -83,12 +83,12 @@ pub(super) fn download(target: &Target, how: How) -> Result<(), StartError> {
     run.store(staging, &dir, bytes)
         .map_err(|failure| run.with_leftovers(failure))?;
     run.remove_all(true);
-    let members = match run.copies.len() {
+    let member_count = match run.members.len() {
         1 => "1 member".to_owned(),
         count => format!("{count} members"),
     };
     let mut lines = vec![format!(
-        "{}  {members}, {}, verified",
+        "{}  {member_count}, {}, verified",
         dir.display(),
         megabytes(bytes)
     )];
@@ -120,16 +120,16 @@ pub(super) fn download(target: &Target, how: How) -> Result<(), StartError> {
     Ok(())
 }
 
-impl Run {
+impl BackupRun {
     /// Runs `work` for all members in parallel.
     fn on_each<T: Send>(
         &self,
         work: impl Fn(&mut Nodes) -> Result<T, StartError> + Sync,
     ) -> Vec<Result<T, StartError>> {
         let nodes = self
-            .copies
+            .members
             .iter()
-            .map(|copy| Nodes::only(&self.how, &copy.url));
+            .map(|member| Nodes::for_node(&self.options, &member.url));
         threads::each(nodes, |node| work(&mut node?), || ())
     }
 
@@ -164,23 +164,23 @@ impl Run {
     /// Downloads and verifies the backups of all members, and publishes them as `dir`.
     fn store(&self, staging: Staging, dir: &Path, bytes: u64) -> Result<(), StartError> {
         let root = staging.path();
-        let mut progress = Progress::start(self.how.quiet);
+        let mut progress = Progress::start(self.options.quiet);
         self.fetch_all(&root, bytes, &mut progress)?;
-        for (done, copy) in self.copies.iter().enumerate() {
-            progress.step(&format!("verifying {} of {}", done + 1, self.copies.len()));
-            let damage = match copy.mismatch(&root) {
-                None => first_damage(&root.join(&copy.folder))?,
+        for (done, member) in self.members.iter().enumerate() {
+            progress.step(&format!("verifying {} of {}", done + 1, self.members.len()));
+            let damage = match member.mismatch(&root) {
+                None => first_damage(&root.join(&member.folder))?,
                 mismatch => mismatch,
             };
-            if let Some(place) = damage {
+            if let Some(location) = damage {
                 return Err(not_done(StartError::new(
-                    format!("the backup from {} is damaged: {place}", copy.url),
+                    format!("the backup from {} is damaged: {location}", member.url),
                     "if that happens again, kvstore check on the node's machine shows whether its disk is at fault",
                 )));
             }
             check_not_stopped(&self.stop)?;
         }
-        BackupSet::new(self.copies.clone()).write(&root)?;
+        BackupSet::new(self.members.clone()).write(&root)?;
         staging.publish().map_err(io_failure(dir))
     }
 
@@ -190,16 +190,17 @@ impl Run {
         total: u64,
         progress: &mut Progress,
     ) -> Result<(), StartError> {
-        let (how, copies, stop) = (&self.how, &self.copies, &self.stop);
+        let (options, members, stop) = (&self.options, &self.members, &self.stop);
         let mut first_failure = None;
-        let fetch_one = |at: usize, tell: &dyn Fn(Event)| {
-            let node = Nodes::only(how, &copies[at].url);
-            let fetched = node.and_then(|mut node| fetch(&mut node, &copies[at], root, stop, tell));
+        let fetch_one = |at: usize, notify: &dyn Fn(Event)| {
+            let node = Nodes::for_node(options, &members[at].url);
+            let fetched =
+                node.and_then(|mut node| fetch(&mut node, &members[at], root, stop, notify));
             if let Err(failure) = fetched {
-                tell(Event::Failed(failure));
+                notify(Event::Failed(failure));
             }
         };
-        threads::run(copies.len(), fetch_one, |event| match event {
+        threads::run(members.len(), fetch_one, |event| match event {
             Event::Received(bytes) => progress.transfer("downloaded", bytes, total),
             Event::Failed(failure) => {
                 first_failure.get_or_insert(not_done(failure));
@@ -217,15 +218,15 @@ impl Run {
             let removed = remove(node, name);
             list(node).or_else(|failure| removed.map(|()| Vec::new()).map_err(|_| failure))
         });
-        for (copy, left) in self.copies.iter().zip(left).filter(|_| is_stored) {
+        for (member, left) in self.members.iter().zip(left).filter(|_| is_stored) {
             let names = match left {
                 Ok(listed) => listed.into_iter().map(|it| it.name).collect(),
                 Err(_) => vec![name.clone()],
             };
             for name in names.iter().filter(|name| name.starts_with(NAME_PREFIX)) {
-                let url = &copy.url;
+                let url = &member.url;
                 warn(
-                    self.how.quiet,
+                    self.options.quiet,
                     &format!(
                         "a backup takes up space on {url}; unless it is being downloaded: kvstore backup -rm {name} {url}"
                     ),
@@ -236,7 +237,7 @@ impl Run {
 
     /// Adds to a failure's hint how to remove the backups that remain on the nodes.
     fn with_leftovers(&self, failure: StartError) -> StartError {
-        let urls: Vec<&str> = self.copies.iter().map(|copy| &*copy.url).collect();
+        let urls: Vec<&str> = self.members.iter().map(|member| &*member.url).collect();
         let hint = format!(
             "{}; nothing was stored, and the nodes keep the backup until: kvstore backup -rm {} {}",
             failure.hint,
@@ -250,23 +251,23 @@ impl Run {
 /// Downloads the backup of one member into its folder below `root`.
 fn fetch(
     node: &mut Nodes,
-    copy: &MemberCopy,
+    member: &MemberBackup,
     root: &Path,
     stop: &Stop,
-    tell: &dyn Fn(Event),
+    notify: &dyn Fn(Event),
 ) -> Result<(), StartError> {
-    let dir = root.join(&copy.folder);
+    let dir = root.join(&member.folder);
     let unpack_failure = |error: std::io::Error| match error.kind() {
         ErrorKind::InvalidData | ErrorKind::AlreadyExists => StartError::new(
-            format!("{}: {error}", copy.url),
+            format!("{}: {error}", member.url),
             "a proxy must pass on the body as it is",
         ),
         _ => io_failure(&dir)(error),
     };
     let mut unpacker = Unpacker::new(&dir);
-    node.download(format!("/backup?name={}", copy.backup), &mut |piece| {
+    node.download(format!("/backup?name={}", member.backup), &mut |piece| {
         check_not_stopped(stop)?;
-        tell(Event::Received(piece.len() as u64));
+        notify(Event::Received(piece.len() as u64));
         unpacker.feed(piece).map_err(unpack_failure)
     })?;
     unpacker.finish().map_err(unpack_failure)

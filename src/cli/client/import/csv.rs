@@ -5,9 +5,9 @@ use std::io::{self, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::rows::{Fault, Parsed, Parser};
+use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::IMPORT_LINE_BYTES_MAX;
-use crate::cli::client::lines::{Fields, Line};
+use crate::cli::client::ndjson::{ExportLine, RowFields};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
@@ -64,7 +64,7 @@ fn column_name(cell: &[u8]) -> String {
 
 /// A reader that records the offsets of line breaks and limits the length of a record. It is needed because the line
 /// numbers of the `csv` crate are wrong after CRLF and blank lines.
-struct Tracked<R> {
+struct LineTracker<R> {
     input: R,
     offset: u64,
     last_byte: u8,
@@ -79,7 +79,7 @@ fn begins_break(before: u8, byte: u8) -> bool {
     byte == b'\r' || byte == b'\n' && before != b'\r'
 }
 
-impl<R: Read> Read for Tracked<R> {
+impl<R: Read> Read for LineTracker<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.offset - self.record_start > IMPORT_LINE_BYTES_MAX as u64 {
             return Err(io::Error::other(
@@ -105,7 +105,7 @@ struct Column {
 }
 
 pub(super) struct CsvParser<R> {
-    reader: Reader<Tracked<Chain<R, &'static [u8]>>>,
+    reader: Reader<LineTracker<Chain<R, &'static [u8]>>>,
     record: ByteRecord,
     /// The lines on which the last record begins and ends.
     first_line: u64,
@@ -117,7 +117,7 @@ pub(super) struct CsvParser<R> {
 
 impl<R: Read> CsvParser<R> {
     pub(super) fn new(input: R, delimiter: u8, warn: Box<dyn Fn(&str)>) -> CsvParser<R> {
-        let tracked = Tracked {
+        let tracker = LineTracker {
             input: input.chain(END_RECORD),
             offset: 0,
             last_byte: 0,
@@ -125,7 +125,7 @@ impl<R: Read> CsvParser<R> {
             record_start: 0,
         };
         CsvParser {
-            reader: reader(tracked, delimiter),
+            reader: reader(tracker, delimiter),
             record: ByteRecord::new(),
             first_line: 0,
             last_line: 0,
@@ -135,8 +135,8 @@ impl<R: Read> CsvParser<R> {
     }
 
     /// Returns an error for the current record. `index` is the zero-based index of the field.
-    fn fault(&self, index: usize, why: impl Into<String>) -> Fault {
-        Fault {
+    fn parse_error(&self, index: usize, why: impl Into<String>) -> ParseError {
+        ParseError {
             line: self.first_line,
             column: index as u64 + 1,
             why: why.into(),
@@ -144,15 +144,15 @@ impl<R: Read> CsvParser<R> {
     }
 
     /// Reads the next record, and returns whether there is one.
-    fn read_record(&mut self) -> Result<bool, Fault> {
+    fn read_record(&mut self) -> Result<bool, ParseError> {
         self.first_line = self.last_line + 1;
         let read = self.reader.read_byte_record(&mut self.record);
-        let has_record = read.map_err(|error| self.fault(0, error.to_string()))?;
+        let has_record = read.map_err(|error| self.parse_error(0, error.to_string()))?;
         let end = self.reader.position().byte();
-        let tracked = self.reader.get_mut();
-        tracked.record_start = end;
-        let passed = tracked.breaks.partition_point(|offset| *offset < end);
-        self.last_line += tracked.breaks.drain(..passed).count() as u64;
+        let tracker = self.reader.get_mut();
+        tracker.record_start = end;
+        let passed = tracker.breaks.partition_point(|offset| *offset < end);
+        self.last_line += tracker.breaks.drain(..passed).count() as u64;
         let content = self.record.as_slice();
         let pairs = std::iter::once(&0).chain(content).zip(content);
         let inner = pairs
@@ -160,7 +160,7 @@ impl<R: Read> CsvParser<R> {
             .count() as u64;
         if content.ends_with(END_RECORD) {
             self.first_line = (self.last_line + 1).saturating_sub(inner);
-            return Err(self.fault(
+            return Err(self.parse_error(
                 self.record.len() - 1,
                 "a quote is not closed, or the file is cut off",
             ));
@@ -169,17 +169,17 @@ impl<R: Read> CsvParser<R> {
         Ok(has_record && content != END_RECORD.trim_ascii())
     }
 
-    fn read_header(&mut self) -> Result<(), Fault> {
+    fn read_header(&mut self) -> Result<(), ParseError> {
         for (index, cell) in self.record.iter().enumerate() {
             let name = column_name(cell);
             let is_known = COLUMNS.contains(&&*name);
             if MISLEADING.contains(&&*name) {
                 let why =
                     format!("the column {name} is not supported; an expiry is called ttl or ends");
-                return Err(self.fault(index, why));
+                return Err(self.parse_error(index, why));
             }
             if is_known && self.has_column(&name) {
-                return Err(self.fault(index, format!("there are two columns {name}")));
+                return Err(self.parse_error(index, format!("there are two columns {name}")));
             }
             if !is_known && !name.is_empty() {
                 (self.warn)(&format!("the column {name:?} is not imported"));
@@ -191,7 +191,7 @@ impl<R: Read> CsvParser<R> {
         }
         match self.has_column("key") && (self.has_column("value") || self.has_column("base64")) {
             true => Ok(()),
-            false => Err(self.fault(0, "the header needs the columns key and value")),
+            false => Err(self.parse_error(0, "the header needs the columns key and value")),
         }
     }
 
@@ -199,15 +199,15 @@ impl<R: Read> CsvParser<R> {
         self.columns.iter().any(|column| column.name == name)
     }
 
-    fn read_row(&self) -> Result<Line, Fault> {
-        let mut fields = Fields::default();
+    fn read_row(&self) -> Result<ExportLine, ParseError> {
+        let mut fields = RowFields::default();
         for (index, cell) in self.record.iter().enumerate() {
             let column = self.columns.get(index).filter(|it| !it.name.is_empty());
             let Some(column) = column else {
                 if cell.is_empty() {
                     continue;
                 }
-                return Err(self.fault(
+                return Err(self.parse_error(
                     index,
                     "the header has no name for this field; a value with a delimiter needs quotes",
                 ));
@@ -216,9 +216,9 @@ impl<R: Read> CsvParser<R> {
                 continue;
             }
             let text = str::from_utf8(cell)
-                .map_err(|_| self.fault(index, "not UTF-8; save the file as CSV UTF-8"))?;
+                .map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))?;
             if column.is_padded && text.starts_with(' ') {
-                return Err(self.fault(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
+                return Err(self.parse_error(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
             }
             match (&*column.name, text.trim()) {
                 ("key", _) => fields.key = Some(text.to_owned()),
@@ -227,8 +227,12 @@ impl<R: Read> CsvParser<R> {
                 (_, "") | ("version", _) => {}
                 ("ttl", text) => fields.ttl = Some(text.into()),
                 (_, text) => {
-                    let not_a_time =
-                        |_| self.fault(index, format!("ends is in ms since 1970, not {text:.40?}"));
+                    let not_a_time = |_| {
+                        self.parse_error(
+                            index,
+                            format!("ends is in ms since 1970, not {text:.40?}"),
+                        )
+                    };
                     fields.ends = Some(text.parse().map_err(not_a_time)?);
                 }
             }
@@ -241,14 +245,14 @@ impl<R: Read> CsvParser<R> {
             }
         }
         if fields.key.is_none() || fields.value.is_none() && fields.base64.is_none() {
-            return Err(self.fault(self.record.len(), "the row has too few fields"));
+            return Err(self.parse_error(self.record.len(), "the row has too few fields"));
         }
-        fields.into_line().map_err(|why| self.fault(0, why))
+        fields.into_line().map_err(|why| self.parse_error(0, why))
     }
 }
 
 impl<R: Read> Parser for CsvParser<R> {
-    fn next(&mut self) -> Result<Option<Parsed>, Fault> {
+    fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
         while self.read_record()? {
             let has_header = !self.columns.is_empty();
             if is_blank(&self.record) || !has_header && is_delimiter_line(&self.record) {
@@ -264,7 +268,7 @@ impl<R: Read> Parser for CsvParser<R> {
             self.read_header()?;
         }
         match self.columns.is_empty() {
-            true => Err(Fault {
+            true => Err(ParseError {
                 line: 1,
                 column: 1,
                 why: "the file is empty".to_owned(),

@@ -7,7 +7,8 @@ use super::json::{self, JsonParser, Shape};
 use super::ndjson::NdjsonRows;
 use super::rows::{CountedRows, Rows};
 use crate::cli::StartError;
-use crate::cli::client::lines::{self, BYTE_ORDER_MARK};
+use crate::cli::client::ndjson;
+use crate::cli::client::ndjson::BYTE_ORDER_MARK;
 
 /// The number of bytes that are examined to detect the format.
 const SAMPLE_BYTES: u64 = 4096;
@@ -22,7 +23,7 @@ pub(in crate::cli::client) enum Format {
 
 impl Format {
     /// Parses the value of `-format`. `None` means automatic detection. The error lists the allowed values.
-    pub(in crate::cli::client) fn named(word: &str) -> Result<Option<Format>, String> {
+    pub(in crate::cli::client) fn from_name(word: &str) -> Result<Option<Format>, String> {
         Ok(Some(match &*word.to_ascii_lowercase() {
             "auto" | "json" => return Ok(None),
             "ndjson" | "jsonl" => Format::Ndjson,
@@ -36,7 +37,7 @@ impl Format {
 
     /// Detects the format. A plain object is never detected, because an export truncated after its first line is one
     /// too.
-    fn of(sample: &[u8]) -> Format {
+    fn detect(sample: &[u8]) -> Format {
         match json::shape_of(sample) {
             Some(shape) => Format::Json(shape),
             // The first row of an export may contain what looks like the header of a CSV file.
@@ -62,9 +63,9 @@ pub(super) fn open<'a>(
     if sample.starts_with(BYTE_ORDER_MARK) {
         sample.drain(..BYTE_ORDER_MARK.len());
     }
-    let format = format.unwrap_or_else(|| Format::of(&sample));
+    let format = format.unwrap_or_else(|| Format::detect(&sample));
     if format != Format::Ndjson {
-        lines::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
+        ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
     }
     let delimiter = csv::delimiter_of(&sample).unwrap_or(b',');
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
@@ -90,7 +91,7 @@ mod tests {
     #[test]
     fn an_export_whose_first_value_looks_like_a_csv_header_is_an_export() {
         let export = br#"{"key":"a","value":"id,key,value,note"}"#;
-        assert_eq!(Format::of(export), Format::Ndjson);
-        assert_eq!(Format::of(b"id,key,value,note\n"), Format::Csv);
+        assert_eq!(Format::detect(export), Format::Ndjson);
+        assert_eq!(Format::detect(b"id,key,value,note\n"), Format::Csv);
     }
 }

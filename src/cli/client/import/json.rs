@@ -8,9 +8,9 @@ use std::io::BufRead;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::rows::{Fault, Parsed, Parser};
+use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_LINE_BYTES_MAX};
-use crate::cli::client::lines::{Expiry, Fields, Line};
+use crate::cli::client::ndjson::{Expiry, ExportLine, RowFields};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) enum Shape {
@@ -69,21 +69,21 @@ impl<R: BufRead> Scanner<R> {
         }
     }
 
-    fn fault(&self, why: impl Into<String>) -> Fault {
-        Fault {
+    fn parse_error(&self, why: impl Into<String>) -> ParseError {
+        ParseError {
             line: self.line,
             column: self.column,
             why: why.into(),
         }
     }
 
-    fn cut_off(&self) -> Fault {
-        self.fault("the file is cut off")
+    fn truncated_error(&self) -> ParseError {
+        self.parse_error("the file is cut off")
     }
 
-    fn peek_byte(&mut self) -> Result<Option<u8>, Fault> {
+    fn peek_byte(&mut self) -> Result<Option<u8>, ParseError> {
         let byte = self.input.fill_buf().map(|bytes| bytes.first().copied());
-        byte.map_err(|error| self.fault(error.to_string()))
+        byte.map_err(|error| self.parse_error(error.to_string()))
     }
 
     fn advance(&mut self, byte: u8) {
@@ -95,7 +95,7 @@ impl<R: BufRead> Scanner<R> {
     }
 
     /// Skips white space, and returns the next byte without consuming it.
-    fn peek(&mut self) -> Result<Option<u8>, Fault> {
+    fn peek(&mut self) -> Result<Option<u8>, ParseError> {
         loop {
             match self.peek_byte()? {
                 Some(byte) if byte.is_ascii_whitespace() => self.advance(byte),
@@ -104,19 +104,19 @@ impl<R: BufRead> Scanner<R> {
         }
     }
 
-    fn expect(&mut self, wanted: u8) -> Result<(), Fault> {
+    fn expect(&mut self, expected: u8) -> Result<(), ParseError> {
         match self.peek()? {
-            Some(byte) if byte == wanted => {
+            Some(byte) if byte == expected => {
                 self.advance(byte);
                 Ok(())
             }
-            Some(_) => Err(self.fault(format!("expected {:?}", char::from(wanted)))),
-            None => Err(self.cut_off()),
+            Some(_) => Err(self.parse_error(format!("expected {:?}", char::from(expected)))),
+            None => Err(self.truncated_error()),
         }
     }
 
     /// Consumes the next value, which ends before the first `,`, `:` or closing bracket that is not inside it.
-    fn value(&mut self) -> Result<Span, Fault> {
+    fn value(&mut self) -> Result<Span, ParseError> {
         self.peek()?;
         let mut span = Span {
             text: Vec::new(),
@@ -125,16 +125,16 @@ impl<R: BufRead> Scanner<R> {
         };
         let (mut depth, mut is_in_string, mut is_escaped) = (0u64, false, false);
         loop {
-            let byte = self.peek_byte()?.ok_or_else(|| self.cut_off())?;
+            let byte = self.peek_byte()?.ok_or_else(|| self.truncated_error())?;
             let is_outside = depth == 0 && !is_in_string;
             match byte {
-                b'\n' if is_in_string => return Err(self.fault("a string is not closed")),
+                b'\n' if is_in_string => return Err(self.parse_error("a string is not closed")),
                 _ if is_escaped => is_escaped = false,
                 b'\\' if is_in_string => is_escaped = true,
                 b'"' => is_in_string = !is_in_string,
                 _ if is_in_string => {}
                 b',' | b':' | b']' | b'}' if is_outside && span.text.is_empty() => {
-                    return Err(self.fault("expected a value"));
+                    return Err(self.parse_error("expected a value"));
                 }
                 b',' | b':' | b']' | b'}' if is_outside => return Ok(span),
                 b'[' | b'{' => depth += 1,
@@ -147,28 +147,28 @@ impl<R: BufRead> Scanner<R> {
                 return Ok(span);
             }
             if span.text.len() > IMPORT_LINE_BYTES_MAX {
-                return Err(span.fault("it is longer than any row"));
+                return Err(span.parse_error("it is longer than any row"));
             }
         }
     }
 
     /// Consumes the name of a field and the colon after it.
-    fn name(&mut self) -> Result<String, Fault> {
+    fn name(&mut self) -> Result<String, ParseError> {
         let name = self.value()?.parse()?;
         self.expect(b':').map(|()| name)
     }
 }
 
 impl Span {
-    fn fault(&self, why: impl Into<String>) -> Fault {
-        Fault {
+    fn parse_error(&self, why: impl Into<String>) -> ParseError {
+        ParseError {
             line: self.line,
             column: self.column,
             why: why.into(),
         }
     }
 
-    fn parse<T: DeserializeOwned>(&self) -> Result<T, Fault> {
+    fn parse<T: DeserializeOwned>(&self) -> Result<T, ParseError> {
         serde_json::from_slice(&self.text).map_err(|error| {
             let (line, column) = (error.line().max(1) as u64, error.column().max(1) as u64);
             let text = error.to_string();
@@ -176,7 +176,7 @@ impl Span {
                 Ok(_) => text.rsplit_once(" at line ").map_or(&*text, |it| it.0),
                 Err(_) => "not UTF-8",
             };
-            Fault {
+            ParseError {
                 line: self.line + line - 1,
                 column: column + if line == 1 { self.column - 1 } else { 0 },
                 why: why.to_owned(),
@@ -185,9 +185,9 @@ impl Span {
     }
 
     /// Converts the fields that were parsed from this span into an element of the input.
-    fn parsed(&self, fields: Result<Fields, Fault>) -> Parsed {
+    fn parsed(&self, fields: Result<RowFields, ParseError>) -> Parsed {
         Parsed {
-            content: fields.and_then(|it| it.into_line().map_err(|why| self.fault(why))),
+            content: fields.and_then(|it| it.into_line().map_err(|why| self.parse_error(why))),
             bytes: self.text.len(),
         }
     }
@@ -195,7 +195,7 @@ impl Span {
 
 /// The position of the parser in the structure of a document.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ParserState {
     BetweenDocuments,
     InObject,
     InArray,
@@ -205,7 +205,7 @@ enum Place {
 pub(super) struct JsonParser<R> {
     scanner: Scanner<R>,
     shape: Shape,
-    place: Place,
+    state: ParserState,
     /// True if the next element is the first of its array or object, so that no comma precedes it.
     is_first: bool,
     has_document: bool,
@@ -217,7 +217,7 @@ pub(super) struct JsonParser<R> {
     held_bytes: usize,
     is_holding: bool,
     /// An error that is returned after the held items.
-    fault: Option<Fault>,
+    pending_error: Option<ParseError>,
 }
 
 impl<R: BufRead> JsonParser<R> {
@@ -225,63 +225,63 @@ impl<R: BufRead> JsonParser<R> {
         JsonParser {
             scanner: Scanner::new(input),
             shape,
-            place: Place::BetweenDocuments,
+            state: ParserState::BetweenDocuments,
             is_first: true,
             has_document: false,
             expiry: Expiry::Never,
             held: VecDeque::new(),
             held_bytes: 0,
             is_holding: false,
-            fault: None,
+            pending_error: None,
         }
     }
 
     /// Reads one opening or closing bracket, one field or one row.
-    fn step(&mut self) -> Result<Option<Parsed>, Fault> {
-        match (self.place, self.shape) {
-            (Place::BetweenDocuments, shape) => {
+    fn step(&mut self) -> Result<Option<Parsed>, ParseError> {
+        match (self.state, self.shape) {
+            (ParserState::BetweenDocuments, shape) => {
                 (self.has_document, self.expiry) = (true, Expiry::Never);
                 (self.is_holding, self.held_bytes) = (shape == Shape::Batch, 0);
                 match shape {
-                    Shape::Array => self.enter(b'[', Place::InArray)?,
-                    Shape::Batch | Shape::Object => self.enter(b'{', Place::InObject)?,
+                    Shape::Array => self.enter(b'[', ParserState::InArray)?,
+                    Shape::Batch | Shape::Object => self.enter(b'{', ParserState::InObject)?,
                 }
             }
-            (Place::InArray, _) if self.has_element(b']')? => {
+            (ParserState::InArray, _) if self.has_element(b']')? => {
                 let span = self.scanner.value()?;
                 let fields = match span.text.first() {
                     Some(b'{') => span.parse(),
-                    _ => Err(span.fault(r#"expected {"key":..,"value":..}"#)),
+                    _ => Err(span.parse_error(r#"expected {"key":..,"value":..}"#)),
                 };
                 return Ok(Some(span.parsed(fields)));
             }
-            (Place::InArray, Shape::Batch) => self.place = Place::InObject,
-            (Place::InObject, shape) if self.has_element(b'}')? => {
+            (ParserState::InArray, Shape::Batch) => self.state = ParserState::InObject,
+            (ParserState::InObject, shape) if self.has_element(b'}')? => {
                 let name = self.scanner.name()?;
                 if shape == Shape::Batch {
                     return self.batch_field(&name).map(|()| None);
                 }
                 let (span, key_bytes) = (self.scanner.value()?, name.len());
-                let mut parsed = span.parsed(span.parse().map(|value| Fields {
+                let mut parsed = span.parsed(span.parse().map(|value| RowFields {
                     key: Some(name),
                     value: Some(value),
-                    ..Fields::default()
+                    ..RowFields::default()
                 }));
                 parsed.bytes += key_bytes;
                 return Ok(Some(parsed));
             }
-            _ => (self.place, self.is_holding) = (Place::BetweenDocuments, false),
+            _ => (self.state, self.is_holding) = (ParserState::BetweenDocuments, false),
         }
         Ok(None)
     }
 
-    fn enter(&mut self, bracket: u8, place: Place) -> Result<(), Fault> {
-        (self.place, self.is_first) = (place, true);
+    fn enter(&mut self, bracket: u8, state: ParserState) -> Result<(), ParseError> {
+        (self.state, self.is_first) = (state, true);
         self.scanner.expect(bracket)
     }
 
     /// Consumes the comma before the next element and returns true, or consumes the closing bracket and returns false.
-    fn has_element(&mut self, closing: u8) -> Result<bool, Fault> {
+    fn has_element(&mut self, closing: u8) -> Result<bool, ParseError> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.scanner.peek()? == Some(closing) {
             return self.scanner.expect(closing).map(|()| false);
@@ -292,18 +292,18 @@ impl<R: BufRead> JsonParser<R> {
         Ok(true)
     }
 
-    fn batch_field(&mut self, name: &str) -> Result<(), Fault> {
+    fn batch_field(&mut self, name: &str) -> Result<(), ParseError> {
         if name == "items" {
-            return self.enter(b'[', Place::InArray);
+            return self.enter(b'[', ParserState::InArray);
         }
         let span = self.scanner.value()?;
-        let (ttl, ends): (Option<Value>, Option<u64>) = match name {
+        let (ttl, expires_at_ms): (Option<Value>, Option<u64>) = match name {
             _ if CONSISTENCY_FIELDS.contains(&name) => return Ok(()),
             _ if !EXPIRY_FIELDS.contains(&name) => {
-                return Err(span.fault(format!("unknown field {name:?} beside items")));
+                return Err(span.parse_error(format!("unknown field {name:?} beside items")));
             }
             _ if !self.is_holding => {
-                return Err(span.fault(format!(
+                return Err(span.parse_error(format!(
                     "{name} comes too late for so many items, which were stored without it; \
                      move it before items, and import all of them again without -skip"
                 )));
@@ -313,33 +313,33 @@ impl<R: BufRead> JsonParser<R> {
         };
         match (
             self.expiry,
-            Expiry::of(ttl.as_ref(), ends).map_err(|why| span.fault(why))?,
+            Expiry::of(ttl.as_ref(), expires_at_ms).map_err(|why| span.parse_error(why))?,
         ) {
             (_, Expiry::Never) => {}
             (Expiry::Never, expiry) => self.expiry = expiry,
-            _ => return Err(span.fault("a batch has only one of ttl and ends")),
+            _ => return Err(span.parse_error("a batch has only one of ttl and ends")),
         }
         Ok(())
     }
 }
 
 impl<R: BufRead> Parser for JsonParser<R> {
-    fn next(&mut self) -> Result<Option<Parsed>, Fault> {
+    fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
         loop {
             if !self.is_holding
                 && let Some(mut parsed) = self.held.pop_front()
             {
-                if let Ok(Line::Row(row)) = &mut parsed.content
+                if let Ok(ExportLine::Row(row)) = &mut parsed.content
                     && row.expiry == Expiry::Never
                 {
                     row.expiry = self.expiry;
                 }
                 return Ok(Some(parsed));
             }
-            if let Some(fault) = self.fault.take() {
-                return Err(fault);
+            if let Some(parse_error) = self.pending_error.take() {
+                return Err(parse_error);
             }
-            let may_end = self.place == Place::BetweenDocuments && self.has_document;
+            let may_end = self.state == ParserState::BetweenDocuments && self.has_document;
             if may_end && self.scanner.peek()?.is_none() {
                 return Ok(None);
             }
@@ -351,7 +351,9 @@ impl<R: BufRead> Parser for JsonParser<R> {
                     self.is_holding &= self.held.len() <= IMPORT_BATCH_ROWS
                         && self.held_bytes <= IMPORT_BATCH_BYTES;
                 }
-                Err(fault) => (self.fault, self.is_holding) = (Some(fault), false),
+                Err(parse_error) => {
+                    (self.pending_error, self.is_holding) = (Some(parse_error), false)
+                }
             }
         }
     }

@@ -5,7 +5,8 @@ use std::io::BufRead;
 
 use super::rows::Rows;
 use crate::cli::StartError;
-use crate::cli::client::lines::{self, Line, Row};
+use crate::cli::client::ndjson;
+use crate::cli::client::ndjson::{ExportLine, Row};
 
 const OTHER_FORMATS: &str = "a plain object as /scan returns it needs -format object, and a CSV file a first line with \
     the columns key and value";
@@ -22,9 +23,9 @@ pub(super) struct NdjsonRows<R> {
     /// The number of rows since the last end marker.
     rows: u64,
     /// The number of skipped lines since the last end marker that could not be parsed, and may have been rows.
-    doubtful: u64,
+    unparsed: u64,
     /// True if an end marker has been read, and no row after it.
-    is_closed: bool,
+    has_end_marker: bool,
 }
 
 impl<R> NdjsonRows<R> {
@@ -36,8 +37,8 @@ impl<R> NdjsonRows<R> {
             partial,
             lines: 0,
             rows: 0,
-            doubtful: 0,
-            is_closed: false,
+            unparsed: 0,
+            has_end_marker: false,
         }
     }
 }
@@ -56,27 +57,27 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                 );
                 StartError::new(format!("line {number}: {why}"), hint)
             };
-            if !lines::read(&mut self.input, &mut self.line)
+            if !ndjson::read(&mut self.input, &mut self.line)
                 .map_err(|error| bad(&error.to_string()))?
             {
                 return self.end().map(|()| None);
             }
-            let (parsed, is_skipped) = (lines::parse(&self.line), number <= self.skip);
-            if parsed.is_err() && lines::is_torn(&self.line) {
-                return Err(self.cut_off("within the next line"));
+            let (parsed, is_skipped) = (ndjson::parse(&self.line), number <= self.skip);
+            if parsed.is_err() && ndjson::is_truncated(&self.line) {
+                return Err(self.truncated_error("within the next line"));
             }
             self.lines = number;
             match parsed {
-                Ok(Line::Blank) => {}
-                Ok(Line::Row(row)) => {
-                    (self.rows, self.is_closed) = (self.rows + 1, false);
+                Ok(ExportLine::Blank) => {}
+                Ok(ExportLine::Row(row)) => {
+                    (self.rows, self.has_end_marker) = (self.rows + 1, false);
                     if !is_skipped {
                         return Ok(Some((row, self.line.len())));
                     }
                 }
-                Ok(Line::End(rows)) => {
-                    let agrees = (self.rows..=self.rows + self.doubtful).contains(&rows);
-                    if !(agrees || self.partial || is_skipped) {
+                Ok(ExportLine::End(rows)) => {
+                    let is_count_correct = (self.rows..=self.rows + self.unparsed).contains(&rows);
+                    if !(is_count_correct || self.partial || is_skipped) {
                         let error = format!(
                             "line {number}: the export had {rows} rows, and here are {}",
                             self.rows
@@ -86,10 +87,10 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                             "those are stored; -partial takes a file that was changed",
                         ));
                     }
-                    (self.rows, self.doubtful, self.is_closed) = (0, 0, true);
+                    (self.rows, self.unparsed, self.has_end_marker) = (0, 0, true);
                 }
-                Err(_) if is_skipped => self.doubtful += 1,
-                Err(why) if self.rows == 0 && !self.is_closed => {
+                Err(_) if is_skipped => self.unparsed += 1,
+                Err(why) if self.rows == 0 && !self.has_end_marker => {
                     let StartError { error, hint, .. } = bad(&why);
                     return Err(StartError::new(error, format!("{OTHER_FORMATS}; {hint}")));
                 }
@@ -105,20 +106,20 @@ impl<R> NdjsonRows<R> {
             let error = format!("-skip {}, but the file has {} lines", self.skip, self.lines);
             return Err(StartError::new(error, "nothing was stored"));
         }
-        match self.is_closed || self.partial {
+        match self.has_end_marker || self.partial {
             true => Ok(()),
             false if self.lines == 0 => Err(StartError::new(
                 "the file is cut off after line 0: the input is empty",
                 "nothing was stored; kvstore import URL < FILE reads a file",
             )),
-            false => Err(self.cut_off("without the {\"end\":true,..} of an export")),
+            false => Err(self.truncated_error("without the {\"end\":true,..} of an export")),
         }
     }
 
-    fn cut_off(&self, how: &str) -> StartError {
+    fn truncated_error(&self, detail: &str) -> StartError {
         let lines = self.lines;
         StartError::new(
-            format!("the file is cut off after line {lines}, {how}"),
+            format!("the file is cut off after line {lines}, {detail}"),
             format!(
                 "its rows are stored; -skip {lines} goes on in the whole file, and -partial takes lines that are no whole export"
             ),
@@ -129,29 +130,29 @@ impl<R> NdjsonRows<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::client::import::waves::Wave;
+    use crate::cli::client::import::batches::BatchGroup;
 
-    /// Reads an input with one line for each character of `story`: `r` is a row, a digit is an end marker with that
+    /// Reads an input with one line for each character of `script`: `r` is a row, a digit is an end marker with that
     /// count, `x` is a bad line, and a space is a blank line.
-    fn read(story: &str, skip: u64, partial: bool) -> (usize, String) {
+    fn read(script: &str, skip: u64, partial: bool) -> (usize, String) {
         let line = |letter| match letter {
             'r' => "{\"key\":\"k\",\"value\":\"\"}\n".to_owned(),
             '0'..='9' => format!("{{\"end\":true,\"rows\":{letter}}}\n"),
             '{' => "{".to_owned(),
             other => format!("{other}\n"),
         };
-        let text: String = story.chars().map(line).collect();
-        let wave = Wave::read(&mut NdjsonRows::new(text.as_bytes(), skip, partial));
-        let end = wave
+        let text: String = script.chars().map(line).collect();
+        let group = BatchGroup::read(&mut NdjsonRows::new(text.as_bytes(), skip, partial));
+        let end = group
             .end
             .unwrap()
             .map_or_else(|it| it.error, |()| "whole".to_owned());
-        (wave.batches.iter().map(Vec::len).max().unwrap(), end)
+        (group.batches.iter().map(Vec::len).max().unwrap(), end)
     }
 
     #[test]
-    fn rows_are_stored_up_to_the_first_fault_which_is_named() {
-        for (story, skip, partial, rows, end) in [
+    fn rows_are_stored_up_to_the_first_error_which_is_reported() {
+        for (script, skip, partial, rows, end) in [
             ("r r2 ", 0, false, 2, "whole"),
             ("r1rr2", 0, false, 3, "whole"),
             ("", 0, false, 0, "the file is cut off after line 0"),
@@ -164,10 +165,10 @@ mod tests {
             ("xr1", 1, false, 1, "whole"),
             ("r1", 3, false, 0, "-skip 3, but"),
         ] {
-            let found = read(story, skip, partial);
+            let found = read(script, skip, partial);
             assert!(
                 found.0 == rows && found.1.starts_with(end),
-                "{story}: {found:?}"
+                "{script}: {found:?}"
             );
         }
     }

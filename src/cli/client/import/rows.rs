@@ -1,7 +1,7 @@
 //! Pure. The row source of an import, independent of the format, and `-skip` for the formats that are not line-based.
 
 use crate::cli::StartError;
-use crate::cli::client::lines::{Line, Row};
+use crate::cli::client::ndjson::{ExportLine, Row};
 
 pub(super) trait Rows {
     /// Returns the next row to store and its length in the input, or `None` if the input has ended correctly.
@@ -13,7 +13,7 @@ pub(super) trait Rows {
 
 /// An error in the input, with its position.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct ParseError {
     pub(super) line: u64,
     pub(super) column: u64,
     pub(super) why: String,
@@ -21,13 +21,13 @@ pub(super) struct Fault {
 
 /// One element of the input. If it is invalid, the elements after it can still be read.
 pub(super) struct Parsed {
-    pub(super) content: Result<Line, Fault>,
+    pub(super) content: Result<ExportLine, ParseError>,
     pub(super) bytes: usize,
 }
 
 pub(super) trait Parser {
     /// Returns the next element. After an error nothing more can be read.
-    fn next(&mut self) -> Result<Option<Parsed>, Fault>;
+    fn next(&mut self) -> Result<Option<Parsed>, ParseError>;
 }
 
 /// Adapts a `Parser` to `Rows`. `-skip` counts every row, valid or not.
@@ -41,9 +41,9 @@ pub(super) struct CountedRows<P> {
     counted: u64,
 }
 
-impl Fault {
+impl ParseError {
     fn with_hint(self, hint: String) -> StartError {
-        let Fault { line, column, why } = self;
+        let ParseError { line, column, why } = self;
         StartError::new(format!("line {line}, column {column}: {why}"), hint)
     }
 }
@@ -78,8 +78,8 @@ impl<P: Parser> Rows for CountedRows<P> {
                 return Ok(None);
             };
             match parsed.content {
-                Ok(Line::Blank) => {}
-                Ok(Line::End(rows)) => {
+                Ok(ExportLine::Blank) => {}
+                Ok(ExportLine::End(rows)) => {
                     let found = before - std::mem::replace(&mut self.counted, before);
                     if rows != found && !self.partial {
                         return Err(StartError::new(
@@ -89,13 +89,13 @@ impl<P: Parser> Rows for CountedRows<P> {
                     }
                 }
                 _ if before < self.skip => self.rows += 1,
-                Ok(Line::Row(row)) => {
+                Ok(ExportLine::Row(row)) => {
                     self.rows += 1;
                     return Ok(Some((row, parsed.bytes)));
                 }
-                Err(fault) => {
+                Err(parse_error) => {
                     let hint = format!("{}; -skip {} goes on after it", stored(), before + 1);
-                    return Err(fault.with_hint(hint));
+                    return Err(parse_error.with_hint(hint));
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::io;
 use io_uring::{IoUring, Probe, opcode};
 
 use crate::rt::linux::error::StartError;
-use crate::rt::linux::preflight::{limit, words};
+use crate::rt::linux::preflight::{limit, read_trimmed};
 
 /// glommio refuses to start with a lower limit of locked memory, even for root.
 const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
@@ -21,10 +21,10 @@ pub(crate) fn check_io_uring() -> Result<(), StartError> {
     }
     try_ring().map_err(|error| match error.raw_os_error() {
         Some(libc::ENOSYS) => StartError::IoUringMissing {
-            kernel: words("/proc/sys/kernel/osrelease"),
+            kernel: read_trimmed("/proc/sys/kernel/osrelease"),
         },
         Some(libc::EPERM | libc::EACCES) => {
-            match words("/proc/sys/kernel/io_uring_disabled").parse() {
+            match read_trimmed("/proc/sys/kernel/io_uring_disabled").parse() {
                 Ok(sysctl) if sysctl > 0 => StartError::IoUringDisabled { sysctl },
                 _ => StartError::IoUringForbidden {
                     seccomp: seccomp_mode(),
@@ -54,7 +54,7 @@ fn try_ring() -> io::Result<()> {
 
 fn seccomp_mode() -> u8 {
     // Filters are set per thread and inherited, so this asks about the calling thread.
-    words("/proc/thread-self/status")
+    read_trimmed("/proc/thread-self/status")
         .lines()
         .find_map(|line| line.strip_prefix("Seccomp:"))
         .and_then(|mode| mode.trim().parse().ok())

@@ -5,7 +5,7 @@
 //! of them prevents one way in which glommio 0.9.0 can sleep while tasks are runnable.
 
 mod availability;
-mod reactor_turn;
+mod reactor_yield;
 mod ring;
 mod waiting;
 
@@ -17,11 +17,11 @@ use std::time::Duration;
 use glommio::timer::Timer;
 use glommio::{LocalExecutorBuilder, Placement};
 
+pub(super) use self::reactor_yield::ReactorYield;
 pub(crate) use availability::check_io_uring;
 pub(super) use glommio::LocalExecutor as Executor;
-pub(super) use reactor_turn::ReactorTurn;
 pub(super) use ring::{Operation, Ring};
-pub(super) use waiting::{Waiting, wait_readable};
+pub(super) use waiting::{ArmedPoll, wait_readable};
 
 /// The preemption timer, which is so long that it does not fire: preemption can make glommio sleep with runnable tasks.
 const PREEMPT: Duration = Duration::from_secs(3600);
@@ -56,6 +56,6 @@ pub(super) async fn sleep(pause: Duration) {
     // A short pause may have elapsed by the first poll, because it was zero or the thread lost its CPU. The reactor has
     // not run in that case.
     if !has_waited {
-        ReactorTurn::default().await;
+        ReactorYield::default().await;
     }
 }

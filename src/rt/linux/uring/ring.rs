@@ -34,7 +34,7 @@ use std::time::Duration;
 use io_uring::{IoUring, opcode, squeue, types};
 
 use super::{sleep, wait_readable};
-use crate::base::slots::Slots;
+use crate::base::slab::Slab;
 use crate::rt::linux::direct_io::Buf;
 use crate::rt::linux::file::Descriptor;
 use crate::rt::linux::ready_if;
@@ -76,7 +76,7 @@ pub(in crate::rt::linux) struct Ring {
     inner: RefCell<Inner>,
     fd: RawFd,
     /// The loop is awake, and will submit before it sleeps.
-    is_attended: Cell<bool>,
+    is_loop_active: Cell<bool>,
     /// The loop has polled since [`Ring::reap_for_absent_loop`] last checked.
     loop_has_polled: Cell<bool>,
     /// The waker of [`Ring::reap_for_absent_loop`] while it is idle. The next transfer wakes it.
@@ -85,7 +85,7 @@ pub(in crate::rt::linux) struct Ring {
 
 struct Inner {
     ring: IoUring,
-    transfers: Slots<Transfer>,
+    transfers: Slab<Transfer>,
     /// Durable writes first, then all other transfers.
     lanes: [Lane; 2],
 }
@@ -116,7 +116,7 @@ impl Ring {
         let mut plain = IoUring::builder();
         plain.setup_cqsize(COMPLETION_ENTRIES);
         // A completion need not interrupt a busy core. The core's next system call processes it, and system calls are
-        // never farther apart than one time quantum of background work (`base::limits::SLICE`). Kernels before 6.0 lack
+        // never farther apart than one time quantum of background work (`base::limits::TIME_QUANTUM`). Kernels before 6.0 lack
         // these flags.
         let ring = plain
             .clone()
@@ -125,7 +125,7 @@ impl Ring {
             .build(SUBMISSION_ENTRIES)
             .or_else(|_| plain.build(SUBMISSION_ENTRIES))?;
         // Kernels before 5.14 refuse this: their workers run on any CPU.
-        stay_on_this_cpu(&ring).unwrap_or_default();
+        pin_kernel_workers(&ring).unwrap_or_default();
         let lane = |in_kernel_max| Lane {
             backlog: VecDeque::new(),
             in_kernel: 0,
@@ -135,19 +135,20 @@ impl Ring {
             fd: ring.as_raw_fd(),
             inner: RefCell::new(Inner {
                 ring,
-                transfers: Slots::new(),
+                transfers: Slab::new(),
                 lanes: [DURABLE_WRITES_MAX, OTHER_TRANSFERS_MAX].map(lane),
             }),
-            is_attended: Cell::new(false),
+            is_loop_active: Cell::new(false),
             loop_has_polled: Cell::new(false),
             idle_reaper: Cell::new(None),
         })
     }
 
     /// Called by the loop: with true when it polls, and with false when it parks or ends.
-    pub(in crate::rt::linux) fn attend(&self, is_attended: bool) {
-        self.is_attended.set(is_attended);
-        self.loop_has_polled.update(|before| before || is_attended);
+    pub(in crate::rt::linux) fn set_loop_active(&self, is_loop_active: bool) {
+        self.is_loop_active.set(is_loop_active);
+        self.loop_has_polled
+            .update(|before| before || is_loop_active);
     }
 
     /// Carries out a transfer, and returns its buffer and the number of bytes moved.
@@ -189,7 +190,7 @@ impl Ring {
         let ticket = inner.transfers.insert(transfer);
         inner.lanes[lane].backlog.push_back(ticket);
         drop(inner);
-        if !self.is_attended.get() {
+        if !self.is_loop_active.get() {
             self.submit();
         }
         self.idle_reaper.take().into_iter().for_each(Waker::wake);
@@ -210,7 +211,7 @@ impl Ring {
                 // A flush submitted separately might run before its write. A partial submission happens only if the
                 // kernel is out of memory.
                 Ok(count) => assert_eq!(count, queued, "io_uring_enter took a part"),
-                Err(error) if is_passing(&error) => return false,
+                Err(error) if is_transient(&error) => return false,
                 Err(error) => panic!("io_uring_enter: {error}"),
             }
         }
@@ -227,7 +228,7 @@ impl Ring {
         let mut any = false;
         loop {
             // The task is woken after the borrow: a waker may do anything, even call this ring.
-            let Some(waker) = self.inner.borrow_mut().next_ended() else {
+            let Some(waker) = self.inner.borrow_mut().next_completed() else {
                 return any;
             };
             waker.wake();
@@ -253,7 +254,7 @@ impl Ring {
                 sleep(LOOP_TIMEOUT).await;
                 continue;
             }
-            self.attend(false);
+            self.set_loop_active(false);
             self.submit();
             wait_readable(self.as_fd(), &mut armed, Some(LOOP_TIMEOUT), &mut |_| false).await;
             self.reap();
@@ -274,7 +275,7 @@ impl Ring {
 /// The descriptor is readable while there are completions to reap.
 impl AsFd for Ring {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: this is the descriptor of `inner.ring`, which is open for as long as `self` lives.
+        // SAFETY: this is the descriptor of `inner.ring`, which is open for as long as `crate::rt::linux::uring::ring` lives.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 }
@@ -306,7 +307,7 @@ impl Inner {
     }
 
     /// Returns the waker of the next transfer that has ended.
-    fn next_ended(&mut self) -> Option<Waker> {
+    fn next_completed(&mut self) -> Option<Waker> {
         loop {
             let answer = self.ring.completion().next()?;
             let ticket = answer.user_data() & !FLUSH;
@@ -352,8 +353,8 @@ impl Transfer {
     fn result(&self) -> Option<i32> {
         let (moved, flushed) = (self.moved?, self.flushed?);
         // The flush of a write that failed or fell short was cancelled, so its error says nothing.
-        let is_whole = usize::try_from(moved) == Ok(self.buf.len());
-        Some(if is_whole && flushed < 0 {
+        let is_complete = usize::try_from(moved) == Ok(self.buf.len());
+        Some(if is_complete && flushed < 0 {
             flushed
         } else {
             moved
@@ -378,7 +379,7 @@ impl Drop for Awaited<'_> {
 }
 
 /// Ties the kernel workers of this thread, those for glommio's rings included, to the CPUs the thread may run on.
-fn stay_on_this_cpu(ring: &IoUring) -> io::Result<()> {
+fn pin_kernel_workers(ring: &IoUring) -> io::Result<()> {
     // SAFETY: plain bits, all zero is the empty set; the kernel writes at most as many bytes as it is told.
     let (set, got) = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
@@ -392,7 +393,7 @@ fn stay_on_this_cpu(ring: &IoUring) -> io::Result<()> {
 }
 
 /// True if `io_uring_enter` was interrupted or temporarily lacked resources. The entries then stay in the queue.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.raw_os_error(),
         Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM)

@@ -1,6 +1,6 @@
 //! How a task waits inside glommio for a descriptor: the epoll set of a parked core, or the core's own ring.
 //!
-//! glommio has no public "wait for any descriptor". [`Waiting`] gets one from a glommio `UnixStream` made from a dup of
+//! glommio has no public "wait for any descriptor". [`ArmedPoll`] gets one from a glommio `UnixStream` made from a dup of
 //! the set: it arms POLL_ADD at creation; once that completes, its next read finds no socket and fails with ENOTSOCK,
 //! which is the signal. Undocumented, hence glommio `=0.9.0` and a test of exactly this.
 
@@ -22,7 +22,7 @@ use crate::base::limits::ACCEPT_PAUSE;
 /// See `Backend::wait_readable`.
 pub(in crate::rt::linux) async fn wait_readable(
     set: BorrowedFd<'_>,
-    waiting: &mut Option<Waiting>,
+    waiting: &mut Option<ArmedPoll>,
     timeout: Option<Duration>,
     ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
 ) -> bool {
@@ -30,10 +30,10 @@ pub(in crate::rt::linux) async fn wait_readable(
     // checks the set when it is submitted, so no event since the last poll of the sockets is missed.
     let mut fresh = false;
     let mut timer = timeout.map(Timer::new);
-    let mut nap: Option<Timer> = None;
-    let mut looks = 0;
+    let mut retry_timer: Option<Timer> = None;
+    let mut polls = 0;
     poll_fn(|cx| {
-        looks += 1;
+        polls += 1;
         if ready(cx) {
             return Poll::Ready(());
         }
@@ -42,19 +42,19 @@ pub(in crate::rt::linux) async fn wait_readable(
         {
             return Poll::Ready(());
         }
-        if let Some(nap) = &mut nap {
-            return Pin::new(nap).poll(cx).map(drop);
+        if let Some(retry_timer) = &mut retry_timer {
+            return Pin::new(retry_timer).poll(cx).map(drop);
         }
         loop {
             let armed = match waiting {
                 Some(armed) => armed,
-                None => match Waiting::arm(set) {
+                None => match ArmedPoll::arm(set) {
                     Ok(armed) => waiting.insert(armed),
                     // No descriptor is free for the wait, so poll the sockets every few milliseconds until one has been
                     // closed.
                     Err(_) => {
-                        let nap = nap.insert(Timer::new(ACCEPT_PAUSE));
-                        return Pin::new(nap).poll(cx).map(drop);
+                        let retry_timer = retry_timer.insert(Timer::new(ACCEPT_PAUSE));
+                        return Pin::new(retry_timer).poll(cx).map(drop);
                     }
                 },
             };
@@ -69,18 +69,18 @@ pub(in crate::rt::linux) async fn wait_readable(
         }
     })
     .await;
-    looks > 1
+    polls > 1
 }
 
 /// One POLL_ADD on the epoll set, in flight or completed.
-pub(in crate::rt::linux) struct Waiting(UnixStream);
+pub(in crate::rt::linux) struct ArmedPoll(UnixStream);
 
-impl Waiting {
-    fn arm(set: BorrowedFd<'_>) -> io::Result<Waiting> {
+impl ArmedPoll {
+    fn arm(set: BorrowedFd<'_>) -> io::Result<ArmedPoll> {
         let dup = set.try_clone_to_owned()?;
         // SAFETY: ownership moves into the stream, which closes it. It is no socket, and nothing is ever sent
         // or received on it: the only call made is the poll below.
-        Ok(Waiting(unsafe {
+        Ok(ArmedPoll(unsafe {
             UnixStream::from_raw_fd(dup.into_raw_fd())
         }))
     }
@@ -115,18 +115,18 @@ mod tests {
             let (mut client, server) = std::os::unix::net::UnixStream::pair().expect("a pair");
             set.watch(libc::EPOLL_CTL_ADD, &server, READABLE, 0)
                 .expect("watch");
-            let mut waiting = Waiting::arm(set.as_fd()).expect("arm");
+            let mut waiting = ArmedPoll::arm(set.as_fd()).expect("arm");
             for turn in 0..10 {
                 let polled = poll_fn(|cx| Poll::Ready(waiting.poll(cx))).await;
                 assert!(polled.is_pending(), "turn {turn}: the set is quiet");
-                super::super::ReactorTurn::default().await;
+                super::super::ReactorYield::default().await;
             }
             client.write_all(b"x").expect("send");
             let result = poll_fn(|cx| Pin::new(&mut waiting.0).poll_read(cx, &mut [0])).await;
             let error = result.expect_err("there is nothing to read from an epoll set");
             assert_eq!(error.raw_os_error(), Some(libc::ENOTSOCK));
             // Level-triggered: armed again, it completes again.
-            let mut again = Waiting::arm(set.as_fd()).expect("arm");
+            let mut again = ArmedPoll::arm(set.as_fd()).expect("arm");
             poll_fn(|cx| again.poll(cx)).await;
         });
     }

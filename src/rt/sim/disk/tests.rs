@@ -1,4 +1,4 @@
-//! Tests of [`super`]: what a simulated disk keeps, loses and tears.
+//! Tests of [`crate::rt::sim::disk`]: what a simulated disk keeps, loses and tears.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn prepared(seed: u64) -> (World, Rt) {
 }
 
 /// How often each outcome came up over all seeds.
-fn tally(outcome: impl Fn(u64) -> &'static str) -> BTreeMap<&'static str, u64> {
+fn count_outcomes(outcome: impl Fn(u64) -> &'static str) -> BTreeMap<&'static str, u64> {
     let mut counts = BTreeMap::new();
     for seed in 0..SEEDS {
         *counts.entry(outcome(seed)).or_default() += 1;
@@ -94,7 +94,7 @@ fn unsynced_sectors_are_old_new_zero_or_garbage_and_synced_ones_stay() {
 
 #[test]
 fn a_durable_write_in_flight_is_torn() {
-    let counts = tally(|seed| {
+    let counts = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         world.disk(1).crash_at(1);
         let out = world.try_run(&rt, async {
@@ -122,7 +122,7 @@ fn a_durable_write_in_flight_is_torn() {
 
 #[test]
 fn growth_and_truncation_may_be_lost() {
-    let grown = tally(|seed| {
+    let grown = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         crashed(&world, &rt, async {
             let file = rt.open(Path::new("/d/old"), Mode::Create).await.unwrap();
@@ -143,7 +143,7 @@ fn growth_and_truncation_may_be_lost() {
         grown.len() == 3 && grown.values().all(|n| *n > 20),
         "{grown:?}"
     );
-    let cut = tally(|seed| {
+    let cut = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         crashed(&world, &rt, async {
             rt.open(Path::new("/d/old"), Mode::Create).await.unwrap();
@@ -288,7 +288,7 @@ fn errors_of_the_facade_and_direct_access() {
         assert!(fill(&file, 0, 1).await.is_err(), "opened for reading");
         assert_eq!(rt.list(Path::new("/d")).await.unwrap(), ["old"]);
         assert!(rt.list(Path::new("/no")).await.is_err());
-        assert_eq!(rt.read_whole(old).await.unwrap().len(), 2 * PAGE);
+        assert_eq!(rt.read_file(old).await.unwrap().len(), 2 * PAGE);
     });
     assert_eq!(disk.log()[..2], [Op::Open, Op::Open]);
     assert!(disk.remove(old) && !disk.remove(old));
@@ -311,7 +311,7 @@ fn a_kill_keeps_what_a_crash_may_lose() {
 
 #[test]
 fn a_dropped_write_may_still_happen() {
-    let counts = tally(|seed| {
+    let counts = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         world.run(&rt, async {
             let file = rt
@@ -359,9 +359,9 @@ fn a_sync_covers_only_what_was_written_before_it_began() {
 }
 
 #[test]
-fn folders_exchange_their_names_as_a_whole_or_not_at_all() {
+fn directory_exchange_is_atomic() {
     let (one, other) = (Path::new("/s/1"), Path::new("/s/1.damaged"));
-    let counts = tally(|seed| {
+    let counts = count_outcomes(|seed| {
         let world = World::new(seed);
         world.disk(1).write(&one.join("wal/a"), &[1]);
         world.disk(1).write(&other.join("b"), &[2]);

@@ -1,4 +1,4 @@
-//! Tests of [`super`]: connections of the simulated network, as the node uses them.
+//! Tests of [`crate::rt::sim::socket`]: connections of the simulated network, as the node uses them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ fn address(node: u16) -> SocketAddr {
     SocketAddr::new(World::ip(node), 80)
 }
 
-async fn rest(net: &mut net::Net) {
+async fn wait_ready(net: &mut net::Net) {
     net.park(None, &mut |_| false).await.unwrap();
 }
 
@@ -26,14 +26,14 @@ async fn drain(net: &mut net::Net, token: Token) -> (Vec<u8>, Option<io::ErrorKi
         match net.read(token, &mut buf) {
             Ok(0) => return (got, None),
             Ok(n) => got.extend_from_slice(&buf[..n]),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => rest(net).await,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => wait_ready(net).await,
             Err(error) => return (got, Some(error.kind())),
         }
     }
 }
 
 /// Writes everything; returns how often the socket was full.
-async fn pour(net: &mut net::Net, token: Token, mut bytes: &[u8]) -> usize {
+async fn write_all(net: &mut net::Net, token: Token, mut bytes: &[u8]) -> usize {
     let mut full = 0;
     while !bytes.is_empty() {
         match net.write(token, bytes) {
@@ -42,7 +42,7 @@ async fn pour(net: &mut net::Net, token: Token, mut bytes: &[u8]) -> usize {
                 assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
                 full += 1;
                 net.set_interest(token, false, true).unwrap();
-                rest(net).await;
+                wait_ready(net).await;
                 net.set_interest(token, true, false).unwrap();
             }
         }
@@ -55,7 +55,7 @@ async fn accepted(net: &mut net::Net) -> Token {
         if let Some((token, _)) = net.accept().unwrap() {
             return token;
         }
-        rest(net).await;
+        wait_ready(net).await;
     }
 }
 
@@ -67,7 +67,7 @@ fn echo(rt: &Rt) {
             let token = accepted(&mut net).await;
             let (bytes, error) = drain(&mut net, token).await;
             if error.is_none() {
-                pour(&mut net, token, &bytes).await;
+                write_all(&mut net, token, &bytes).await;
             }
             net.close(token);
         }
@@ -82,7 +82,7 @@ fn pair(seed: u64) -> (World, Rt, Rt) {
 }
 
 #[test]
-fn streams_arrive_whole_in_order_through_small_sockets() {
+fn streams_arrive_intact_and_in_order_through_small_buffers() {
     for seed in 0..SEEDS {
         let (world, server, client) = pair(seed);
         echo(&server);
@@ -90,7 +90,7 @@ fn streams_arrive_whole_in_order_through_small_sockets() {
         world.run(&client, async {
             let mut net = client.net(&[]).unwrap();
             let token = net.connect(address(1)).unwrap();
-            let full = pour(&mut net, token, &sent).await;
+            let full = write_all(&mut net, token, &sent).await;
             assert!(full > 0, "seed {seed}: the socket never filled");
             net.shutdown_write(token);
             let refused = net.write(token, b"x").unwrap_err();
@@ -105,7 +105,7 @@ fn streams_arrive_whole_in_order_through_small_sockets() {
 }
 
 #[test]
-fn nobody_listening_is_refused() {
+fn connect_without_a_listener_is_refused() {
     let (world, server, client) = pair(5);
     world.run(&client, async {
         let mut net = client.net(&[]).unwrap();
@@ -117,7 +117,7 @@ fn nobody_listening_is_refused() {
         net.close(token);
         let mut listening = server.net(&[address(1)]).unwrap();
         let token = net.connect(address(1)).unwrap();
-        pour(&mut net, token, b"hello").await;
+        write_all(&mut net, token, b"hello").await;
         listening.stop_listening();
         assert_eq!(
             drain(&mut net, token).await.1,
@@ -138,7 +138,7 @@ fn nobody_listening_is_refused() {
 }
 
 #[test]
-fn a_connection_moves_to_another_core_with_what_it_holds() {
+fn connection_moves_to_another_core_with_its_unread_bytes() {
     for seed in 0..SEEDS {
         let world = World::new(seed);
         let mut cores = world.boot(1, 2);
@@ -149,7 +149,7 @@ fn a_connection_moves_to_another_core_with_what_it_holds() {
         let mut next = second.net(&[]).unwrap();
         let socket = world.run(&client, async {
             let token = theirs.connect(address(1)).unwrap();
-            pour(&mut theirs, token, b"early").await;
+            write_all(&mut theirs, token, b"early").await;
             token
         });
         let moved = world.run(&first, async {
@@ -166,7 +166,7 @@ fn a_connection_moves_to_another_core_with_what_it_holds() {
             token
         });
         world.run(&client, async {
-            pour(&mut theirs, socket, b", late").await;
+            write_all(&mut theirs, socket, b", late").await;
             theirs.shutdown_write(socket);
         });
         let (got, error) = world.run(&second, drain(&mut next, moved));
@@ -186,7 +186,7 @@ fn a_crash_resets_the_connections_of_the_node() {
         let mut net = client.net(&[]).unwrap();
         let token = world.run(&client, async {
             let token = net.connect(address(1)).unwrap();
-            pour(&mut net, token, b"half a request").await;
+            write_all(&mut net, token, b"half a request").await;
             token
         });
         world.crash(1);
@@ -200,16 +200,16 @@ fn a_crash_resets_the_connections_of_the_node() {
 }
 
 #[test]
-fn closing_with_unread_bytes_is_a_reset_and_without_an_end() {
+fn close_sends_rst_with_unread_bytes_and_fin_otherwise() {
     for unread in [true, false] {
         let (world, server, client) = pair(9);
         let mut listening = server.net(&[address(1)]).unwrap();
         world.run(&client, async {
             let mut net = client.net(&[]).unwrap();
             let token = net.connect(address(1)).unwrap();
-            pour(&mut net, token, b"x").await;
+            write_all(&mut net, token, b"x").await;
             let other = accepted(&mut listening).await;
-            rest(&mut listening).await;
+            wait_ready(&mut listening).await;
             if !unread {
                 assert_eq!(listening.read(other, &mut [0; 9]).unwrap(), 1);
             }
@@ -233,7 +233,7 @@ fn connected(world: &World, server: &Rt, client: &Rt) -> [(net::Net, Token); 2] 
 }
 
 #[test]
-fn what_is_severed_has_ended_for_both_and_what_was_under_way_is_lost() {
+fn sever_resets_both_endpoints_and_loses_data_in_flight() {
     let (world, server, client) = pair(12);
     let [(mut net, here), (mut listening, there)] = connected(&world, &server, &client);
     assert_eq!(world.sever(2, 3), 0);
@@ -254,7 +254,7 @@ fn what_is_severed_has_ended_for_both_and_what_was_under_way_is_lost() {
 }
 
 #[test]
-fn a_partition_makes_bytes_wait_one_way() {
+fn partition_delays_data_in_one_direction() {
     let (world, server, client) = pair(12);
     let [(mut net, here), (mut listening, there)] = connected(&world, &server, &client);
     world.partition(2, 1);
@@ -302,7 +302,7 @@ fn connections_spread_over_the_cores_of_a_node() {
 }
 
 #[test]
-fn readiness_is_a_level_and_follows_interest() {
+fn readiness_is_level_triggered_and_follows_interest() {
     let (world, server, client) = pair(8);
     let mut listening = server.net(&[address(1)]).unwrap();
     let mut net = client.net(&[]).unwrap();

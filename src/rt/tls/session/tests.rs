@@ -9,7 +9,7 @@ use super::*;
 struct Socket {
     incoming: VecDeque<u8>,
     outgoing: Vec<u8>,
-    room: usize,
+    capacity: usize,
 }
 
 fn some(count: usize) -> io::Result<usize> {
@@ -26,7 +26,7 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let fits = bytes.len().min(self.room - self.outgoing.len());
+        let fits = bytes.len().min(self.capacity - self.outgoing.len());
         some(self.outgoing.write(&bytes[..fits])?)
     }
 
@@ -56,16 +56,20 @@ const ALWAYS: [i32; 2] = [1975, 9000];
 
 /// Sends `text` from the first session to the second. Like the event loop, it calls a session only when that is ready.
 /// Returns what has arrived once no more progress is made.
-fn carry([from, to]: &mut [Session; 2], mut text: &[u8], room: usize) -> io::Result<Vec<u8>> {
+fn transfer(
+    [from, to]: &mut [Session; 2],
+    mut text: &[u8],
+    capacity: usize,
+) -> io::Result<Vec<u8>> {
     let [mut near, mut far] = [(); 2].map(|()| Socket {
-        room,
+        capacity,
         ..Socket::default()
     });
     let (mut scratch, mut buf, mut arrived) = (vec![0; SCRATCH_BYTES], [0; 100], Vec::new());
     loop {
         // A sender may close as soon as all its bytes have been accepted.
         if !text.is_empty() {
-            from.shake_hands(&mut near, &mut scratch);
+            from.drive_handshake(&mut near, &mut scratch);
             text = &text[from.write(&mut near, text).unwrap_or(0)..];
             from.check()?;
         }
@@ -87,19 +91,19 @@ fn pair(client: &Tls, name: &str, server: &Tls) -> [Session; 2] {
     [client.dial(name).unwrap(), server.accept().unwrap()]
 }
 
-fn all_arrives(length: usize, room: usize) -> bool {
+fn all_arrives(length: usize, capacity: usize) -> bool {
     let (tls, mut text) = (node(ALWAYS, false), vec![0; length]);
     fastrand::Rng::with_seed(1).fill(&mut text);
-    carry(&mut pair(&tls, "db:1", &tls), &text, room).unwrap() == text
+    transfer(&mut pair(&tls, "db:1", &tls), &text, capacity).unwrap() == text
 }
 
 #[test]
-fn bytes_arrive_wherever_records_are_cut() {
-    for length in [1, 2, 101, 16_385, SEALED_BYTES_MAX + 1] {
-        for room in [1, 7, 4096, 1 << 20] {
+fn bytes_arrive_wherever_records_are_split() {
+    for length in [1, 2, 101, 16_385, ENCRYPT_CHUNK_BYTES + 1] {
+        for capacity in [1, 7, 4096, 1 << 20] {
             assert!(
-                all_arrives(length, room),
-                "{length} bytes, {room} at a time"
+                all_arrives(length, capacity),
+                "{length} bytes, {capacity} at a time"
             );
         }
     }
@@ -108,10 +112,10 @@ fn bytes_arrive_wherever_records_are_cut() {
 #[test]
 fn bytes_left_in_a_session_would_be_noticed() {
     for bug in [Bug::EncryptedCountsAsSent, Bug::DecryptedUnreported] {
-        planted::plant(Some(bug));
+        injected_bugs::inject(Some(bug));
         assert!(!all_arrives(101, 7), "{bug:?}");
     }
-    planted::plant(None);
+    injected_bugs::inject(None);
 }
 
 #[test]
@@ -127,14 +131,17 @@ fn a_certificate_must_be_valid_now_for_that_name_and_trusted() {
             (&old, "db:1", &old, "has expired"),
             (&early, "db:1", &early, "is not valid yet"),
         ] {
-            let told = format!("{:?}", carry(&mut pair(client, name, server), &[1], 4096));
+            let told = format!(
+                "{:?}",
+                transfer(&mut pair(client, name, server), &[1], 4096)
+            );
             assert!(told.contains(why), "{why}: {told}");
         }
     }
 }
 
 #[test]
-fn only_a_refusal_of_tls_itself_tells_that_a_member_has_none() {
+fn only_a_plain_http_refusal_means_that_a_peer_lacks_tls() {
     let tls = node(ALWAYS, false);
     for (answer, kind) in [
         ("HTTP/1.1 400 Bad Request", ErrorKind::Unsupported),
@@ -145,7 +152,7 @@ fn only_a_refusal_of_tls_itself_tells_that_a_member_has_none() {
         ("SSH-2.0-x", ErrorKind::InvalidData),
     ] {
         let mut session = tls.dial("db").unwrap();
-        session.take_in(&mut io::sink(), answer.as_bytes(), &mut []);
+        session.process_records(&mut io::sink(), answer.as_bytes(), &mut []);
         assert_eq!(session.check().unwrap_err().kind(), kind);
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of the expiry index against a model of its shard.
 
 use super::*;
-use crate::base::fields::Fields;
 use crate::base::record::State;
+use crate::base::row_meta::RowMeta;
 
-fn keys(prefix: &str, exact: bool) -> Keys {
-    Keys {
+fn keys(prefix: &str, exact: bool) -> WatchedKeys {
+    WatchedKeys {
         prefix: prefix.as_bytes().into(),
         exact,
     }
@@ -13,21 +13,21 @@ fn keys(prefix: &str, exact: bool) -> Keys {
 
 /// An index, and the newest version and expiry of each key in its shard.
 struct Shard {
-    index: Expiries,
+    index: ExpiryIndex,
     rows: BTreeMap<Vec<u8>, (Version, Option<u64>)>,
 }
 
 impl Shard {
-    fn write(&mut self, key: &[u8], version_ms: u64, ends_ms: Option<u64>) {
-        let fields = Fields {
-            ends_ms,
-            ..Fields::default()
+    fn write(&mut self, key: &[u8], version_ms: u64, expires_at_ms: Option<u64>) {
+        let meta = RowMeta {
+            ends_ms: expires_at_ms,
+            ..RowMeta::default()
         };
-        let entry = fields.wrap(Version::at_ms(version_ms), State::text("v"));
+        let entry = meta.wrap(Version::at_ms(version_ms), State::text("v"));
         let stored = self.rows.entry(key.to_vec()).or_default();
-        *stored = (entry.version, ends_ms).max(*stored);
+        *stored = (entry.version, expires_at_ms).max(*stored);
         let entry = entry.as_entry();
-        self.index.note_write(Row { key, entry });
+        self.index.on_write(Row { key, entry });
     }
 
     /// Reads a page of at most 16 keys, as `Store::scan_for_expiries` does.
@@ -40,8 +40,8 @@ impl Shard {
             .filter(|row| is_next(row.0))
             .take(16)
             .collect();
-        let expiring = rows.iter().filter_map(|(key, (version, ends_ms))| {
-            Some((((*ends_ms)?, Rc::from(&key[..])), *version))
+        let expiring = rows.iter().filter_map(|(key, (version, expires_at_ms))| {
+            Some((((*expires_at_ms)?, Rc::from(&key[..])), *version))
         });
         FoundPage {
             rows: expiring.collect(),
@@ -53,20 +53,25 @@ impl Shard {
 /// Writes arrive late, and between the reading of a page and its use. Page reads fail, and many keys share one expiry
 /// time.
 #[test]
-fn every_expiry_in_a_subscribed_range_is_reported_however_little_memory_there_is() {
+fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
     for seed in 0..40 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let bytes_max = [6000, 20_000, 1 << 20][seed as usize % 3];
         let mut shard = Shard {
-            index: Expiries::new(bytes_max),
+            index: ExpiryIndex::new(bytes_max),
             rows: BTreeMap::new(),
         };
         let mut write = |shard: &mut Shard, step: u64| {
             let key = format!("{}{}", rng.choice(["a", "b", "c"]).unwrap(), rng.u8(..100));
             let now_ms = shard.index.clock_ms;
-            let ends_ms = (now_ms / 1000 + rng.u64(1..20)) * 1000;
-            let ends_ms = [None, Some(1 << 40), Some(ends_ms), Some(ends_ms)][rng.usize(..4)];
-            shard.write(key.as_bytes(), step - rng.u64(..100), ends_ms);
+            let expires_at_ms = (now_ms / 1000 + rng.u64(1..20)) * 1000;
+            let expires_at_ms = [
+                None,
+                Some(1 << 40),
+                Some(expires_at_ms),
+                Some(expires_at_ms),
+            ][rng.usize(..4)];
+            shard.write(key.as_bytes(), step - rng.u64(..100), expires_at_ms);
         };
         (100..400).for_each(|step| write(&mut shard, step));
         let ranges = [
@@ -97,13 +102,13 @@ fn every_expiry_in_a_subscribed_range_is_reported_however_little_memory_there_is
             }
             assert!(shard.index.bytes() <= bytes_max);
         }
-        for (key, (_, ends_ms)) in &shard.rows {
+        for (key, (_, expires_at_ms)) in &shard.rows {
             let name = String::from_utf8_lossy(key);
             if !ranges.iter().any(|range| range.contains(key)) {
                 assert_eq!(reported_ms.get(key), None, "seed {seed}: {name}");
-            } else if let Some(ends_ms) = ends_ms.filter(|it| *it < 1 << 40) {
+            } else if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it < 1 << 40) {
                 assert!(
-                    reported_ms.get(key) >= Some(&ends_ms),
+                    reported_ms.get(key) >= Some(&expires_at_ms),
                     "seed {seed}: {name}"
                 );
             }
@@ -112,12 +117,12 @@ fn every_expiry_in_a_subscribed_range_is_reported_however_little_memory_there_is
 }
 
 #[test]
-fn idle_ranges_give_way_when_memory_for_ranges_is_short() {
-    let (mut index, start) = (Expiries::new(4 * 1000), Instant::default());
+fn idle_ranges_are_dropped_early_when_memory_is_short() {
+    let (mut index, start) = (ExpiryIndex::new(4 * 1000), Instant::default());
     let mut subscribe = |prefix, number, now| index.subscribe(&keys(prefix, false), number, now);
     let numbers = ["a", "b", "c", "d"].map(|prefix| subscribe(prefix, 1, start));
     assert_eq!(numbers, [Some(1), Some(1), Some(1), None]);
-    let later = start + FEED_LINGER_CROWDED;
+    let later = start + FEED_LINGER_LOW_MEMORY;
     assert_eq!(subscribe("a", 2, later), Some(1));
     assert!(index.drop_idle_ranges(later));
     let numbers = ["a", "b", "d"].map(|prefix| index.subscribe(&keys(prefix, false), 3, later));

@@ -1,10 +1,10 @@
-//! Tests of [`super`]: golden bytes, lookups against a map, and damaged payloads.
+//! Tests of [`crate::store::format::block`]: golden bytes, lookups against a map, and damaged payloads.
 
 use fastrand::Rng;
 
 use super::*;
 use crate::store::format::golden;
-use crate::store::table_write::fixture::{Rows, random_rows};
+use crate::store::table::writer::fixture::{Rows, random_rows};
 
 fn entry(hlc: u64, origin: u32, value: Option<&[u8]>, text: bool) -> Entry<'_> {
     Entry {
@@ -67,7 +67,7 @@ fn lookups_seeks_and_steps_agree_with_a_map() {
             let mut more = cursor.seek(key).unwrap();
             for (key, (entry, late)) in rows.range(key.clone()..) {
                 let entry = entry.as_entry();
-                let want = (key.as_slice(), Held { entry, late: *late });
+                let want = (key.as_slice(), StoredEntry { entry, late: *late });
                 assert!(more, "SEED={seed}");
                 assert_eq!(cursor.head(), Some(want), "SEED={seed}");
                 more = cursor.step().unwrap();
@@ -93,7 +93,7 @@ fn read_all(payload: &[u8], key: &[u8]) -> bool {
 }
 
 #[test]
-fn random_and_damaged_payloads_are_survived() {
+fn random_and_corrupt_payloads_do_not_panic() {
     let mut survived = 0;
     for seed in 0..20_000 {
         let mut rng = Rng::with_seed(seed);
@@ -117,7 +117,7 @@ fn random_and_damaged_payloads_are_survived() {
 }
 
 #[test]
-fn entries_out_of_order_are_noticed() {
+fn unsorted_entries_are_detected() {
     let mut payload =
         build(&Rows::from_iter([b"ka", b"kb"].map(|key| {
             (key.to_vec(), (entry(1, 1, None, false).to_owned(), false))

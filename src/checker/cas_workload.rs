@@ -1,0 +1,155 @@
+//! Pure. The compare-and-set workload: a mix of conditional writes, plain writes, expiring values and reads on a few
+//! keys, all with majority quorums.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::encoding::Encoding;
+use super::linearizability::{Call, CallResult, Change};
+use super::record::{Outcome, ReadKind};
+use super::request::{ClientRequest, Operation};
+use super::response::{Reply, value_got, write_outcome};
+use crate::base::condition::Condition;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::remote::Request;
+
+/// The number of the first key of this workload. Other workloads use only lower numbers.
+pub const FIRST_KEY: u16 = 60_000;
+
+/// One client of the compare-and-set workload.
+pub struct CasWorkload {
+    pub rng: fastrand::Rng,
+    encoding: Encoding,
+    /// The version of each key that this client received last.
+    known: BTreeMap<u16, Version>,
+}
+
+/// One request of the compare-and-set workload.
+#[derive(Clone, Debug)]
+pub struct CasOp {
+    key: u16,
+    operation: Operation,
+    write: Option<Change>,
+}
+
+impl CasOp {
+    #[must_use]
+    pub fn get(key: u16) -> CasOp {
+        CasOp {
+            key,
+            operation: Operation::get(key, ReadKind::Get),
+            write: None,
+        }
+    }
+}
+
+impl CasWorkload {
+    #[must_use]
+    pub fn new(id: u16, seed: u64, encoding: Encoding) -> CasWorkload {
+        CasWorkload {
+            rng: fastrand::Rng::with_seed(seed.wrapping_mul(41) ^ u64::from(id)),
+            encoding,
+            known: BTreeMap::new(),
+        }
+    }
+
+    /// Draws the next request for a key. `value` must be a unique number.
+    pub fn next(&mut self, key: u16, value: u64) -> CasOp {
+        let known = self.known.get(&key).filter(|it| **it > Version::ZERO);
+        let condition = match self.rng.u8(..20) {
+            0..6 => return CasOp::get(key),
+            6..10 => None,
+            10..16 => Some(known.map_or(Condition::Absent, |it| Condition::Is(*it))),
+            16 | 17 => Some(Condition::Absent),
+            18 => Some(Condition::Present),
+            _ => Some(Condition::Any),
+        };
+        let (operation, value, ttl) = match self.rng.u8(..10) {
+            0 | 1 => (Operation::Delete { key }, None, None),
+            2 if condition.is_none() => (
+                Operation::Batch {
+                    items: vec![(key, value)],
+                },
+                Some(value),
+                None,
+            ),
+            roll => (
+                Operation::Put { key, value },
+                Some(value),
+                (roll < 5).then_some(Duration::from_secs(1)),
+            ),
+        };
+        CasOp {
+            key,
+            operation,
+            write: Some(Change {
+                value,
+                condition,
+                ttl,
+            }),
+        }
+    }
+
+    #[must_use]
+    pub fn request(&self, op: &CasOp) -> Request {
+        let (operation, level) = (op.operation.clone(), ConsistencyLevel::Quorum);
+        let mut request = ClientRequest {
+            ask: operation,
+            level,
+        }
+        .request(&self.encoding);
+        if let Some(Change { condition, ttl, .. }) = op.write {
+            request
+                .target
+                .extend(condition.map(|condition| format!("&if={condition}")));
+            request
+                .target
+                .extend(ttl.map(|ttl| format!("&ttl={}", ttl.as_secs())));
+        }
+        request
+    }
+
+    /// Turns a reply into a history entry, or `None` if the reply says nothing about the key. Fails if no correct
+    /// server can give this reply.
+    pub fn record_reply(
+        &mut self,
+        op: &CasOp,
+        (invoke, complete): (Instant, Instant),
+        reply: &Reply,
+    ) -> Result<Option<Call>, String> {
+        let CasOp { key, write, .. } = *op;
+        let result = match reply {
+            Reply::Nonsense(text) => return Err(text.clone()),
+            Reply::Lost => write.map(|_| CallResult::Wrote(Outcome::Unknown)),
+            Reply::Unasked => None,
+            Reply::Answer {
+                status,
+                version,
+                body,
+            } => {
+                self.known.extend(version.map(|version| (key, version)));
+                let named = version.unwrap_or_default();
+                match (write, *status) {
+                    (Some(_), 412) => Some(CallResult::Unmet(named)),
+                    (Some(_), _) => Some(CallResult::Wrote(write_outcome(
+                        op.operation.success(),
+                        *status,
+                        *version,
+                        body,
+                    )?)),
+                    (None, _) => value_got(*status, body, self.encoding.value_bytes_max)?
+                        .map(|value| CallResult::Saw(value, named)),
+                }
+            }
+        };
+        Ok(result.map(|result| Call {
+            key,
+            invoke,
+            complete,
+            write,
+            told: result,
+        }))
+    }
+}

@@ -1,0 +1,59 @@
+//! Pure. Parses the body of a scan response: a JSON object with one member for each row, in key order.
+
+/// Returns the key and value of each row. Fails if the body is not such an object, or the rows are out of order.
+pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let Members(rows) = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    match rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+        None => Ok(rows),
+        Some(pair) => Err(format!("{} comes after {}", pair[1].0, pair[0].0)),
+    }
+}
+
+/// The members of a JSON object of strings, in their original order.
+struct Members(Vec<(String, String)>);
+
+impl<'de> serde::Deserialize<'de> for Members {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Members, D::Error> {
+        struct Visitor;
+        impl<'de> serde::de::Visitor<'de> for Visitor {
+            type Value = Members;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("an object of strings")
+            }
+
+            fn visit_map<A: serde::de::MapAccess<'de>>(
+                self,
+                mut map: A,
+            ) -> Result<Members, A::Error> {
+                let mut rows = Vec::new();
+                while let Some(row) = map.next_entry()? {
+                    rows.push(row);
+                }
+                Ok(Members(rows))
+            }
+        }
+        from.deserialize_map(Visitor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_must_be_sorted_and_unique() {
+        let row = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+        let rows = vec![row("a", "2"), row("b", "1")];
+        assert_eq!(listed(br#"{"a":"2","b":"1"}"#), Ok(rows));
+        assert_eq!(listed(b"{}\n"), Ok(Vec::new()));
+        for wrong in [
+            r#"{"b":"1","a":"2"}"#,
+            r#"{"a":"1","a":"1"}"#,
+            "[]",
+            r#"{"a":1}"#,
+        ] {
+            assert!(listed(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! `kvstore verify`: runs client threads against a live cluster, and collects their history.
+//!
+//! Nodes may fail at any time while the clients run. Afterwards every key that was written is read from each node
+//! separately. [`Plan::check_history`] then checks the records: the result is `all promises kept`, or the violated guarantee.
+//!
+//! If a node does not answer, the client switches to another one. A write that was sent to the silent node has an
+//! unknown outcome.
+
+mod convergence;
+mod members;
+mod plan;
+pub(crate) mod summary;
+mod timed_client;
+
+use std::fmt::Debug;
+use std::io;
+use std::time::Duration;
+
+pub use self::convergence::{Settled, clear_up, settle};
+pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
+pub use self::plan::Plan;
+pub use self::summary::{is_checkable, summary};
+use self::timed_client::TimedClient;
+use super::cas_workload::CasWorkload;
+use super::client::Client;
+use super::history::Record;
+use super::linearizability::Call;
+use super::response::Reply;
+use crate::base::limits::VERIFY_RECORDS_MAX;
+pub use crate::remote::Server as Node;
+use crate::rt::stop::Stop;
+use crate::rt::threaded::{Clock, threads};
+
+/// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
+const REQUEST_PAUSE: Duration = Duration::from_millis(3);
+/// The pause after a request that got no response.
+const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+/// The maximum number of invalid responses that are kept.
+const INVALID_RESPONSES_MAX: usize = 5;
+
+/// Everything that the clients have observed.
+#[derive(Debug, Default)]
+pub struct Observations {
+    pub history: Vec<Record>,
+    /// The operations on the keys with conditional writes.
+    pub calls: Vec<Call>,
+    /// The number of reads that failed or were not answered, and of requests that could not be sent.
+    pub unanswered: u64,
+    /// The first few responses that no correct server gives.
+    pub wrong: Vec<String>,
+    /// Set if a node rejected the token, the host name or conditional writes, so that its guarantees cannot be checked.
+    pub refused: Option<String>,
+    /// True if the run ended early because the limit on records was reached.
+    pub full: bool,
+}
+
+impl Observations {
+    /// Records a response that no correct server gives, unless the limit has been reached.
+    fn add_invalid_response(&mut self, what: String) {
+        if self.wrong.len() < INVALID_RESPONSES_MAX {
+            self.wrong.push(what);
+        }
+    }
+}
+
+/// A message from a client thread to the thread that collects the history.
+enum ClientEvent {
+    Observed(Vec<Record>),
+    Unanswered,
+    Called(Call),
+    /// See [`TimedReply::refusal`](caller::Heard::refusal).
+    Refused(String),
+    InvalidResponse(String),
+}
+
+/// Runs the clients until the plan's duration has passed or `stop` is raised.
+#[must_use]
+pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
+    run_clients(plan, nodes, clock, stop, false)
+}
+
+/// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
+/// before 0.5.0 can no longer open the data of the nodes.
+#[must_use]
+pub fn work_with_conditions(
+    plan: &Plan,
+    nodes: &[Node],
+    clock: Clock,
+    stop: &Stop,
+) -> Observations {
+    run_clients(plan, nodes, clock, stop, true)
+}
+
+fn run_clients(
+    plan: &Plan,
+    nodes: &[Node],
+    clock: Clock,
+    stop: &Stop,
+    with_cas: bool,
+) -> Observations {
+    let mut observations = Observations::default();
+    // This flag is separate from the caller's, because reaching the limit must stop only these clients.
+    let enough = Stop::default();
+    let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
+        let is_over = || stop.is_raised() || enough.is_raised();
+        if let Err(error) = client(plan, nodes, clock, &is_over, (id, with_cas), notify) {
+            notify(ClientEvent::InvalidResponse(format!(
+                "client {id}: {error}"
+            )));
+            enough.raise();
+        }
+    };
+    threads::run(usize::from(plan.clients), body, |event| match event {
+        ClientEvent::Observed(records) => {
+            observations.history.extend(records);
+            if observations.history.len() + observations.calls.len() >= VERIFY_RECORDS_MAX {
+                observations.full = true;
+                enough.raise();
+            }
+        }
+        ClientEvent::Called(call) => observations.calls.push(call),
+
+        ClientEvent::Unanswered => observations.unanswered += 1,
+        ClientEvent::Refused(why) => {
+            observations.refused = Some(why);
+            enough.raise();
+        }
+        ClientEvent::InvalidResponse(what) => observations.add_invalid_response(what),
+    });
+    observations
+}
+
+fn client(
+    plan: &Plan,
+    nodes: &[Node],
+    clock: Clock,
+    is_over: &dyn Fn() -> bool,
+    (id, with_cas): (usize, bool),
+    notify: &dyn Fn(ClientEvent),
+) -> io::Result<()> {
+    let mut http = TimedClient::new(plan, clock)?;
+    let number = u16::try_from(id).unwrap_or(u16::MAX);
+    let mut client = Client::new(number, plan.seed, plan.client_config());
+    // Each client has its own sequence of value numbers.
+    let mut values = (1..).map(|nth| nth * u64::from(plan.clients) + u64::from(number));
+    let mut new_value = || values.next().expect("numbers do not end");
+    let mut cas_workload =
+        with_cas.then(|| CasWorkload::new(number, plan.seed, plan.client_config().wording));
+    let mut node = id % nodes.len();
+    let start = clock.now();
+    loop {
+        let elapsed = clock.now() - start;
+        if is_over() || elapsed >= plan.duration {
+            return Ok(());
+        }
+        // The node changes now and then, so that every client uses all nodes.
+        if client.rng.u8(..20) == 0 {
+            node = client.rng.usize(..nodes.len());
+        }
+        let keys = plan.keys_at(elapsed, &mut client.rng);
+        let op = plan.with_quorum(client.next(&plan::OP_MIX, keys, &mut new_value).ask);
+        let timed = http.execute(&nodes[node], &op);
+        if let Some(needed) = timed.refusal() {
+            let (host, shown) = (&nodes[node].host, timed.reply.show());
+            notify(ClientEvent::Refused(format!("{needed}: {host}: {shown}")));
+            return Ok(());
+        }
+        notify(
+            match client.record_reply(&op, timed.invoke, timed.complete, &timed.reply) {
+                Ok(records) if records.is_empty() => ClientEvent::Unanswered,
+                Ok(records) => ClientEvent::Observed(records),
+                Err(what) => ClientEvent::InvalidResponse(describe_invalid(
+                    &nodes[node],
+                    &op,
+                    &what,
+                    &timed.reply,
+                )),
+            },
+        );
+        if matches!(timed.reply, Reply::Lost | Reply::Unasked) {
+            node = client.rng.usize(..nodes.len());
+            http.sleep(FAILURE_PAUSE)?;
+        } else if let Some(workload) = cas_workload.as_mut().filter(|_| client.rng.bool()) {
+            let event = run_cas_op(
+                workload,
+                &mut http,
+                &nodes[node],
+                (plan.contended_at(elapsed), new_value()),
+            );
+
+            notify(event);
+        }
+        http.sleep(REQUEST_PAUSE)?;
+    }
+}
+
+/// Sends one request of the compare-and-set workload, for the key that all clients compete for.
+fn run_cas_op(
+    workload: &mut CasWorkload,
+    http: &mut TimedClient<'_>,
+    node: &Node,
+    (key, value): (u16, u64),
+) -> ClientEvent {
+    let cas_op = workload.next(key, value);
+    let timed = http.send(node, workload.request(&cas_op));
+    if let Some(needed) = timed.refusal() {
+        return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
+    }
+    match workload.record_reply(&cas_op, (timed.invoke, timed.complete), &timed.reply) {
+        Ok(call) => call.map_or(ClientEvent::Unanswered, ClientEvent::Called),
+        Err(what) => {
+            ClientEvent::InvalidResponse(describe_invalid(node, &cas_op, &what, &timed.reply))
+        }
+    }
+}
+
+/// Describes a response that no correct server gives.
+fn describe_invalid(node: &Node, op: &impl Debug, what: &str, reply: &Reply) -> String {
+    format!("{}, {op:?}: {what}: {}", node.host, reply.show())
+}

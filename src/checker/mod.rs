@@ -1,0 +1,23 @@
+//! The consistency checker. It checks the operations that clients have observed, both in the simulator and in the live
+//! cluster that `kvstore verify` tests.
+//!
+//! [`client`] draws an operation, and [`request`] turns it into an HTTP request, with keys and values encoded by
+//! [`encoding`]. [`response`] interprets the response as entries of a history ([`record`]). [`history`] then checks that
+//! one register per key explains all entries.
+//!
+//! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check, [`linearizability`].
+//!
+//! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
+
+pub mod cas_workload;
+pub mod client;
+pub mod encoding;
+pub mod history;
+pub mod linearizability;
+pub mod listing;
+pub mod live;
+mod order_graph;
+pub mod record;
+pub(crate) mod released;
+pub mod request;
+pub mod response;

@@ -1,0 +1,125 @@
+//! Pure. Parses `http://host:port/path?query`, as far as the load generator and the client commands need it.
+
+use crate::cli::StartError;
+use crate::cli::config::settings::Settings;
+use crate::load::template::Template;
+use crate::remote::HTTPS;
+
+/// `http://host:port/path?query`.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::cli) struct Url {
+    /// `host:port`, preceded by `https://` if that is the scheme.
+    pub(in crate::cli) authority: String,
+    pub(in crate::cli) path: Template,
+}
+
+/// Parses a URL. The default scheme is `http://`.
+pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
+    let refused = |why: &str| {
+        let example = "http://localhost:8081/get?key=a";
+        StartError::usage(
+            format!("{text:?}: {why}"),
+            format!("a URL is like {example}"),
+        )
+    };
+    // A `://` after a `/`, `?` or `:` belongs to the path or query, not to a scheme.
+    let scheme = text
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(['/', '?', ':']));
+    let (scheme, default_port, rest) = match scheme {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => ("", 80, rest),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (HTTPS, 443, rest),
+        Some(_) => return Err(refused("not an http:// URL, nor an https:// one")),
+        None => ("", 80, text),
+    };
+    let rest = rest.split('#').next().unwrap_or_default();
+    let path_at = rest.find(['/', '?']).unwrap_or(rest.len());
+    let (authority, path) = rest.split_at(path_at);
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let path = format!("{slash}{path}");
+    // Only text outside placeholders is checked: inside them a space is part of the syntax.
+    let outside = path.split("{{").map(|piece| match piece.split_once("}}") {
+        Some((_, after)) => after,
+        None => piece,
+    });
+    if outside
+        .flat_map(str::bytes)
+        .any(|byte| byte <= b' ' || byte == 0x7f)
+    {
+        return Err(refused(
+            "a space or control character, which must be percent-encoded",
+        ));
+    }
+    if let Some((_, host)) = authority.rsplit_once('@') {
+        // The message must not show the password.
+        return Err(StartError::usage(
+            format!("a URL with a user and password before {host:?}"),
+            "kvstore bench takes them with -a user:password",
+        ));
+    }
+    let port = authority.rsplit_once(':').map(|(_, port)| port);
+    let port = port.filter(|port| !port.ends_with(']'));
+    let host = port.map_or(authority, |port| {
+        &authority[..authority.len() - port.len() - 1]
+    });
+    if host.is_empty() || host.contains(' ') {
+        return Err(refused("no host"));
+    }
+    if port.is_some_and(|port| port.parse::<u16>().is_err()) {
+        return Err(refused("the port is no number up to 65535"));
+    }
+    let authority = match port {
+        Some(_) => format!("{scheme}{authority}"),
+        None => format!("{scheme}{authority}:{default_port}"),
+    };
+    Ok(Url {
+        authority,
+        path: crate::cli::bench::flags::template("URL", &path)?,
+    })
+}
+
+/// Returns the `host:port` of a node that is named by a URL, by a host alone or by a port alone. It is used by commands
+/// that build their own request paths.
+pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartError> {
+    let is_ipv6 = text.starts_with('[') && text.ends_with(']');
+    let is_bare = is_ipv6 || !text.contains([':', '/']);
+    let url = match is_bare {
+        false => url(text)?,
+        true if text.bytes().all(|byte| byte.is_ascii_digit()) => {
+            url(&format!("localhost:{text}"))?
+        }
+        true => url(&format!("{text}:{}", Settings::defaults().port))?,
+    };
+    if url.path != Template::parse("/").expect("a constant") {
+        let error = format!("{text:?} names a node: the URL must not have a path");
+        return Err(StartError::usage(error, hint));
+    }
+    Ok(url.authority)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_may_hold_a_url() {
+        let url = url("localhost:8081/get?key=http://x").expect("a URL");
+        assert_eq!(url.authority, "localhost:8081");
+        assert!(super::url("ftp://localhost/").is_err());
+    }
+
+    #[test]
+    fn a_node_may_be_named_by_its_host_or_its_port_alone() {
+        for (text, want) in [
+            ("localhost", "localhost:8081"),
+            ("18081", "localhost:18081"),
+            ("[::1]", "[::1]:8081"),
+            ("node1:99", "node1:99"),
+            ("http://node1/", "node1:80"),
+            ("HTTPS://node1/", "https://node1:443"),
+            ("http://[::1]", "[::1]:80"),
+        ] {
+            assert_eq!(authority(text, "").expect("a node"), want, "{text}");
+        }
+    }
+}

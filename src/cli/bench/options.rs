@@ -1,0 +1,540 @@
+//! Parses and validates the command line of `kvstore bench`. Host names are not resolved yet.
+
+use std::time::Duration;
+
+use super::flags::{self, FLAGS, HELP_HINT, RATE_MAX, RawFlags, THREADS_MAX, invalid_value};
+use super::reports::Reports;
+use super::request::{consistency, fields, work, workload};
+use crate::cli::StartError;
+use crate::cli::args::url::{Url, url};
+use crate::cli::args::{describe_error, normalize_flags};
+use crate::load::plan::{Plan, Work};
+use crate::load::template::Template;
+
+/// The options of a benchmark run.
+#[derive(Debug)]
+pub(super) struct BenchOptions {
+    pub(super) urls: Vec<Url>,
+    /// The plan without its targets and thread count, which depend on the reachable servers and on this host.
+    pub(super) plan: Plan,
+    pub(super) threads: Option<usize>,
+    /// The name of the workload, or `None` if the command line describes the request itself.
+    pub(super) workload: Option<&'static str>,
+    /// Whether the command line sets the `Authorization` field.
+    pub(super) authorized: bool,
+    pub(super) host: Option<String>,
+    /// The `host:port` of the proxy that gets the requests.
+    pub(super) proxy: Option<String>,
+    /// The percentage of requests that may fail.
+    pub(super) max_errors: f64,
+    pub(super) reports: Reports,
+    /// Remove the keys of the run when it is over.
+    pub(super) clean: bool,
+    pub(super) quiet: bool,
+}
+
+/// A parsed command line: a request for help, or the options of a run.
+#[derive(Debug)]
+pub(super) enum Invocation {
+    Help,
+    Run(Box<BenchOptions>),
+}
+
+/// Parses the arguments that follow `bench`.
+pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
+    let command = flags::command();
+    let argv = normalize_flags(&command, argv);
+    let matches = command.try_get_matches_from(argv).map_err(|error| {
+        let found = describe_error(&error);
+        let hint = flags::hint(&found.argument, found.suggested.as_deref());
+        StartError::usage(found.message, hint)
+    })?;
+    if matches.get_one::<String>("help").is_some() {
+        return Ok(Invocation::Help);
+    }
+    let raw = RawFlags(&matches);
+    let urls = raw
+        .all("url")
+        .map(|text| url(text))
+        .collect::<Result<Vec<_>, _>>()?;
+    let options = parse_options(&raw, urls)?;
+    check_flags_have_effect(&raw, &options)?;
+    Ok(Invocation::Run(Box::new(options)))
+}
+
+fn parse_options(raw: &RawFlags<'_>, urls: Vec<Url>) -> Result<BenchOptions, StartError> {
+    let fields = fields(raw)?;
+    let workload = workload(raw)?;
+    check_urls(raw, &urls, workload)?;
+    let duration = raw.duration("z")?;
+    if duration == Some(Duration::ZERO) {
+        return Err(invalid_value("z", "0", "a duration such as 10s"));
+    }
+    let requests = match duration {
+        Some(_) => None,
+        None => Some(raw.number("n", 1, u64::MAX >> 1)?),
+    };
+    // Connections beyond the number of requests would stay idle.
+    let connections_max = usize::try_from(requests.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    let connections = raw.count("c")?.min(connections_max);
+    raw.is_on("disable-compression")?;
+    raw.is_on("disable-redirects")?;
+    raw.is_on("h2")?;
+    let threads = match raw.text("cpus") {
+        None => None,
+        Some(_) => Some(raw.number("cpus", 1, THREADS_MAX)? as usize),
+    };
+    let plan = Plan {
+        targets: Vec::new(),
+        threads: 0,
+        requests,
+        duration,
+        connections,
+        pipeline: pipeline(raw, workload)?,
+        rate: rate(raw, connections)?,
+        warmup: raw.duration("warmup")?.unwrap_or_default(),
+        timeout: match raw.duration("t")? {
+            None => Duration::from_secs(20),
+            Some(Duration::ZERO) => Duration::MAX,
+            Some(limit) => limit,
+        },
+        keep_alive: !raw.is_on("disable-keepalive")?,
+        seed: raw.number("seed", 0, u64::MAX)?,
+        awake: raw.is_on("awake")?,
+        verify: raw.is_on("verify")?,
+        loaded: raw.is_on("load")?,
+        fields: fields.constant,
+        query: consistency(raw)?,
+        work: work(raw, workload, fields.varying)?,
+    };
+    Ok(BenchOptions {
+        urls,
+        plan,
+        threads,
+        workload,
+        authorized: fields.authorized,
+        host: host(raw)?,
+        proxy: proxy(raw)?,
+        max_errors: percent(raw)?,
+        reports: Reports::from_flags(raw)?,
+        clean: raw.is_on("clean")?,
+        quiet: raw.is_on("quiet")?,
+    })
+}
+
+fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Result<(), StartError> {
+    if urls.is_empty() {
+        // A flag whose value was forgotten consumes the URL as its value.
+        let is_url = |value: &&str| {
+            let port = value.split_once(':').map(|(_, port)| port);
+            port.is_some_and(|port| port.starts_with("//") || port.starts_with(char::is_numeric))
+        };
+        let mut files = FLAGS.iter().filter(|flag| flag.value == "file");
+        let taken = files.find_map(|flag| Some((flag.name, raw.text(flag.name).filter(is_url)?)));
+        if let Some((flag, url)) = taken {
+            return Err(StartError::usage(
+                format!("-{flag} took {url:?} for its file: there is no URL left"),
+                format!("-{flag} <file> {url}"),
+            ));
+        }
+        let example = "kvstore bench -n 10000 -c 50 \"http://localhost:8081/get?key=a\"";
+        return Err(StartError::usage("bench needs a URL", example));
+    }
+    let Some(name) = workload else {
+        return Ok(());
+    };
+    let no_path = Template::parse("/").expect("a constant");
+    match urls.iter().find(|url| url.path != no_path) {
+        None => Ok(()),
+        Some(url) => Err(StartError::usage(
+            format!("the workload {name} makes its own requests: the URL must not have a path"),
+            format!("{}, or leave -workload out", url.authority),
+        )),
+    }
+}
+
+/// Rejects a flag that would have no effect, because the user expects one.
+fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result<(), StartError> {
+    let keyed = match &options.plan.work {
+        Work::Mix { .. } => true,
+        Work::Spelt { fields, body, .. } => {
+            let in_url = options.urls.iter().any(|url| url.path.has_keys());
+            in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)
+        }
+    };
+    let (mixed, any) = (
+        options.workload == Some("mixed"),
+        options.workload.is_some(),
+    );
+    let writes = any || options.plan.loaded;
+    let keys = "-workload, -load or {{key}} in the request";
+    for (flag, is_used, needs) in [
+        (
+            "verify",
+            any || !options.plan.verify,
+            "-workload, whose values are known",
+        ),
+        (
+            "clean",
+            writes || !options.clean,
+            "-workload or -load, whose keys are known",
+        ),
+        ("read-ratio", mixed, "-workload mixed"),
+        ("scan-len", any, "-workload"),
+        ("consistency", writes, "-workload or -load"),
+        ("value-size", writes, "-workload or -load"),
+        ("batch-size", writes, "-workload or -load"),
+        ("keys", writes || keyed, keys),
+        ("key-format", writes || keyed, keys),
+        ("dist", keyed, "-workload or {{key}} in the request"),
+    ] {
+        if !is_used && raw.text(flag).is_some() {
+            let error = format!("-{flag} does nothing without {needs}");
+            return Err(StartError::usage(error, HELP_HINT));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the value of the `Host` header, if `-host` sets one.
+fn host(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
+    match raw.text("host") {
+        Some(host) if host.bytes().any(|byte| byte <= b' ' || byte == 0x7f) => Err(invalid_value(
+            "host",
+            host,
+            "a name without spaces and line ends",
+        )),
+        host => Ok(host.map(str::to_string)),
+    }
+}
+
+/// Returns the proxy's `host:port`. A proxy is allowed only for an explicit request, because the requests of a workload
+/// and of `-load` are meant for the nodes themselves.
+fn proxy(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
+    let Some(text) = raw.text("x") else {
+        return Ok(None);
+    };
+    if raw.text("workload").is_some() || raw.is_on("load")? {
+        let error = "-x does not go with -workload and -load, which talk to the nodes themselves";
+        return Err(StartError::usage(error, HELP_HINT));
+    }
+    match url(text) {
+        Ok(proxy) if proxy.path == Template::parse("/").expect("a constant") => {
+            Ok(Some(proxy.authority))
+        }
+        // The value is not quoted in the error, because it may contain a password.
+        _ => Err(StartError::usage(
+            "-x needs the host:port of an HTTP proxy",
+            "a password goes into -H \"Proxy-Authorization: Basic ...\"",
+        )),
+    }
+}
+
+/// Returns the rate in requests per second over all connections.
+fn rate(raw: &RawFlags<'_>, connections: usize) -> Result<Option<f64>, StartError> {
+    let from_q = raw.rate("q")?.map(|each| each * connections as f64);
+    match (from_q, raw.rate("rate")?) {
+        (Some(_), Some(_)) => Err(StartError::usage(
+            "-q and -rate are two ways to say one thing",
+            "-q is per connection, -rate over all of them",
+        )),
+        (Some(all), None) if all > RATE_MAX => Err(StartError::usage(
+            format!("-q for {connections} connections comes to {all} requests per second"),
+            format!("at most {RATE_MAX}"),
+        )),
+        (from_q, from_rate) => Ok(from_rate.or(from_q)),
+    }
+}
+
+fn pipeline(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<usize, StartError> {
+    let pipeline = raw.count("pipeline")?;
+    if pipeline > 1 && (workload == Some("ycsb-f") || raw.is_on("disable-keepalive")?) {
+        return Err(StartError::usage(
+            format!("-pipeline {pipeline} does not go with -disable-keepalive or ycsb-f"),
+            "their next request needs the answer to the last",
+        ));
+    }
+    Ok(pipeline)
+}
+
+fn percent(raw: &RawFlags<'_>) -> Result<f64, StartError> {
+    let value = raw.value("max-errors");
+    let share = value.trim_end_matches('%').parse().ok();
+    let share = share.filter(|share| (0.0..=100.0).contains(share));
+    share.ok_or_else(|| invalid_value("max-errors", value, "a percentage from 0 to 100"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(words: &[&str]) -> Result<Invocation, StartError> {
+        let argv: Vec<String> = words.iter().map(|word| (*word).to_string()).collect();
+        parse(&argv)
+    }
+
+    fn run(words: &[&str]) -> BenchOptions {
+        match parsed(words) {
+            Ok(Invocation::Run(options)) => *options,
+            other => panic!("{words:?}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_command_lines_of_hey_are_understood() {
+        let body = r#"{"key":"bench:{{.RequestNumber}}","value":"data"}"#;
+        let field = "Content-Type: application/json";
+        let url = "http://localhost:8081/put";
+        let words = [
+            "-n", "10000", "-c", "50", "-m", "POST", "-H", field, "-d", body, url,
+        ];
+        let options = run(&words);
+        assert_eq!(
+            (options.plan.requests, options.plan.connections),
+            (Some(10_000), 50)
+        );
+        assert_eq!(options.plan.fields, "Content-Type: application/json\r\n");
+        assert_eq!(options.urls[0].authority, "localhost:8081");
+        assert!(
+            matches!(&options.plan.work, Work::Spelt { method, body: Some(_), .. } if method == "POST")
+        );
+        let options = run(&[
+            "-z",
+            "10s",
+            "-q",
+            "5",
+            "-c",
+            "4",
+            "-disable-keepalive",
+            "-t",
+            "3",
+            "h:1",
+        ]);
+        assert_eq!(options.plan.duration, Some(Duration::from_secs(10)));
+        assert_eq!(
+            (options.plan.requests, options.plan.rate),
+            (None, Some(20.0))
+        );
+        assert_eq!(
+            (options.plan.keep_alive, options.plan.timeout),
+            (false, Duration::from_secs(3))
+        );
+        let options = run(&[
+            "-a",
+            "u:p",
+            "-H",
+            "X-A: 1",
+            "-H=X-B:2",
+            "-T",
+            "text/html",
+            "h",
+        ]);
+        assert_eq!(
+            options.plan.fields,
+            "X-A: 1\r\nX-B: 2\r\nContent-Type: text/html\r\nAuthorization: Basic dTpw\r\n"
+        );
+        assert_eq!(options.urls[0].authority, "h:80");
+        assert!(options.authorized && !run(&["-H", "X: authorization:", "h"]).authorized);
+        assert_eq!(
+            run(&["-n", "3", "h:1"]).plan.connections,
+            3,
+            "more would be idle"
+        );
+    }
+
+    #[test]
+    fn a_header_is_sent_once_and_may_have_placeholders() {
+        let options = run(&[
+            "-T",
+            "a/b",
+            "-H",
+            "content-type: c/d",
+            "-duration",
+            "2s",
+            "h",
+        ]);
+        assert_eq!(options.plan.fields, "content-type: c/d\r\n");
+        assert_eq!(options.plan.duration, Some(Duration::from_secs(2)));
+        let options = run(&[
+            "-m",
+            "post",
+            "-H",
+            "X-Id: {{uuid}}",
+            "-H",
+            "X: 1",
+            "HTTP://h",
+        ]);
+        assert_eq!(options.plan.fields, "X: 1\r\n");
+        let Work::Spelt {
+            method,
+            fields,
+            body: Some(body),
+            ..
+        } = options.plan.work
+        else {
+            panic!("a request with an empty body")
+        };
+        assert_eq!((&*method, body), ("POST", Template::default()));
+        assert_eq!(fields, Template::parse("X-Id: {{uuid}}\r\n").unwrap());
+    }
+
+    #[test]
+    fn flags_that_have_an_effect_are_accepted() {
+        for words in [
+            &["-keys", "9", "-dist", "sequential", "http://h/{{key}}"][..],
+            &["-keys", "9", "-H", "X: {{key}}", "h"],
+            &["-keys", "9", "-d", "{{key}}", "h"],
+            &[
+                "-keys",
+                "9",
+                "-value-size",
+                "9",
+                "-load",
+                "http://h/get?key=bench:00000001",
+            ],
+            &["-read-ratio", "9", "-workload", "mixed", "h"],
+            &["-verify=false", "h"],
+        ] {
+            run(words);
+        }
+    }
+
+    #[test]
+    fn workloads_and_their_distributions() {
+        let of = |words: &[&str]| run(words).plan.work.space().keys.distribution().to_string();
+        assert_eq!(of(&["-workload", "mixed", "h:1"]), "uniform");
+        assert_eq!(of(&["-workload", "ycsb-a", "h:1"]), "scrambled-zipfian");
+        assert_eq!(of(&["-workload", "ycsb-d", "h:1"]), "latest");
+        assert_eq!(
+            of(&["-workload", "ycsb-a", "-dist", "hotset:10/90", "h:1"]),
+            "hotset:10/90"
+        );
+        let options = run(&[
+            "-workload",
+            "put",
+            "-consistency",
+            "quorum",
+            "h:1",
+            "http://h:2/",
+        ]);
+        assert_eq!(
+            (options.plan.query.as_str(), options.urls.len()),
+            ("consistency=quorum", 2)
+        );
+    }
+
+    #[test]
+    fn ycsb_workloads_default_to_the_ycsb_value_size() {
+        for (words, bytes) in [
+            (&["-workload", "ycsb-a", "h:1"][..], "1000"),
+            (&["-workload", "ycsb-f", "-value-size", "9", "h:1"], "9"),
+            (&["-workload", "mixed", "h:1"], "100"),
+        ] {
+            let sizes = run(words).plan.work.space().values.sizes();
+            assert_eq!(sizes.to_string(), bytes, "{words:?}");
+        }
+    }
+
+    fn refuses(words: &[&str], expected: &str) {
+        let refused = parsed(words).expect_err(&format!("{words:?}"));
+        assert!(
+            refused.error.contains(expected),
+            "{words:?}: {}",
+            refused.error
+        );
+        assert_eq!(refused.exit, 2, "{words:?}");
+    }
+
+    #[test]
+    fn ineffective_and_conflicting_flags_are_rejected() {
+        for (words, expected) in [
+            (
+                &["-verify", "h:1"][..],
+                "-verify does nothing without -workload",
+            ),
+            (
+                &["-keys", "9", "h:1"],
+                "-keys does nothing without -workload",
+            ),
+            (
+                &["-read-ratio", "9", "-workload", "get", "h:1"],
+                "-read-ratio does nothing without -workload mixed",
+            ),
+            (
+                &["-json", "http://h:1/"],
+                "-json took \"http://h:1/\" for its file",
+            ),
+            (&["-json", "-", "-o", "csv", "h:1"], "one report too many"),
+            (&["-json", "-", "-csv", "-", "h:1"], "one report too many"),
+            (&["-csv", "localhost:81/x"], "-csv took \"localhost:81/x\""),
+        ] {
+            refuses(words, expected);
+        }
+    }
+
+    #[test]
+    fn usage_errors_name_the_flag() {
+        for (words, expected) in [
+            (&[][..], "bench needs a URL"),
+            (&["-workload", "get", "h:1/get"], "must not have a path"),
+            (
+                &["-workload", "gets", "h:1"],
+                "-workload \"gets\": one of get, put",
+            ),
+            (
+                &["-workload", "get", "-m", "PUT", "h:1"],
+                "-m does not go with -workload",
+            ),
+            (&["-n", "0", "h:1"], "-n \"0\": a number from 1"),
+            (&["-z", "soon", "h:1"], "-z \"soon\": a duration"),
+            (&["-z", "0s", "h:1"], "-z \"0\": a duration"),
+            (&["-rate", "0", "h:1"], "from 0.001"),
+            (&["-rate", "1e-20", "h:1"], "from 0.001"),
+            (&["-q", "1e9", "-c", "9", "h:1"], "comes to"),
+            (&["-host", "a\r\nX: y", "h:1"], "-host"),
+            (&["http://h:1/a b"], "percent-encoded"),
+            (&["http://h:1/{{seq}} b"], "percent-encoded"),
+            (
+                &["-q", "1", "-rate", "1", "h:1"],
+                "two ways to say one thing",
+            ),
+            (
+                &["-pipeline", "2", "-disable-keepalive", "h:1"],
+                "does not go with",
+            ),
+            (
+                &["-d", "{{sequence}}", "h:1"],
+                "-d, byte 0: {{sequence}} is none of",
+            ),
+            (&["-d", "a", "-D", "b", "h:1"], "two bodies"),
+            (&["-H", "Host: x", "h:1"], "made by bench itself"),
+            (&["-H", "X: {{seqq}}", "h:1"], "-H, byte 3: {{seqq}}"),
+            (
+                &["-H", "X: {{seq}}", "-workload", "get", "h:1"],
+                "-H with {{..}} does not go with -workload",
+            ),
+            (&["http://u:p@h:1/"], "a user and password before \"h:1\""),
+            (&["-H", "no colon", "h:1"], "a field is"),
+            (&["-dist", "zipf", "h:1"], "-dist \"zipf\": uniform"),
+            (&["-consistency", "two", "h:1"], "one, quorum or all"),
+            (&["-consistancy", "one", "h:1"], "unknown flag -consistancy"),
+            (&["ftp://h:1/"], "not an http:// URL"),
+            (&["http://h:99999/"], "the port"),
+            (&["http:///x"], "no host"),
+            (&["-n"], "-n needs a value"),
+        ] {
+            refuses(words, expected);
+        }
+        let near = parsed(&["-consistancy", "one", "h:1"]).expect_err("misspelt");
+        assert!(
+            near.hint.contains("did you mean -consistency?"),
+            "{}",
+            near.hint
+        );
+    }
+
+    #[test]
+    fn the_help_flag_is_recognised() {
+        assert!(matches!(parsed(&["-help"]), Ok(Invocation::Help)));
+    }
+}

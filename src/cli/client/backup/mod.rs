@@ -1,0 +1,145 @@
+//! `kvstore backup`: makes each named node create, list or remove backups of its own data, in parallel. The `download`
+//! module backs up all members of a cluster, and fetches the result.
+
+mod discovery;
+mod download;
+
+use std::collections::BTreeSet;
+
+use serde::de::DeserializeOwned;
+
+pub(super) use self::download::Target;
+use super::flags::CommonOptions;
+use super::nodes::Nodes;
+use super::progress::megabytes;
+use super::response::RequestKind;
+use super::{UNKNOWN, not_done, print, warn};
+use crate::cli::StartError;
+use crate::cli::server::log;
+use crate::http::request::Method;
+use crate::node::shared::backup_files::BackupInfo;
+use crate::remote::Request;
+use crate::rt::threaded::threads;
+
+/// The action of `kvstore backup`. Backup names are validated, and need no URL encoding.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Backup {
+    Make(String),
+    Remove(String),
+    List,
+    Download(Target),
+}
+
+pub(super) fn backup(backup: &Backup, options: CommonOptions) -> Result<(), StartError> {
+    match backup {
+        Backup::Download(target) => download::download(target, options),
+        Backup::Make(name) => on_named_nodes(options, |node| Ok(vec![make(node, name)?])),
+        Backup::Remove(name) => {
+            on_named_nodes(options, |node| remove(node, name).map(|()| Vec::new()))
+        }
+        Backup::List => on_named_nodes(options, list),
+    }
+}
+
+/// Runs `work` on every node of the command line, and prints the backups that it returns.
+fn on_named_nodes(
+    options: CommonOptions,
+    work: impl Fn(&mut Nodes) -> Result<Vec<BackupInfo>, StartError> + Sync,
+) -> Result<(), StartError> {
+    let quiet = options.quiet;
+    let mut all = Nodes::per_node(options)?;
+    let lines = |node: &mut Nodes| -> Result<String, StartError> {
+        Ok(work(node)?
+            .iter()
+            .map(|it| line(node.current(), it))
+            .collect())
+    };
+    let results = threads::each(&mut all, lines, || ());
+    let mut failures = Vec::new();
+    for text in results {
+        match text {
+            Ok(text) => drop(print(text.as_bytes())?),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    if let Some(worst) = failures.iter().max_by_key(|failure| failure.exit) {
+        let errors: Vec<&str> = failures.iter().map(|failure| &*failure.error).collect();
+        let hint = match worst.exit {
+            UNKNOWN => "the node may still be at it: kvstore backup -list shows what it has",
+            _ => &worst.hint,
+        };
+        return Err(StartError {
+            exit: worst.exit,
+            ..StartError::new(errors.join("; "), hint)
+        });
+    }
+    warn_of_unnamed_members(&mut all, quiet);
+    Ok(())
+}
+
+fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
+    let (mut members, mut reached) = (BTreeSet::new(), BTreeSet::new());
+    for status in threads::each(named, Nodes::cluster_status, || ())
+        .iter()
+        .flatten()
+    {
+        let listed = status["members"].as_array().into_iter().flatten();
+        members.extend(listed.filter_map(|it| it["name"].as_str().map(str::to_owned)));
+        reached.extend(status["me"].as_str().map(str::to_owned));
+    }
+    let unnamed: Vec<&str> = members.difference(&reached).map(String::as_str).collect();
+    if !unnamed.is_empty() {
+        let (all, names) = (members.len(), unnamed.join(", "));
+        warn(
+            quiet,
+            &format!(
+                "this covers {} of {all} members, without {names}; a backup of the cluster needs all, and -to DIR finds them",
+                all - unnamed.len()
+            ),
+        );
+    }
+}
+
+fn make(node: &mut Nodes, name: &str) -> Result<BackupInfo, StartError> {
+    let request = Request::new(Method::Post, format!("/backup?name={name}"));
+    request_json(node, request, RequestKind::Write)
+}
+
+fn remove(node: &mut Nodes, name: &str) -> Result<(), StartError> {
+    let request = Request::new(Method::Delete, format!("/backup?name={name}"));
+    node.call(request, RequestKind::Write).map(drop)
+}
+
+fn list(node: &mut Nodes) -> Result<Vec<BackupInfo>, StartError> {
+    request_json(
+        node,
+        Request::new(Method::Get, "/backup"),
+        RequestKind::Read,
+    )
+}
+
+fn request_json<T: DeserializeOwned>(
+    node: &mut Nodes,
+    request: Request,
+    kind: RequestKind,
+) -> Result<T, StartError> {
+    serde_json::from_slice(&node.call(request, kind)?.body).map_err(|error| {
+        not_done(StartError::new(
+            format!("{} answers with no backup: {error}", node.current()),
+            "kvstore status shows its version",
+        ))
+    })
+}
+
+fn line(node: &str, backup: &BackupInfo) -> String {
+    let what = match backup.complete {
+        true => format!(
+            "{} files, {}, {}",
+            backup.files,
+            megabytes(backup.bytes),
+            log::format_time(backup.began_ms)
+        ),
+        false => "not complete".to_owned(),
+    };
+    format!("{node}  {}  {what}\n", log::escape(&backup.path))
+}

@@ -1,0 +1,131 @@
+//! Pure. Parses the arguments of `export`, `import` and `backup`.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use super::RawFlags;
+use crate::cli::StartError;
+use crate::cli::client::backup::{Backup, Target};
+use crate::cli::client::export::Export;
+use crate::cli::client::import::{Format, Import};
+use crate::cli::config::parse::integer;
+use crate::node::shared::backup_files::BackupName;
+
+fn paths<'a>(raw: &RawFlags<'a>, name: &str) -> impl Iterator<Item = PathBuf> + use<'a> {
+    let values = raw.matches.get_many::<OsString>(name);
+    values.unwrap_or_default().map(PathBuf::from)
+}
+
+fn path_of(word: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(word))
+}
+
+/// True if the argument looks like a file name and cannot name a node.
+fn is_file_name(word: &[u8]) -> bool {
+    const EXTENSIONS: [&str; 8] = [
+        ".json", ".ndjson", ".jsonl", ".csv", ".tsv", ".txt", ".gz", ".xlsx",
+    ];
+    let word = String::from_utf8_lossy(word).to_ascii_lowercase();
+    let is_path = word.starts_with(['/', '.'])
+        || word.trim_end_matches('/').contains('/') && !word.contains([':', ',']);
+    !word.contains("://") && (is_path || EXTENSIONS.iter().any(|it| word.ends_with(it)))
+}
+
+/// True if an argument of `import` names the input rather than a node.
+pub(super) fn is_input(word: &[u8], raw: &RawFlags<'_>) -> bool {
+    word == b"-" || is_file_name(word) || (raw.is_input_file)(path_of(word))
+}
+
+/// Refuses a file name where a node is expected. `hint` says how the command takes a file.
+fn check_no_file(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
+    match words.iter().find(|word| is_file_name(word)) {
+        Some(word) => Err(StartError::usage(
+            format!("{:?} names a file, and no node", path_of(word)),
+            hint,
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn import(raw: &RawFlags<'_>) -> Result<Import, StartError> {
+    let mut inputs = raw.positionals();
+    inputs.retain(|word| is_input(word, raw));
+    let file = match &inputs[..] {
+        [word] if word != b"-" => Some(path_of(word).to_owned()),
+        [] | [_] => None,
+        _ => return Err(raw.usage_error("import reads one FILE")),
+    };
+    let absent = |text: &str| match text {
+        "absent" => Ok(()),
+        _ => Err("absent".to_owned()),
+    };
+    Ok(Import {
+        file,
+        format: raw.value("format", Format::from_name)?.flatten(),
+        skip: raw
+            .value("skip", |text| integer(text, 0..=u64::MAX))?
+            .unwrap_or(0),
+        partial: raw.is_on("partial")?,
+        if_absent: raw.value("if", absent)?.is_some(),
+    })
+}
+
+pub(super) fn export(raw: &RawFlags<'_>) -> Result<Export, StartError> {
+    let export = Export {
+        range: raw.range(raw.bytes("prefix")),
+        dirs: paths(raw, "dir").collect(),
+        file: paths(raw, "continue").next(),
+        partial: raw.is_on("partial")?,
+        as_of_backup: raw.is_on("as-of-backup")?,
+    };
+    let names_nodes = raw.bytes("url").is_some() || !raw.positionals().is_empty();
+    match export.dirs.is_empty() {
+        false if names_nodes => {
+            Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own"))
+        }
+        true if export.partial || export.as_of_backup => {
+            Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
+        }
+        _ => {
+            let hint = "kvstore export URL > FILE writes a file, and -dir DIR reads a backup";
+            check_no_file(&raw.positionals(), hint).map(|()| export)
+        }
+    }
+}
+
+pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags<'_>) -> Result<Backup, StartError> {
+    let name = match name {
+        Some(name) if BackupName::new(name).is_some() => {
+            Ok(String::from_utf8_lossy(name).into_owned())
+        }
+        Some(_) => Err(raw.usage_error(format!("{}; -to DIR names a directory", BackupName::RULE))),
+        None => Err(raw.usage_error("backup needs a NAME, or -to DIR, or -list")),
+    };
+    let after_first = raw.positionals().into_iter().skip(1).collect::<Vec<_>>();
+    check_no_file(
+        &after_first,
+        "kvstore backup -to DIR URL stores a backup in a directory",
+    )?;
+    match (raw.is_on("list")?, raw.is_on("rm")?, target(raw)?) {
+        (true, true, _) => Err(raw.usage_error("backup takes -list or -rm, not both")),
+        (false, false, Some(target)) => Ok(Backup::Download(target)),
+        (_, _, Some(_)) => Err(raw.usage_error("-list and -rm go with neither -to nor -into")),
+        (true, false, None) => Ok(Backup::List),
+        (false, true, None) => name.map(Backup::Remove),
+        (false, false, None) => name.map(Backup::Make),
+    }
+}
+
+fn target(raw: &RawFlags<'_>) -> Result<Option<Target>, StartError> {
+    let keep = raw.value("keep", |text| integer(text, 1..=u64::from(u32::MAX)))?;
+    match (paths(raw, "to").next(), paths(raw, "into").next()) {
+        (Some(_), Some(_)) => Err(raw.usage_error("backup takes -to or -into, not both")),
+        (_, None) if keep.is_some() => Err(raw.usage_error("-keep goes with -into")),
+        (Some(dir), _) | (_, Some(dir)) if dir.as_os_str().is_empty() => {
+            Err(raw.usage_error("the name of the directory is empty"))
+        }
+        (_, Some(parent)) => Ok(Some(Target::Dated { parent, keep })),
+        (dir, None) => Ok(dir.map(Target::New)),
+    }
+}

@@ -1,0 +1,517 @@
+//! Pure. Parses the command lines of the client commands.
+
+mod bulk_args;
+mod cluster_args;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, value_parser};
+
+use super::Command;
+use super::backup::Backup;
+use super::export::Export;
+use super::import::Import;
+use super::members::ClusterAction;
+use super::watch::Watch;
+use crate::base::condition::Condition;
+use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::version::Version;
+use crate::cli::StartError;
+use crate::cli::args::{command_with, is_on, parse_matches, switch, url, value_flag};
+use crate::cli::config::parse::{duration, integer};
+use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
+
+/// A parsed command line: a request for help, or an action with its options.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Invocation {
+    Help,
+    Run(Action, CommonOptions),
+}
+
+/// The operation that a client command performs, with its arguments.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Get {
+        key: Vec<u8>,
+        /// Print the version instead of the value.
+        version: bool,
+        /// The oldest version that the read may return.
+        after: Option<Version>,
+    },
+    Put {
+        key: Vec<u8>,
+        /// `None` if the value is read from standard input.
+        value: Option<Vec<u8>>,
+        write_options: WriteOptions,
+        /// Print the version that was written.
+        version: bool,
+    },
+    Delete(Vec<Vec<u8>>, WriteOptions),
+    DeletePrefix {
+        prefix: Vec<u8>,
+        /// Do not ask for confirmation.
+        yes: bool,
+    },
+    Scan {
+        range: Range,
+        rows_max: Option<u64>,
+        /// Print only the keys.
+        keys: bool,
+    },
+    Watch(Watch),
+    Export(Export),
+    Import(Import),
+    Backup(Backup),
+    Members(ClusterAction),
+}
+
+/// The optional condition and TTL of a write to one key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct WriteOptions {
+    pub(super) condition: Option<Condition>,
+    pub(super) ttl: Option<Duration>,
+}
+
+/// The keys that a scan reads. An empty field sets no bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Range {
+    pub(super) prefix: Vec<u8>,
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    /// Scan in descending order.
+    pub(super) reverse: bool,
+}
+
+/// The options that all client commands share.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct CommonOptions {
+    /// The `host:port` of each node, or empty if the command line names none.
+    pub(super) nodes: Vec<String>,
+    /// The number of replicas that must store a write. `None` selects the default.
+    pub(super) w: Option<u8>,
+    /// The number of replicas that must answer a read. `None` selects the default.
+    pub(super) r: Option<u8>,
+    pub(super) timeout: Duration,
+    pub(super) quiet: bool,
+}
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default timeout of `export`, `import`, `backup` and `config::cluster`. It is long because a node may have to flush or
+/// compact first.
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT_MS_MAX: u64 = 3_600_000;
+
+/// Parses the arguments after the command's name. `is_input_file` tells whether an argument that could be a host name
+/// is the file to import.
+pub(super) fn parse(
+    command: Command,
+    argv: &[OsString],
+    is_input_file: fn(&Path) -> bool,
+) -> Result<Invocation, StartError> {
+    let bytes = value_parser!(OsString);
+    let (switches, texts): (&[_], &[_]) = match command {
+        Command::Get => (&["version"], &["after"]),
+        Command::Put => (&["version"], &["if", "ttl"]),
+        Command::Del => (&["yes"], &["prefix", "if"]),
+        Command::Scan => (&["keys", "reverse"], &["limit", "start", "end"]),
+        Command::Watch => (&[], &["key", "state", "after"]),
+        Command::Export => (
+            &["partial", "as-of-backup"],
+            &["prefix", "start", "end", "dir", "continue"],
+        ),
+        Command::Import => (&["partial"], &["skip", "if", "format"]),
+        Command::Backup => (&["rm", "list"], &["to", "into", "keep"]),
+        Command::Cluster => (
+            &["json", "dry-run", "lost", "yes", "force", "detach"],
+            &["at"],
+        ),
+    };
+    let words = Arg::new(POSITIONALS)
+        .num_args(0..)
+        .action(ArgAction::Append)
+        .value_parser(bytes.clone());
+    let texts = texts.iter().chain(&["url", "w", "r", "timeout"]);
+    let arg_action = |name| match name {
+        _ if name == "dir" || SINGLE_VALUE_FLAGS.contains(&name) => ArgAction::Append,
+        _ => ArgAction::Set,
+    };
+    let known = command_with([switch("help"), switch("q"), words])
+        .args(switches.iter().map(|name| switch(name)))
+        .args(texts.map(|name| {
+            value_flag(name)
+                .action(arg_action(name))
+                .value_parser(bytes.clone())
+        }));
+    let dash = match command {
+        Command::Export | Command::Import | Command::Backup | Command::Cluster => "",
+        _ => "; a KEY or VALUE that begins with a dash follows --",
+    };
+    let hint = format!("kvstore {} -help{dash}", command.name());
+    let matches = parse_matches(&known, argv, &hint)?;
+    let raw = RawFlags {
+        matches: &matches,
+        hint: &hint,
+        is_input_file,
+    };
+    if raw.is_on("help")? {
+        return Ok(Invocation::Help);
+    }
+    raw.check_no_conflict()?;
+    let action = parse_action(command, &raw)?;
+    let options = parse_common_options(&action, &raw)?;
+    Ok(Invocation::Run(action, options))
+}
+
+/// The clap id of the positional arguments.
+const POSITIONALS: &str = "words";
+
+/// Flags that select keys, set a condition or name the result, and therefore must not have two different values. For
+/// other flags the last value wins, so that wrapper scripts can supply defaults.
+const SINGLE_VALUE_FLAGS: [&str; 8] =
+    ["prefix", "start", "end", "key", "if", "after", "to", "into"];
+
+/// The flags and positional arguments as clap has split them, before their values are validated.
+struct RawFlags<'a> {
+    matches: &'a ArgMatches,
+    hint: &'a str,
+    is_input_file: fn(&Path) -> bool,
+}
+
+impl RawFlags<'_> {
+    fn is_on(&self, name: &str) -> Result<bool, StartError> {
+        is_on(self.matches, name, self.hint)
+    }
+
+    /// Refuses two different values of a flag in [`SINGLE_VALUE_FLAGS`].
+    fn check_no_conflict(&self) -> Result<(), StartError> {
+        for name in SINGLE_VALUE_FLAGS {
+            let values = self.matches.try_get_many::<OsString>(name).ok().flatten();
+            let values: Vec<_> = values.unwrap_or_default().collect();
+            if let Some([one, other]) = values.windows(2).find(|pair| pair[0] != pair[1]) {
+                return Err(StartError::usage(
+                    format!("-{name} is given twice, as {one:?} and as {other:?}"),
+                    "nothing was done; give it once, and run the command again for another value",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn bytes(&self, name: &str) -> Option<Vec<u8>> {
+        let value = self.matches.get_one::<OsString>(name)?;
+        Some(value.clone().into_vec())
+    }
+
+    /// Parses the value of a flag with `read`, whose error text describes the allowed values.
+    fn value<T>(
+        &self,
+        name: &str,
+        read: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, StartError> {
+        let Some(value) = self.matches.get_one::<OsString>(name) else {
+            return Ok(None);
+        };
+        let text = value.to_string_lossy();
+        read(&text).map(Some).map_err(|allowed| {
+            let error = format!("-{name} {text:?} is not allowed");
+            StartError::usage(error, format!("allowed: {allowed}"))
+        })
+    }
+
+    fn positionals(&self) -> Vec<Vec<u8>> {
+        let words = self.matches.get_many::<OsString>(POSITIONALS);
+        let words = words.unwrap_or_default().cloned();
+        words.map(OsString::into_vec).collect()
+    }
+
+    fn range(&self, prefix: Option<Vec<u8>>) -> Range {
+        Range {
+            prefix: prefix.unwrap_or_default(),
+            start: self.bytes("start").unwrap_or_default(),
+            end: self.bytes("end").unwrap_or_default(),
+            reverse: false,
+        }
+    }
+
+    fn usage_error(&self, error: impl Into<String>) -> StartError {
+        StartError::usage(error, self.hint)
+    }
+
+    fn key(&self, key: &[u8]) -> Result<Vec<u8>, StartError> {
+        match key.len() {
+            0 => Err(self.usage_error("the KEY is empty")),
+            1..=KEY_BYTES_MAX => Ok(key.to_vec()),
+            length => Err(self.usage_error(format!(
+                "the KEY has {length} bytes, and {KEY_BYTES_MAX} is the limit"
+            ))),
+        }
+    }
+}
+
+fn parse_action(command: Command, raw: &RawFlags<'_>) -> Result<Action, StartError> {
+    let words = raw.positionals();
+    match (command, &words[..]) {
+        (Command::Get, [key]) => Ok(Action::Get {
+            key: raw.key(key)?,
+            version: raw.is_on("version")?,
+            after: raw.value("after", after)?.flatten(),
+        }),
+        (Command::Get, _) => Err(raw.usage_error("get needs one KEY")),
+        (Command::Put, [key, value @ ..]) if value.len() < 2 => Ok(Action::Put {
+            key: raw.key(key)?,
+            value: value.first().cloned(),
+            write_options: WriteOptions {
+                condition: raw.value("if", condition)?,
+                ttl: raw.value("ttl", |text| {
+                    parse_ttl(text.as_bytes()).ok_or_else(|| BAD_TTL.to_owned())
+                })?,
+            },
+            version: raw.is_on("version")?,
+        }),
+        (Command::Put, _) => {
+            Err(raw.usage_error("put needs a KEY and a VALUE, in quotes if it has spaces"))
+        }
+        (Command::Del, keys) => delete(keys, raw),
+        (Command::Scan, [] | [_]) => Ok(Action::Scan {
+            range: Range {
+                reverse: raw.is_on("reverse")?,
+                ..raw.range(words.first().cloned())
+            },
+            rows_max: raw.value("limit", |text| integer(text, 1..=u64::MAX))?,
+            keys: raw.is_on("keys")?,
+        }),
+        (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
+        (Command::Watch, words) => watch(words, raw).map(Action::Watch),
+        (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
+        (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
+        (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
+        (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
+    }
+}
+
+fn delete(keys: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Action, StartError> {
+    let condition = raw.value("if", condition)?;
+    match (keys, raw.bytes("prefix")) {
+        _ if condition.is_some() && keys.len() != 1 => {
+            Err(raw.usage_error("del -if takes one KEY"))
+        }
+        ([], None) => Err(raw.usage_error("del needs a KEY, or -prefix")),
+        // An unset shell variable must not delete all data.
+        ([], Some(prefix)) if prefix.is_empty() => {
+            Err(raw.usage_error("-prefix is empty: that would be every key"))
+        }
+        ([], Some(prefix)) => Ok(Action::DeletePrefix {
+            prefix,
+            yes: raw.is_on("yes")?,
+        }),
+        (_, Some(_)) => Err(raw.usage_error("del takes keys or -prefix, not both")),
+        (keys, None) => {
+            let keys = keys.iter().map(|key| raw.key(key));
+            let write_options = WriteOptions {
+                condition,
+                ttl: None,
+            };
+            Ok(Action::Delete(
+                keys.collect::<Result<_, _>>()?,
+                write_options,
+            ))
+        }
+    }
+}
+
+fn watch(words: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Watch, StartError> {
+    let (prefix, exact) = match (words, raw.bytes("key")) {
+        _ if raw.bytes("r").or(raw.bytes("w")).is_some() => {
+            return Err(raw
+                .usage_error("watch follows one replica of each key: it takes neither -r nor -w"));
+        }
+        ([] | [_], None) => (words.concat(), false),
+        ([], Some(key)) => (raw.key(&key)?, true),
+        _ => return Err(raw.usage_error("watch takes one PREFIX, or -key")),
+    };
+    let with_state = raw.value("state", |text| match text {
+        "yes" | "true" => Ok(true),
+        "no" | "false" => Ok(false),
+        _ => Err("yes or no".to_owned()),
+    })?;
+    Ok(Watch {
+        prefix,
+        exact,
+        with_state: with_state.unwrap_or(true),
+        after: raw.bytes("after").unwrap_or_default(),
+    })
+}
+
+fn condition(text: &str) -> Result<Condition, String> {
+    Condition::parse(text.as_bytes())
+        .ok_or_else(|| "absent, present, any, or a version as get -version prints it".to_owned())
+}
+
+/// Parses the value of `-after`. The word `absent`, which `get -version` prints for a missing key, sets no minimum
+/// version.
+fn after(text: &str) -> Result<Option<Version>, String> {
+    match (text, Version::parse(text.as_bytes())) {
+        ("absent", _) => Ok(None),
+        (_, Some(version)) => Ok(Some(version)),
+        _ => Err("a version as get -version prints it".to_owned()),
+    }
+}
+
+fn parse_common_options(action: &Action, raw: &RawFlags<'_>) -> Result<CommonOptions, StartError> {
+    let replica_count = |text: &str| integer(text, 1..=255);
+    let timeout = |text: &str| duration(text, 1, TIMEOUT_MS_MAX, "5s");
+    // `first` is the index of the first positional argument that names a node.
+    let (first, default_timeout) = match action {
+        Action::Export(_)
+        | Action::Import(_)
+        | Action::Backup(Backup::List | Backup::Download(_)) => (0, BULK_TIMEOUT),
+        Action::Backup(_) => (1, BULK_TIMEOUT),
+        Action::Members(_) => (usize::MAX, BULK_TIMEOUT),
+        _ => (usize::MAX, DEFAULT_TIMEOUT),
+    };
+    let urls: Vec<_> = raw
+        .positionals()
+        .into_iter()
+        .skip(first)
+        .filter(|word| !matches!(action, Action::Import(_)) || !bulk_args::is_input(word, raw))
+        .chain(raw.bytes("url"))
+        .chain(
+            matches!(action, Action::Members(_))
+                .then(|| raw.bytes("at"))
+                .flatten(),
+        )
+        .collect();
+    Ok(CommonOptions {
+        nodes: match urls.is_empty() {
+            true => Vec::new(),
+            false => parse_node_list(&String::from_utf8_lossy(&urls.join(&b',')))?,
+        },
+        w: raw.value("w", replica_count)?,
+        r: raw.value("r", replica_count)?,
+        timeout: raw.value("timeout", timeout)?.unwrap_or(default_timeout),
+        quiet: raw.is_on("q")?,
+    })
+}
+
+/// Returns the `host:port` of each node in a comma-separated list of URLs.
+pub(super) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
+    let hint = "nodes are named like http://localhost:8081, separated by commas";
+    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let refused = |refused| StartError {
+        hint: hint.to_owned(),
+        ..refused
+    };
+    let nodes: Vec<String> = urls
+        .map(|url| url::authority(url, hint).map_err(refused))
+        .collect::<Result<_, _>>()?;
+    match nodes.is_empty() {
+        true => Err(StartError::usage("no node is named", hint)),
+        false => Ok(nodes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Invocation, StartError> {
+        let mut words = line.split(' ').map(OsString::from);
+        let word = words.next().unwrap();
+        let command = Command::from_name(&word).unwrap();
+        parse(command, &words.collect::<Vec<_>>(), |_| false)
+    }
+
+    fn action_of(line: &str) -> Action {
+        match parsed(line) {
+            Ok(Invocation::Run(action, _)) => action,
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn flags_may_appear_anywhere_before_a_double_dash() {
+        let keys = |keys: &[&str]| {
+            Action::Delete(
+                keys.iter().map(|key| key.as_bytes().to_vec()).collect(),
+                WriteOptions::default(),
+            )
+        };
+        for (line, want) in [
+            ("del a b", keys(&["a", "b"])),
+            ("del a -q b -w 2 c", keys(&["a", "b", "c"])),
+            ("del -- -a -help", keys(&["-a", "-help"])),
+            ("del a -- -b", keys(&["a", "-b"])),
+            ("del -", keys(&["-"])),
+        ] {
+            assert_eq!(action_of(line), want, "{line}");
+        }
+    }
+
+    #[test]
+    fn keys_and_values_are_bytes() {
+        let odd = OsString::from_vec(vec![0xff, b'=', b'-']);
+        let invocation = parse(Command::Put, &[odd.clone(), odd.clone()], |_| false).unwrap();
+        let bytes = odd.into_vec();
+        let Invocation::Run(Action::Put { key, value, .. }, _) = invocation else {
+            panic!("{invocation:?}");
+        };
+        assert_eq!((&key, value.as_ref()), (&bytes, Some(&bytes)));
+    }
+
+    #[test]
+    fn common_options_are_parsed() {
+        let line = "get -url http://a:1,b -w 2 -r=3 -timeout 10ms -q k";
+        let Ok(Invocation::Run(_, options)) = parsed(line) else {
+            panic!("{:?}", parsed(line));
+        };
+        let want = CommonOptions {
+            nodes: vec!["a:1".to_owned(), "b:8081".to_owned()],
+            w: Some(2),
+            r: Some(3),
+            timeout: Duration::from_millis(10),
+            quiet: true,
+        };
+        assert_eq!(options, want);
+        assert_eq!(parsed("get -h"), Ok(Invocation::Help));
+    }
+
+    #[test]
+    fn usage_errors_are_reported_before_anything_is_sent() {
+        let long = format!("get {}", "k".repeat(KEY_BYTES_MAX + 1));
+        for (line, error) in [
+            ("get", "get needs one KEY"),
+            ("get a b", "get needs one KEY"),
+            ("get ", "the KEY is empty"),
+            (&long, "the KEY has 4097 bytes"),
+            ("get -after 7 a", "-after \"7\""),
+            ("get -keys a", "unknown flag -keys"),
+            ("put a b c", "in quotes if it has spaces"),
+            ("put n -5", "unknown flag -5"),
+            ("del", "del needs a KEY"),
+            ("del -prefix= -yes", "that would be every key"),
+            ("del -prefix a b", "not both"),
+            ("export -dir a b", "a -dir of its own"),
+            ("backup", "needs a NAME"),
+            ("backup localhost:8081", "the name of a backup"),
+            ("backup -rm -list", "not both"),
+            ("del -if present a b", "one KEY"),
+            ("del -if present -prefix a", "one KEY"),
+            ("put -if= a b", "-if \"\""),
+            ("put -ttl 0 a b", "-ttl \"0\""),
+            ("import -if any", "-if \"any\""),
+            ("scan a b", "one PREFIX"),
+            ("scan -limit 0", "-limit \"0\""),
+            ("scan -r all", "-r \"all\""),
+            ("scan -timeout 5", "-timeout \"5\""),
+            ("scan -url ,", "no node is named"),
+            ("scan -url ftp://a", "not an http:// URL"),
+        ] {
+            let refused = parsed(line).expect_err(line);
+            assert!(refused.error.contains(error), "{line}: {refused:?}");
+            assert_eq!(refused.exit, 2, "{line}");
+        }
+    }
+}

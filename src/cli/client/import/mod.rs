@@ -1,0 +1,184 @@
+//! `kvstore import`: stores the rows of a file as new writes. The next group of batches is read while the current one
+//! is sent.
+
+mod batches;
+mod csv;
+mod format;
+mod json;
+mod ndjson;
+mod rows;
+
+use std::io::{IsTerminal, Read};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+
+use self::batches::BatchGroup;
+pub(super) use self::format::Format;
+use super::flags::{CommonOptions, WriteOptions};
+use super::ndjson::{Expiry, Row};
+use super::nodes::{Nodes, format_ttl};
+use super::progress::Progress;
+use super::{NOT_FOUND, not_done, warn};
+use crate::base::condition::Condition;
+use crate::base::limits::{IMPORT_BATCHES, TTL_MIN};
+use crate::cli::StartError;
+use crate::rt::threaded::{threads, wall_ms};
+use crate::rt::tree;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Import {
+    /// The input file, or `None` for standard input.
+    pub(super) file: Option<PathBuf>,
+    /// The input format, or `None` to detect it from the first bytes.
+    pub(super) format: Option<Format>,
+    /// The number of lines of an export, or rows of another format, that an earlier run has already processed.
+    pub(super) skip: u64,
+    /// Accept an export whose end marker is missing or has the wrong row count.
+    pub(super) partial: bool,
+    /// Do not overwrite keys that have a value.
+    pub(super) if_absent: bool,
+}
+
+/// The numbers of rows that were not stored.
+#[derive(Default)]
+struct SkippedRows {
+    /// Rows that have expired or are about to expire.
+    expired: u64,
+    /// Rows that `-if absent` did not apply.
+    present: u64,
+}
+
+/// One item in the body of `POST /batch`.
+#[derive(Default, Serialize)]
+struct Item<'a> {
+    key: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    delete: bool,
+}
+
+fn open(import: &Import) -> Result<Box<dyn Read>, StartError> {
+    const USAGE: &str = "kvstore import URL FILE, or kvstore import URL < FILE";
+    match &import.file {
+        Some(path) => match tree::open(path) {
+            Ok(file) => Ok(Box::new(file)),
+            Err(error) => Err(StartError::usage(
+                format!("{}: {error}", path.display()),
+                USAGE,
+            )),
+        },
+        None if std::io::stdin().is_terminal() => Err(StartError::usage(
+            "import reads a file or standard input",
+            USAGE,
+        )),
+        None => Ok(Box::new(std::io::stdin().lock())),
+    }
+}
+
+pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), StartError> {
+    let input = open(import)?;
+    let senders = (0..IMPORT_BATCHES).map(|_| Nodes::new(options.clone()).map(Nodes::for_bulk));
+    let mut senders = senders.collect::<Result<Vec<_>, _>>()?;
+    let mut progress = Progress::start(options.quiet);
+    let quiet = options.quiet;
+    let warn = Box::new(move |text: &str| warn(quiet, text));
+    let mut rows =
+        format::open(input, import.format, import.skip, import.partial, warn).map_err(not_done)?;
+    let mut next = Some(BatchGroup::read(&mut *rows));
+    let (mut expired, mut present) = (0, 0);
+    while let Some(group) = next.take() {
+        let sent = threads::each(
+            senders.iter_mut().zip(&group.batches),
+            |(nodes, rows)| send(nodes, rows, import.if_absent),
+            || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
+        );
+        // An unknown outcome has a higher exit code than a refusal, and takes precedence.
+        if let Some(failure) = sent
+            .iter()
+            .filter_map(|it| it.as_ref().err())
+            .max_by_key(|it| it.exit)
+        {
+            let hint = format!(
+                "-skip {} goes on behind what is stored for certain; {}",
+                group.resume_skip, failure.hint
+            );
+            return Err(StartError {
+                exit: failure.exit,
+                ..StartError::new(&failure.error, hint)
+            });
+        }
+        for skipped in sent.iter().flatten() {
+            expired += skipped.expired;
+            present += skipped.present;
+        }
+        let rows = group.batches.iter().map(|rows| rows.len() as u64).sum();
+        progress.add(rows, group.bytes, &group.last_key);
+        group.end.transpose()?;
+    }
+    progress.rows -= expired + present;
+    let more = match expired + present {
+        0 => String::new(),
+        _ => format!("; left out: {expired} ended, {present} present"),
+    };
+    progress.end("imported", &more);
+    Ok(())
+}
+
+fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows, StartError> {
+    let (mut items, mut skipped) = (Vec::new(), SkippedRows::default());
+    for row in rows {
+        let Some(bytes) = &row.value else {
+            match if_absent {
+                true => skipped.present += 1,
+                false => items.push(Item {
+                    key: &row.key,
+                    delete: true,
+                    ..Item::default()
+                }),
+            }
+            continue;
+        };
+        // Nodes before 0.9.0 ignore `ends`, so every expiry is sent as `ttl`.
+        let ttl = match row.expiry {
+            Expiry::Never => None,
+            Expiry::At(expires_at_ms) => Some(Duration::from_millis(
+                expires_at_ms.saturating_sub(wall_ms()),
+            )),
+            Expiry::After(ttl) => Some(ttl),
+        };
+        if ttl.is_some_and(|ttl| ttl < TTL_MIN) {
+            skipped.expired += 1;
+        } else if if_absent {
+            let condition = Some(Condition::Absent);
+            match nodes.put(
+                row.key.as_bytes(),
+                bytes.clone(),
+                WriteOptions { condition, ttl },
+            ) {
+                Err(failure) if failure.exit == NOT_FOUND => skipped.present += 1,
+                put => drop(put?),
+            }
+        } else {
+            // An old node that would ignore `ttl`, and keep the row forever, rejects `base64`. So a row with a TTL is
+            // always sent as `base64`.
+            let value = str::from_utf8(bytes).ok().filter(|_| ttl.is_none());
+            items.push(Item {
+                key: &row.key,
+                value,
+                base64: value.is_none().then(|| STANDARD.encode(bytes)),
+                ttl: ttl.map(format_ttl),
+                delete: false,
+            });
+        }
+    }
+    nodes.batch(&items).map(|()| skipped)
+}

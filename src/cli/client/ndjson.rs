@@ -1,0 +1,253 @@
+//! Pure. The NDJSON lines of an export, and the row type that all formats of `kvstore import` share.
+//!
+//! ```text
+//! {"key":"a","value":"1","version":"01a20f70ca4e0000.00000001"}
+//! {"key":"b","base64":"/wA=","ends":1764000000000,"version":"01a20f70ca4e0001.00000001"}
+//! {"end":true,"rows":2}
+//! ```
+
+use std::borrow::Cow;
+use std::io::{self, BufRead, Read};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::base::limits::{IMPORT_LINE_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
+use crate::node::api::response::json::line_separators;
+
+/// One parsed line of an export, or one element of another import format.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ExportLine {
+    Blank,
+    Row(Row),
+    /// The end marker, with the number of rows before it.
+    End(u64),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Row {
+    pub(super) key: String,
+    /// `None` if the key is to be deleted.
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) expiry: Expiry,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    Never,
+    /// An absolute time, in milliseconds since the Unix epoch.
+    At(u64),
+    /// A TTL, counted from the write.
+    After(Duration),
+}
+
+/// The JSON fields of a line. Unknown fields are rejected, because their meaning would otherwise be lost silently.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RowFields {
+    pub(super) key: Option<String>,
+    pub(super) value: Option<String>,
+    pub(super) base64: Option<String>,
+    pub(super) delete: Option<bool>,
+    pub(super) ttl: Option<Value>,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub(super) ends: Option<u64>,
+    #[serde(rename = "version")]
+    pub(super) _version: Option<serde::de::IgnoredAny>,
+    /// True in the end marker, whose `rows` is the row count.
+    pub(super) end: Option<bool>,
+    pub(super) rows: Option<u64>,
+}
+
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+const EXPECTED: &str =
+    r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
+
+/// Reads the next line with its line break, and returns false at the end of the input. Fails as soon as the line is
+/// known to be too long.
+pub(super) fn read(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
+    line.clear();
+    let read = input
+        .take(IMPORT_LINE_BYTES_MAX as u64 + 1)
+        .read_until(b'\n', line)?;
+    if read > IMPORT_LINE_BYTES_MAX && !line.ends_with(b"\n") {
+        return Err(io::Error::other(format!(
+            "it is longer than any row; {EXPECTED}"
+        )));
+    }
+    Ok(read > 0)
+}
+
+/// Rejects a file whose first bytes show that it is UTF-16 or compressed.
+pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
+    match beginning {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..] => {
+            Err("the file is UTF-16; iconv -f UTF-16 -t UTF-8 converts it")
+        }
+        [0x1f, 0x8b, ..] => Err("the file is compressed; zcat unpacks it"),
+        [b'P', b'K', 3, 4, ..] => {
+            Err("the file is a workbook or a zip archive; save it as CSV UTF-8")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Parses one line. The error is a message for the user.
+pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
+    let text = line
+        .strip_prefix(BYTE_ORDER_MARK)
+        .unwrap_or(line)
+        .trim_ascii_end();
+    check_encoding(text.trim_ascii_start())?;
+    match text.trim_ascii_start() {
+        [] => return Ok(ExportLine::Blank),
+        [b'{', ..] => {}
+        _ => return Err(EXPECTED.into()),
+    }
+    let text = str::from_utf8(text)
+        .map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
+    let fields: RowFields = serde_json::from_str(text).map_err(|error| {
+        format!(
+            "{}; {EXPECTED}",
+            error.to_string().replace("line 1 column", "column")
+        )
+    })?;
+    fields.into_line()
+}
+
+impl RowFields {
+    /// Validates the fields and converts them to a row or an end marker. The error is a message for the user.
+    pub(super) fn into_line(self) -> Result<ExportLine, Cow<'static, str>> {
+        let content = (self.value, self.base64, self.delete.unwrap_or(false));
+        let (key, value) = match (self.key, content, self.end, self.rows) {
+            (None, (None, None, false), Some(true), Some(rows)) => {
+                return Ok(ExportLine::End(rows));
+            }
+            (Some(key), (Some(text), None, false), None, None) => (key, Some(text.into_bytes())),
+            (Some(key), (None, Some(encoded), false), None, None) => {
+                let decoded = STANDARD.decode(encoded);
+                (
+                    key,
+                    Some(decoded.map_err(|error| format!("base64: {error}"))?),
+                )
+            }
+            (Some(key), (None, None, true), None, None) => (key, None),
+            _ => return Err("expected a key, and one of value and base64".into()),
+        };
+        let expiry = Expiry::of(self.ttl.as_ref(), self.ends)?;
+        match (key.len(), value.as_ref().map_or(0, Vec::len)) {
+            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => {
+                Ok(ExportLine::Row(Row { key, value, expiry }))
+            }
+            (1..=KEY_BYTES_MAX, bytes) => {
+                Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into())
+            }
+            (bytes, _) => Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}").into()),
+        }
+    }
+}
+
+impl Expiry {
+    /// Reads the fields `ttl` and `ends` as `/batch` does.
+    pub(super) fn of(ttl: Option<&Value>, ends: Option<u64>) -> Result<Expiry, &'static str> {
+        let text = match (ttl, ends) {
+            (None, ends) => return Ok(ends.map_or(Expiry::Never, Expiry::At)),
+            (Some(_), Some(_)) => return Err("a row has only one of ttl and ends"),
+            (Some(Value::String(text)), None) => text.clone(),
+            (Some(other), None) => other.to_string(),
+        };
+        parse_ttl(text.as_bytes()).map(Expiry::After).ok_or(BAD_TTL)
+    }
+}
+
+/// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can occur only inside strings. Nodes before 0.9.0
+/// send them unescaped, and readers such as Python's `splitlines` would split the line there.
+pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
+    let (mut escaped, mut copied) = (Vec::new(), 0);
+    for (at, length, escape) in line_separators(lines) {
+        escaped.extend_from_slice(&lines[copied..at]);
+        escaped.extend_from_slice(escape);
+        copied = at + length;
+    }
+    if copied == 0 {
+        return lines.into();
+    }
+    escaped.extend_from_slice(&lines[copied..]);
+    escaped.into()
+}
+
+/// True if `line` is a truncated line of an export.
+pub(super) fn is_truncated(line: &[u8]) -> bool {
+    let begins = |with: &[u8]| line.starts_with(with) || with.starts_with(line);
+    let is_open =
+        || serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err_and(|error| error.is_eof());
+    !line.ends_with(b"\n") && (begins(b"{\"key\":") || begins(b"{\"end\":")) && is_open()
+}
+
+/// Returns the key of a line that a node has sent, whether or not the line has a value.
+pub(super) fn key(line: &[u8]) -> Option<String> {
+    let rest = line.strip_prefix(b"{\"key\":")?;
+    serde_json::Deserializer::from_slice(rest)
+        .into_iter()
+        .next()?
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_read_as_editors_and_other_programs_write_it() {
+        for line in [
+            "{\"key\":\"é\",\"value\":\"1\",\"version\":\"v\"}\n",
+            "\u{feff}{\"key\":\"é\",\"value\":\"1\"}\r\n",
+            r#" { "base64": "MQ==", "value": null, "key": "\u00e9" }"#,
+        ] {
+            let Ok(ExportLine::Row(row)) = parse(line.as_bytes()) else {
+                panic!("{line}");
+            };
+            assert_eq!((&*row.key, row.value), ("é", Some(b"1".to_vec())));
+        }
+    }
+
+    #[test]
+    fn ambiguous_and_malformed_lines_are_rejected() {
+        for (line, why) in [
+            (&b"\xff\xfe{\0"[..], "UTF-16"),
+            (b"{\"key\":\"\xe9\",\"value\":\"\"}", "not UTF-8 at byte 9"),
+            (b"key,value", "one in each line"),
+            (br#"{"key":"a"}"#, "expected"),
+            (br#"{"key":"a","value":1}"#, "expected a string"),
+            (br#"{"key":"a","value":"","base64":""}"#, "expected"),
+            (br#"{"key":"a","value":"","expires":1}"#, "unknown field"),
+            (br#"{"key":"a","key":"b","value":""}"#, "duplicate"),
+            (
+                br#"{"key":"a","value":""}{"key":"b","value":""}"#,
+                "trailing",
+            ),
+            (br#"{"key":"a","base64":"*"}"#, "base64:"),
+            (br#"{"key":"","value":""}"#, "not 0"),
+        ] {
+            let refused = parse(line).unwrap_err();
+            assert!(refused.contains(why) && !is_truncated(line), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_line_truncated_at_any_byte_is_recognised() {
+        for line in [
+            r#"{"key":"é\"\u0000","base64":"/w=="}"#,
+            r#"{"end":true,"rows":12}"#,
+        ] {
+            for part in (1..line.len()).map(|end| &line.as_bytes()[..end]) {
+                assert!(parse(part).is_err() && is_truncated(part), "{part:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! `kvstore status [URL..]`: reports the state of nodes as a table, as JSON, or only through the exit code.
+//!
+//! The command uses HTTP like any client, so it also serves as the health check of a container without curl. Without a
+//! URL, it queries the node that the environment and `.env` describe.
+//!
+//! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
+
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Arg;
+use serde_json::{Value, json};
+
+use crate::base::units::{show_duration, show_size};
+use crate::cli::args::{Args, command_with, is_on, parse_matches, switch, url};
+use crate::cli::config::load::load_settings;
+use crate::cli::config::settings::Settings;
+use crate::cli::config::{tls, tokens};
+use crate::cli::server::log;
+use crate::cli::server::log::escape;
+use crate::cli::{StartError, help_if_requested, print_to};
+use crate::remote::{HTTPS, Server, once};
+use crate::rt::linux::Backend;
+use crate::rt::threaded::wall_ms;
+use crate::rt::tls::Mode;
+
+const USAGE: &str = "kvstore status [-q] [-json] [-ready] [URL..]\n\
+    \x20 -q      print nothing; report only through the exit code\n\
+    \x20 -json   print the nodes' full responses as JSON\n\
+    \x20 -ready  check only that these nodes serve requests, and ignore the state of their peers";
+
+/// The exit code if no node can be queried.
+const EXIT_UNREACHABLE: u8 = 2;
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct StatusOptions {
+    quiet: bool,
+    json: bool,
+    ready: bool,
+    authorities: Vec<String>,
+}
+
+/// The response bodies of one node. A body is null if the request failed.
+#[derive(Debug)]
+struct NodeReport {
+    node: String,
+    health: Value,
+    ready: Value,
+    metrics: Value,
+    /// The reason why some or all of the requests failed.
+    error: Option<String>,
+}
+
+/// The overall health of one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Healthy,
+    Degraded,
+    Unreachable,
+}
+
+/// Runs `kvstore status` with the arguments that follow the subcommand.
+pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, USAGE, out) {
+        return Ok(code);
+    }
+    let options = parse(argv)?;
+    let authorities = match &options.authorities[..] {
+        [] => vec![local_node_address(&local_settings()?)],
+        named => named.to_vec(),
+    };
+    tls::install_trust(&authorities)?;
+    let authorization = tokens::client_authorization()?;
+    let reports: Vec<NodeReport> = authorities
+        .iter()
+        .map(|node| query_node(node, authorization.as_deref()))
+        .collect();
+    let states: Vec<Health> = reports
+        .iter()
+        .map(|node| node.classify(options.ready))
+        .collect();
+    match (options.quiet, options.json) {
+        (true, _) => {}
+        (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
+        (false, false) => print_to(out, &format_table(&reports)),
+    }
+    Ok(exit_code(&states))
+}
+
+fn exit_code(states: &[Health]) -> ExitCode {
+    let all = |expected: Health| states.iter().all(|state| *state == expected);
+    match (all(Health::Healthy), all(Health::Unreachable)) {
+        (true, _) => ExitCode::SUCCESS,
+        (false, true) => ExitCode::from(EXIT_UNREACHABLE),
+        (false, false) => ExitCode::FAILURE,
+    }
+}
+
+fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
+    let names = ["q", "json", "ready"];
+    let urls = Arg::new("urls").num_args(0..);
+    let command = command_with(names.map(switch)).arg(urls);
+    let hint = "kvstore status -help";
+    let matches = parse_matches(&command, argv, hint)?;
+    let urls = matches.get_many::<String>("urls").unwrap_or_default();
+    Ok(StatusOptions {
+        quiet: is_on(&matches, "q", hint)?,
+        json: is_on(&matches, "json", hint)?,
+        ready: is_on(&matches, "ready", hint)?,
+        authorities: urls
+            .map(|text| url::authority(text, hint))
+            .collect::<Result<_, _>>()?,
+    })
+}
+
+/// Loads the settings with which a node would start in this environment and working directory.
+pub(in crate::cli) fn local_settings() -> Result<Settings, StartError> {
+    let loaded = load_settings(&Args::default());
+    loaded
+        .map(|(settings, _)| settings.released)
+        .map_err(|refused| StartError {
+            exit: EXIT_UNREACHABLE,
+            ..refused
+        })
+}
+
+/// Returns the address at which a node with these settings is reached from its own host.
+pub(in crate::cli) fn local_node_address(settings: &Settings) -> String {
+    let address = match settings.listen.first() {
+        Some(address) if !address.is_unspecified() => *address,
+        // A node that listens on all addresses of a family also listens on its loopback address.
+        Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    let scheme = if settings.tls.mode == Mode::Require {
+        HTTPS
+    } else {
+        ""
+    };
+    format!("{scheme}{}", SocketAddr::new(address, settings.port))
+}
+
+/// Requests `/health`, `/ready` and `/metrics` from one node.
+fn query_node(node: &str, authorization: Option<&str>) -> NodeReport {
+    let mut report = NodeReport {
+        node: node.to_owned(),
+        health: Value::Null,
+        ready: Value::Null,
+        metrics: Value::Null,
+        error: None,
+    };
+    let server = match Server::find(node) {
+        Ok(server) => server,
+        Err(error) => {
+            report.error = Some(error.to_string());
+            return report;
+        }
+    };
+    for (path, body) in [
+        ("/health", &mut report.health),
+        ("/ready", &mut report.ready),
+        ("/metrics", &mut report.metrics),
+    ] {
+        match once::get(&server, path, authorization, REQUEST_TIMEOUT) {
+            Ok((200 | 503, answer)) => *body = serde_json::from_slice(&answer).unwrap_or_default(),
+            Ok((401 | 403, _)) => {
+                report.error = Some(format!("{path} needs a token: CLIENT_TOKEN"))
+            }
+            Ok((400, why)) if why.starts_with(b"this port speaks TLS") => {
+                report.error = Some("it speaks TLS: use https://".to_owned())
+            }
+            Ok((code, _)) => report.error = Some(format!("it answers {path} with {code}")),
+            Err(error) => report.error = Some(format!("{path}: {error}")),
+        }
+    }
+    if report.error.is_none() {
+        let why = match (report.health.is_null(), report.metrics.is_null()) {
+            (true, _) => Some("this is not a kvstore node"),
+            (false, true) => Some("it is too busy to say whether others lack data"),
+            (false, false) => None,
+        };
+        report.error = why.map(str::to_owned);
+    }
+    report
+}
+
+impl NodeReport {
+    fn status(&self) -> &str {
+        self.health["status"].as_str().unwrap_or("unreachable")
+    }
+
+    /// Classifies the node. If `ready` is true, only its readiness counts, and the state of its peers is ignored.
+    fn classify(&self, ready: bool) -> Health {
+        let serves = self.ready["status"] == "ready";
+        // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
+        let is_healthy = self.status() == "ok" && self.count("dirty_slices") == Some(0);
+        match self.health.is_null() {
+            true => Health::Unreachable,
+            false if serves && (ready || is_healthy) => Health::Healthy,
+            false => Health::Degraded,
+        }
+    }
+
+    fn count(&self, name: &str) -> Option<u64> {
+        self.metrics[name].as_u64()
+    }
+
+    /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS or does not report it.
+    fn certificate_expiry(&self) -> Option<u64> {
+        self.count("certificate_end")
+            .filter(|expires_at| *expires_at > 0)
+    }
+
+    /// The number of slices that this node must still send to other members, which lack data until then.
+    fn dirty_slices(&self) -> u64 {
+        self.count("dirty_slices").unwrap_or(0)
+    }
+
+    /// Returns the cells of the columns NODE, STATE, PEERS, HINTS, L0, OPS, ERRORS, UPTIME, VERSION and IO.
+    fn row(&self) -> [String; 10] {
+        let count = |name: &str| self.count(name).map(|count| count.to_string());
+        let peers = self.health["peers"].as_array().map(|peers| {
+            let up = peers.iter().filter(|peer| peer["state"] == "up").count();
+            format!("{up}/{}", peers.len())
+        });
+        let ops = ["reads", "writes", "deletes", "batches", "scans"];
+        let ops: Option<u64> = ops.iter().map(|name| self.count(name)).sum();
+        let uptime = self.count("uptime_seconds").map(Duration::from_secs);
+        let cells = [
+            peers,
+            self.count("hint_bytes").map(show_size),
+            count("l0_files"),
+            ops.map(|ops| ops.to_string()),
+            count("errors"),
+            uptime.map(show_duration),
+            self.health["version"].as_str().map(str::to_owned),
+            self.count("io_uring").map(|it| match it {
+                0 => Backend::Epoll.to_string(),
+                _ => Backend::IoUring.to_string(),
+            }),
+        ];
+        let [peers, hints, l0, ops, errors, uptime, version, io] =
+            cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
+        let (node, state) = (self.node.clone(), self.status().to_owned());
+        [
+            node, state, peers, hints, l0, ops, errors, uptime, version, io,
+        ]
+    }
+
+    /// Returns one sentence for each problem of the node.
+    fn problems(&self) -> Vec<String> {
+        let reasons = self.ready["reasons"].as_array().into_iter().flatten();
+        let reasons = reasons.filter_map(Value::as_str);
+        let mut problems: Vec<String> = reasons.map(|why| format!("not ready: {why}")).collect();
+        for peer in self.health["peers"].as_array().into_iter().flatten() {
+            if let (Some(name), Some(state)) = (peer["name"].as_str(), peer["state"].as_str())
+                && state != "up"
+            {
+                problems.push(format!("peer {name} is {state}"));
+            }
+        }
+        let purge_warning = self.health["purge_warning"]["message"].as_str();
+        problems.extend(purge_warning.map(str::to_owned));
+        let full = self.count("shards_full").unwrap_or(0);
+        if full > 0 {
+            let why = "the disk is full or fails";
+            problems.push(format!(
+                "{why}: shards that take only deletions, or nothing: {full}"
+            ));
+        } else if self.count("shards_low").unwrap_or(0) > 0 {
+            let why = "the disk is nearly full: puts will soon be refused";
+            problems.push(why.to_owned());
+        }
+        if self.dirty_slices() > 0 {
+            let slices = self.dirty_slices();
+            problems.push(format!(
+                "{slices} slices are still to be sent to other members"
+            ));
+        }
+        if self.count("reload_failed") == Some(1) {
+            problems.push(
+                "a file of tokens or certificates cannot be used: its log says why".to_owned(),
+            );
+        }
+        problems.extend(
+            self.certificate_expiry()
+                .and_then(|expires_at| tls::expiry_warning(expires_at, wall_ms() / 1000)),
+        );
+        problems.extend(self.error.clone());
+        problems
+    }
+}
+
+/// Formats the table of nodes, followed by their problems.
+fn format_table(reports: &[NodeReport]) -> String {
+    let headings = [
+        "NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO",
+    ];
+    let mut rows = vec![headings.map(str::to_owned)];
+    rows.extend(reports.iter().map(NodeReport::row));
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths = std::array::from_fn::<_, 10, _>(|column| width(column).unwrap_or(0));
+    let mut lines = Vec::new();
+    for row in &rows {
+        let cells = row.iter().zip(widths);
+        let cells: Vec<String> = cells
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
+        lines.push(cells.join("  ").trim_end().to_owned());
+    }
+    for node in reports {
+        let expires_at = node
+            .certificate_expiry()
+            .map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
+        lines.extend(
+            expires_at
+                .map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)),
+        );
+        let problems = node.problems().into_iter();
+        lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
+    }
+    lines.iter().map(|line| escape(line) + "\n").collect()
+}
+
+fn as_json(reports: &[NodeReport]) -> Value {
+    let nodes = reports.iter().map(|node| {
+        json!({
+            "node": node.node,
+            "error": node.error,
+            "health": node.health,
+            "ready": node.ready,
+            "metrics": node.metrics,
+        })
+    });
+    json!({ "nodes": nodes.collect::<Vec<Value>>() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An operator who continues an upgrade or wipes the next disk while members lack data could lose that data.
+    #[test]
+    fn a_node_with_dirty_slices_is_degraded() {
+        let mut report = NodeReport {
+            node: "a:1".to_owned(),
+            health: json!({"status": "ok"}),
+            ready: json!({"status": "ready", "reasons": []}),
+            metrics: json!({"dirty_slices": 0}),
+            error: None,
+        };
+        assert_eq!(report.classify(false), Health::Healthy);
+        report.metrics = json!({"dirty_slices": 7});
+        assert_eq!(report.classify(false), Health::Degraded);
+        assert_eq!(report.classify(true), Health::Healthy, "it serves");
+        assert_eq!(
+            report.problems(),
+            ["7 slices are still to be sent to other members"]
+        );
+    }
+}

@@ -1,0 +1,516 @@
+//! `kvstore verify URL..`: checks the consistency guarantees of a live cluster from the clients' point of view.
+//!
+//! 1. Concurrent clients send requests for `-duration`, and record the responses.
+//! 2. Every replica is read until all have converged.
+//! 3. The recorded history is checked.
+//! 4. The keys are deleted.
+//!
+//! The command writes only keys with a unique prefix. It is meant to run while nodes are killed, stopped or
+//! partitioned.
+//!
+//! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive. A run is inconclusive if no node is
+//! reachable, if some are unreachable at the end, if too few requests were answered, if it was interrupted, or if the
+//! nodes belong to different clusters.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Arg;
+
+use crate::base::units::{parse_seconds, show_duration};
+use crate::checker::history::Anomaly;
+use crate::checker::live;
+use crate::checker::live::{Node, Observations, Plan, Settled, is_checkable, summary};
+use crate::cli::args::url::authority;
+use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
+use crate::cli::config::{tls, tokens};
+use crate::cli::{StartError, help_if_requested, print_to};
+use crate::remote::{once, resolve};
+use crate::rt::linux;
+use crate::rt::stop::Stop;
+use crate::rt::threaded::Clock;
+
+const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
+const SECOND_SIGNAL_MESSAGE: &str =
+    "error: a second signal ends it at once\nhint: its keys were not deleted\n";
+
+/// The maximum number of clients. Each is a thread with its own connection.
+const CLIENTS_MAX: u64 = 256;
+/// The maximum number of keys in use at a time.
+const KEYS_MAX: u64 = 10_000;
+const NODES_MAX: u64 = 64;
+
+/// The exit code of an inconclusive run.
+const EXIT_INCONCLUSIVE: u8 = 3;
+
+#[derive(Debug, PartialEq, Eq)]
+struct VerifyOptions {
+    duration: Duration,
+    settle: Duration,
+    clients: u16,
+    keys: u16,
+    write_quorum: Option<u16>,
+    read_quorum: Option<u16>,
+    seed: Option<u64>,
+    /// Whether to test compare-and-set. It is off by default, because conditional writes prevent a downgrade to
+    /// versions before 0.5.0.
+    conditions: bool,
+    authorities: Vec<String>,
+}
+
+/// The membership of the cluster at the end of a run.
+#[derive(Clone, Copy)]
+struct Members {
+    count: usize,
+    have_changed: bool,
+}
+
+/// Runs `kvstore verify` with the arguments that follow the subcommand.
+pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, USAGE, out) {
+        return Ok(code);
+    }
+    let options = parse(argv)?;
+    let authorization = tokens::client_authorization()?;
+    tls::install_trust(&options.authorities)?;
+    let clock = Clock::start();
+    let nodes = resolve_nodes(&options)?;
+    let (first_count, replication_factor) = cluster_size(&nodes, authorization.as_deref(), clock)?;
+    let plan = plan(&options, authorization, replication_factor)?;
+    if let Some((one, other)) =
+        live::find_cluster_mismatch(&plan, &nodes, clock).map_err(local_error)?
+    {
+        let (one, other) = (&nodes[one].host, &nodes[other].host);
+        return Err(StartError {
+            exit: EXIT_INCONCLUSIVE,
+            ..StartError::new(
+                format!("{other} does not find a key that {one} has just taken"),
+                "are they nodes of one cluster? kvstore status -json shows the peers of each",
+            )
+        });
+    }
+    let stop = Stop::default();
+    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
+    print_to(
+        out,
+        &format!(
+            "{} nodes, N={} W={} R={}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
+            nodes.len(),
+            plan.copies,
+            plan.write_quorum,
+            plan.read_quorum,
+            plan.clients,
+            plan.keys,
+            show_duration(plan.duration),
+            plan.seed,
+            plan.prefix
+        ),
+    );
+    let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
+    let mut observations = match options.conditions {
+        true => live::work_with_conditions(&plan, &nodes, clock, &stop),
+        false => live::work(&plan, &nodes, clock, &stop),
+    };
+    // The membership may have changed during the run.
+    let (last_epoch, nodes) = live::present(&nodes, plan.authorization.as_deref());
+    let members = nodes
+        .iter()
+        .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
+    let members = Members {
+        count: members.unwrap_or(first_count),
+        have_changed: last_epoch != epoch,
+    };
+    let settled = live::settle(
+        &plan,
+        &nodes,
+        clock,
+        &stop,
+        options.settle,
+        &mut observations,
+    );
+    let settled = settled.map_err(local_error)?;
+    let code = report_results(&plan, &nodes, members, &observations, &settled, out);
+    let left = live::clear_up(&plan, &nodes, clock, &stop, &settled.silent, &observations);
+    let left = left.map_err(local_error)?;
+    if left > 0 {
+        let prefix = &plan.prefix;
+        print_to(
+            out,
+            &format!("warning: {left} keys {prefix}.. could not be deleted\n"),
+        );
+    }
+    Ok(code)
+}
+
+/// Converts a failure on this host, as opposed to one of the cluster, into an inconclusive result.
+fn local_error(error: std::io::Error) -> StartError {
+    StartError {
+        exit: EXIT_INCONCLUSIVE,
+        ..StartError::new(
+            format!("cannot start clients on this machine: {error}"),
+            "is there a limit of open files or threads (ulimit -n, ulimit -u)?",
+        )
+    }
+}
+
+fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
+    let refused = |error: String| StartError::usage(error, USAGE);
+    let names = ["duration", "settle", "c", "keys", "w", "r", "seed"];
+    let urls = Arg::new("urls").num_args(0..);
+    // `-z` is the name of this flag in `kvstore bench`.
+    let flag = |name| match name {
+        "duration" => value_flag(name).alias("z"),
+        _ => value_flag(name),
+    };
+    let conditions = switch("conditions");
+    let command = command_with(names.map(flag)).args([conditions, urls]);
+    let matches = parse_matches(&command, argv, USAGE)?;
+    let given = |name: &str| matches.get_one::<String>(name).map(String::as_str);
+    let time = |name: &str, default: Duration| match given(name) {
+        None => Ok(default),
+        Some(text) => parse_seconds(text)
+            .filter(|time| !time.is_zero())
+            .ok_or_else(|| refused(format!("-{name} {text:?} is not a duration such as 60s"))),
+    };
+    let number = |name: &str, max: u64| match given(name) {
+        None => Ok(None),
+        Some(text) => match text.parse::<u64>() {
+            Ok(number) if (1..=max).contains(&number) => Ok(u16::try_from(number).ok()),
+            _ => Err(refused(format!(
+                "-{name} {text:?} is not a number from 1 to {max}"
+            ))),
+        },
+    };
+    let seed = match given("seed") {
+        None => None,
+        Some(text) => match text.parse() {
+            Ok(seed) => Some(seed),
+            Err(_) => return Err(refused(format!("-seed {text:?} is not a number"))),
+        },
+    };
+    let minute = Duration::from_secs(60);
+    let urls = matches.get_many::<String>("urls").unwrap_or_default();
+    let options = VerifyOptions {
+        duration: time("duration", minute)?,
+        settle: time("settle", minute)?,
+        clients: number("c", CLIENTS_MAX)?.unwrap_or(8),
+        keys: number("keys", KEYS_MAX)?.unwrap_or(24),
+        write_quorum: number("w", NODES_MAX)?,
+        read_quorum: number("r", NODES_MAX)?,
+        seed,
+        conditions: is_on(&matches, "conditions", USAGE)?,
+        authorities: urls
+            .map(|url| authority(url, USAGE))
+            .collect::<Result<_, _>>()?,
+    };
+    if options.authorities.is_empty() {
+        return Err(refused(
+            "verify needs the URL of a node, preferably of all nodes".to_owned(),
+        ));
+    }
+    Ok(options)
+}
+
+/// Resolves the nodes. At least one must accept connections; the others may have been stopped on purpose.
+fn resolve_nodes(options: &VerifyOptions) -> Result<Vec<Node>, StartError> {
+    let mut nodes = Vec::new();
+    let mut why = String::new();
+    let mut answering = 0;
+    for host in &options.authorities {
+        // A node without an address could never be queried, so its replicas would silently go unchecked.
+        let found = resolve(host).map_err(|error| StartError {
+            exit: EXIT_INCONCLUSIVE,
+            ..StartError::new(
+                format!("{host}: {error}"),
+                "is the name right? Omit a node that is permanently gone",
+            )
+        })?;
+        let answers = match once::reachable_as(host, &found) {
+            Ok(address) => Some(address),
+            Err(error) => {
+                why = format!("no answer from {host}: {error}");
+                if let Some(hint) = tls::hint(&error) {
+                    return Err(StartError {
+                        exit: EXIT_INCONCLUSIVE,
+                        ..StartError::new(why, hint)
+                    });
+                }
+                None
+            }
+        };
+        answering += usize::from(answers.is_some());
+        if let Some(address) = answers.or(found.first().copied()) {
+            let host = host.clone();
+            nodes.push(Node { host, address });
+        }
+    }
+    if answering == 0 {
+        return Err(StartError {
+            exit: EXIT_INCONCLUSIVE,
+            ..StartError::new(why, "are the nodes running, and are these their ports?")
+        });
+    }
+    Ok(nodes)
+}
+
+/// Returns the number of members and the replication factor, as reported by the first node that answers.
+fn cluster_size(
+    nodes: &[Node],
+    authorization: Option<&str>,
+    clock: Clock,
+) -> Result<(usize, u16), StartError> {
+    for node in nodes {
+        let replication_factor =
+            live::replication_factor_of(node, authorization, clock).map_err(local_error)?;
+        if let (Some(replication_factor), Some(members)) =
+            (replication_factor, live::members_of(node, authorization))
+        {
+            return Ok((members, replication_factor));
+        }
+    }
+    Err(StartError {
+        exit: EXIT_INCONCLUSIVE,
+        ..StartError::new(
+            "no node says how many replicas it keeps",
+            "are these nodes of kvstore, and do they need a token (CLIENT_TOKEN)?",
+        )
+    })
+}
+
+fn plan(
+    options: &VerifyOptions,
+    authorization: Option<String>,
+    replication_factor: u16,
+) -> Result<Plan, StartError> {
+    let quorum = |flag: &str, given: Option<u16>| match given {
+        None => Ok(replication_factor / 2 + 1),
+        Some(given) if given <= replication_factor => Ok(given),
+        Some(given) => Err(StartError::usage(
+            format!(
+                "-{flag} {given} is more than the {replication_factor} replicas there are of a key"
+            ),
+            USAGE,
+        )),
+    };
+    Ok(Plan {
+        clients: options.clients,
+        keys: options.keys,
+        copies: replication_factor,
+        write_quorum: quorum("w", options.write_quorum)?,
+        read_quorum: quorum("r", options.read_quorum)?,
+        seed: options.seed.unwrap_or_else(|| fastrand::u64(..)),
+        duration: options.duration,
+        prefix: format!("kvstore-verify:{:016x}:", fastrand::u64(..)),
+        authorization,
+    })
+}
+
+/// Checks the recorded history, prints the results, and returns the exit code.
+fn report_results(
+    plan: &Plan,
+    nodes: &[Node],
+    members: Members,
+    observations: &Observations,
+    settled: &Settled,
+    out: &mut dyn Write,
+) -> ExitCode {
+    print_to(
+        out,
+        &format!(
+            "{}\n",
+            summary(&observations.history, observations.unanswered)
+        ),
+    );
+    if observations.full {
+        print_to(
+            out,
+            "it ended early: the limit of recorded observations was reached\n",
+        );
+    }
+    if plan.write_quorum + plan.read_quorum <= plan.copies {
+        print_to(
+            out,
+            "W + R is not more than N, so reads may miss writes; that is not checked\n",
+        );
+    }
+    let mut is_consistent = true;
+    for what in &observations.wrong {
+        is_consistent = false;
+        print_to(
+            out,
+            &format!(
+                "a wrong answer: {}\n",
+                crate::cli::server::log::escape(what)
+            ),
+        );
+    }
+    let history_result =
+        plan.check_history_across_changes(&observations.history, members.have_changed);
+    if let Err(unexplained) = check_linearizability(plan, observations, out).and(history_result) {
+        is_consistent = false;
+        let (key, text) = (unexplained.key, unexplained.text);
+        print_to(
+            out,
+            &format!(
+                "a promise was broken, key {}{key:05}:\n{text}\n",
+                plan.prefix
+            ),
+        );
+    }
+    report_convergence(members.count, nodes, settled, out);
+    if let Some(why) = &observations.refused {
+        print_to(out, &format!("{}\n", crate::cli::server::log::escape(why)));
+    }
+    let is_conclusive = observations.refused.is_none() && is_checkable(&observations.history);
+    if !is_conclusive {
+        print_to(
+            out,
+            "no write or no read was answered: nothing is verified\n",
+        );
+    }
+    let complete = settled.is_complete();
+    // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
+    // writes.
+    match (
+        is_consistent && (settled.unequal == 0 || !complete),
+        is_conclusive && complete,
+    ) {
+        (false, _) => ExitCode::FAILURE,
+        (true, false) => ExitCode::from(EXIT_INCONCLUSIVE),
+        (true, true) => {
+            print_to(out, "all promises kept\n");
+            ExitCode::SUCCESS
+        }
+    }
+}
+
+/// Checks the history of the keys with conditional writes for linearizability, and prints the number of requests
+/// checked.
+fn check_linearizability(
+    plan: &Plan,
+    observations: &Observations,
+    out: &mut dyn Write,
+) -> Result<(), Anomaly> {
+    if observations.refused.is_some() {
+        // Members of an earlier version do not guarantee linearizability.
+        return Ok(());
+    }
+    if !observations.calls.is_empty() {
+        let count = observations.calls.len();
+        print_to(
+            out,
+            &format!(
+                "{count} requests for keys with conditional writes, checked for linearizability\n"
+            ),
+        );
+    }
+    plan.check_calls(&observations.calls)
+}
+
+/// Prints whether the replicas have converged, and which nodes could not be compared.
+fn report_convergence(members: usize, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
+    let took = show_duration(settled.took);
+    // The same node may have been given twice.
+    let compared: BTreeSet<SocketAddr> = nodes.iter().map(|node| node.address).collect();
+    let compared = compared.len();
+    match settled.unequal {
+        0 if settled.interrupted => print_to(
+            out,
+            "interrupted: the copies were not compared to the end\n",
+        ),
+        0 if !settled.silent.is_empty() => print_to(out, "all copies that were seen are equal\n"),
+        0 if compared < members => print_to(
+            out,
+            &format!(
+                "the copies on {compared} of {members} nodes were equal after {took}; name all nodes to compare all copies\n"
+            ),
+        ),
+        0 => print_to(out, &format!("all copies were equal after {took}\n")),
+        unequal => print_to(
+            out,
+            &format!("{unequal} keys had different copies after {took}\n"),
+        ),
+    }
+    for at in &settled.silent {
+        let host = &nodes[*at].host;
+        print_to(
+            out,
+            &format!("{host} did not answer at the end, so its copies were not checked\n"),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<VerifyOptions, StartError> {
+        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        parse(&argv)
+    }
+
+    #[test]
+    fn flags_and_defaults() {
+        let options = parsed("http://localhost:8081/ localhost:8082").unwrap();
+        assert_eq!(options.authorities, ["localhost:8081", "localhost:8082"]);
+        assert_eq!(
+            (options.duration.as_secs(), options.clients, options.keys),
+            (60, 8, 24)
+        );
+        assert_eq!(
+            (options.write_quorum, options.read_quorum, options.seed),
+            (None, None, None)
+        );
+        let options = parsed("-z 3 -settle 4 h:1").unwrap();
+        assert_eq!(
+            (options.duration.as_secs(), options.settle.as_secs()),
+            (3, 4)
+        );
+        let options = parsed("-duration 3s --c=2 -w 3 -r=1 -seed 7 [::1]:1").unwrap();
+        assert_eq!((options.duration.as_secs(), options.clients), (3, 2));
+        assert_eq!(
+            (options.write_quorum, options.read_quorum),
+            (Some(3), Some(1))
+        );
+        assert_eq!(
+            (options.seed, &*options.authorities[0]),
+            (Some(7), "[::1]:1")
+        );
+    }
+
+    #[test]
+    fn usage_errors_have_one_line_and_a_hint() {
+        for (line, error) in [
+            ("", "verify needs the URL of a node"),
+            (
+                "-duration 3x localhost:1",
+                "-duration \"3x\" is not a duration",
+            ),
+            ("-c 0 localhost:1", "-c \"0\" is not a number from 1 to 256"),
+            ("-seed x localhost:1", "-seed \"x\" is not a number"),
+            ("-zzz localhost:1", "unknown flag -zzz"),
+            ("http://localhost:1/get", "the URL must not have a path"),
+        ] {
+            let found = parsed(line).unwrap_err();
+            assert!(found.error.contains(error), "{line}: {found:?}");
+            assert_eq!((found.exit, &*found.hint), (2, USAGE), "{line}");
+        }
+        assert_eq!(parsed("ftp://localhost:1").unwrap_err().exit, 2);
+    }
+
+    #[test]
+    fn no_reachable_node_is_exit_3() {
+        // The listener is dropped at once, so nothing listens on its port.
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .and_then(|listener| listener.local_addr())
+            .unwrap()
+            .port();
+        let argv = [format!("127.0.0.1:{port}")];
+        let found = verify(&argv, &mut Vec::new()).unwrap_err();
+        assert_eq!(found.exit, 3, "{found:?}");
+        assert!(found.error.contains("no answer"), "{found:?}");
+    }
+}

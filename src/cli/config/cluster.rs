@@ -1,0 +1,376 @@
+//! Pure. Validates the cluster settings that depend on each other: the members, their addresses, and N, W and R.
+//!
+//! The members are the nodes in `-peers` and this node, without duplicates. They determine the topology, which must be
+//! the same on all of them.
+//!
+//! A member is identified by its ring name, the `host:port` under which the others list it, so all members must spell
+//! it alike. Loopback addresses are normalized to `localhost`, since two nodes on one host could otherwise never agree.
+//! Every handshake checks the agreement again. Settings that cannot work are rejected at startup, with an error that
+//! names the setting.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::settings::{Join, Settings, Source};
+use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
+use crate::base::member::NodeId;
+use crate::cli::StartError;
+use crate::cluster::REPLICAS_MAX;
+use crate::cluster::ring::{Member, Ring, Topology, ring_name};
+use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
+
+/// The effective N, W and R, and the number of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Replication {
+    /// The replication factor N: the configured value, capped at the number of members.
+    pub copies: u32,
+    pub write_quorum: u32,
+    pub read_quorum: u32,
+    pub members: u32,
+}
+
+/// The cluster configuration that results from valid settings.
+#[derive(Debug)]
+pub struct ClusterSetup {
+    pub replication: Replication,
+    /// `None` for a standalone node. The addresses of the members are still empty, because this module does not resolve
+    /// names.
+    pub cluster: Option<ClusterConfig>,
+    /// Informational messages for the operator's log.
+    pub notes: Vec<String>,
+}
+
+/// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
+pub fn validate(settings: &Settings) -> Result<ClusterSetup, StartError> {
+    validate_member(settings, false)
+}
+
+/// Like [`validate`]. `has_voted` is true if the data directory has taken part in a membership change, in which case the
+/// flags need not list the current members.
+pub(in crate::cli) fn validate_member(
+    settings: &Settings,
+    has_voted: bool,
+) -> Result<ClusterSetup, StartError> {
+    let (mut names, own_name) = members(settings)?;
+    let membership_settings = membership_settings(settings, &own_name)?;
+    let may_grow = has_voted || settings.reform || settings.join != Join::No;
+    check_exposure(settings, names.len() + usize::from(may_grow))?;
+    let zones = zones(settings, &names, may_grow)?;
+    if membership_settings.waits {
+        names = vec![own_name.clone()];
+    }
+    let members = names.len() as u32;
+    let replication_factor = settings.replication_factor.min(members);
+    let configured = settings.replication_factor;
+    let quorum_max = if may_grow {
+        configured
+    } else {
+        replication_factor
+    };
+    check_quorums(settings, quorum_max, members)?;
+    let replication = Replication {
+        copies: replication_factor,
+        write_quorum: settings.write_quorum.min(replication_factor),
+        read_quorum: settings.read_quorum.min(replication_factor),
+        members,
+    };
+    if members == 1 && !may_grow {
+        return Ok(ClusterSetup {
+            replication,
+            cluster: None,
+            notes: Vec::new(),
+        });
+    }
+    let member = |name: &String| Member {
+        name: name.clone(),
+        zone: zones.get(name).cloned().unwrap_or_default(),
+    };
+    let list = names.iter().map(member).collect();
+    let topology = Topology::new(list, replication_factor as usize, settings.virtual_nodes);
+    let topology = topology.map_err(|why| {
+        let error = format!(
+            "KVSTORE_PEERS ({}): {why}",
+            settings.source("KVSTORE_PEERS")
+        );
+        StartError::new(error, "list each member once, as host:port")
+    })?;
+    let me = topology.find(&own_name).unwrap_or(NodeId(0));
+    let accepts = settings.accept_member.iter().map(|name| {
+        format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
+    });
+    let notes = imbalance_note(&topology)
+        .into_iter()
+        .chain(accepts)
+        .collect();
+
+    let cluster = ClusterConfig {
+        me,
+        addresses: names.iter().map(|_| Vec::new()).collect(),
+        write_quorum: settings.write_quorum.min(quorum_max) as u16,
+        read_quorum: settings.read_quorum.min(quorum_max) as u16,
+        timeout: settings.network_timeout,
+        comparing: AntiEntropyConfig {
+            every: (!settings.repair_interval.is_zero()).then_some(settings.repair_interval),
+            age_min: ANTI_ENTROPY_AGE_MIN.min(settings.gc_grace),
+            ..AntiEntropyConfig::default()
+        },
+        gc_grace: settings.gc_grace,
+        secret: secret(settings)?,
+        accept: accepted(settings, &topology, me, has_voted)?,
+        changes: membership_settings,
+        topology,
+    };
+    Ok(ClusterSetup {
+        replication,
+        cluster: Some(cluster),
+        notes,
+    })
+}
+
+/// Returns the sorted ring names of all members, without duplicates, and the ring name of this node.
+fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
+    let mut names: Vec<String> = settings.peers.iter().map(|peer| ring_name(peer)).collect();
+    let listed = settings.peers.iter().find(|peer| is_self(settings, peer));
+    let own_name = match (&settings.advertise, listed) {
+        (Some(name), _) => ring_name(name),
+        (None, Some(peer)) => ring_name(peer),
+        (None, None) => format!("localhost:{}", settings.port),
+    };
+    let remote = names.iter().find(|name| !name.starts_with("localhost:"));
+    if let Some(remote) = remote
+        && own_name.starts_with("localhost:")
+    {
+        return Err(StartError::new(
+            format!(
+                "KVSTORE_PEERS ({}): {remote} is on another machine, and cannot reach this node as {own_name}",
+                settings.source("KVSTORE_PEERS")
+            ),
+            "set -advertise host:port to the name under which the other members list this node in -peers",
+        ));
+    }
+    names.push(own_name.clone());
+    names.sort();
+    names.dedup();
+    Ok((names, own_name))
+}
+
+/// Collects and validates the settings for joining, reforming and other membership changes.
+fn membership_settings(settings: &Settings, own_name: &str) -> Result<ReconfigOptions, StartError> {
+    let ring_names =
+        |names: &[String]| names.iter().map(|name| ring_name(name)).collect::<Vec<_>>();
+    let peers = ring_names(&settings.peers);
+    let waits = settings.join != Join::No && !peers.iter().any(|peer| peer == own_name);
+    if waits && settings.reform {
+        return Err(StartError::new(
+            format!("-reform with -join: -peers does not name this node, {own_name}"),
+            "give all remaining members the same -peers, which must list them all",
+        ));
+    }
+    if waits && settings.join == Join::Asks && peers.is_empty() {
+        return Err(StartError::new(
+            format!(
+                "KVSTORE_JOIN ({}): auto needs a member to contact, but -peers is empty",
+                settings.source("KVSTORE_JOIN")
+            ),
+            "name some members with -peers",
+        ));
+    }
+    Ok(ReconfigOptions {
+        copies: settings.replication_factor.min(REPLICAS_MAX as u32) as u16,
+        waits,
+        asks: if waits && settings.join == Join::Asks {
+            peers
+        } else {
+            Vec::new()
+        },
+        accept: ring_names(&settings.accept_member),
+        reforms: settings.reform,
+        move_rate: settings.move_rate,
+    })
+}
+
+fn check_quorums(
+    settings: &Settings,
+    replication_factor: u32,
+    members: u32,
+) -> Result<(), StartError> {
+    if replication_factor as usize > REPLICAS_MAX {
+        return Err(StartError::new(
+            format!(
+                "CLUSTER_REPLICATION_FACTOR ({}): {replication_factor} replicas are too many",
+                settings.source("CLUSTER_REPLICATION_FACTOR")
+            ),
+            format!("3 or 5 are usual, at most {REPLICAS_MAX} are possible"),
+        ));
+    }
+    for (name, quorum) in [
+        ("CLUSTER_WRITE_QUORUM", settings.write_quorum),
+        ("CLUSTER_READ_QUORUM", settings.read_quorum),
+    ] {
+        let source = settings.source(name);
+        if quorum > replication_factor && source != Source::Default {
+            return Err(StartError::new(
+                format!(
+                    "{name} ({source}): a quorum of {quorum} can never be reached: N is {replication_factor} with {members} member(s)"
+                ),
+                format!(
+                    "set {name} to at most {replication_factor}, or name more members with -peers"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// True if all access to the data is authenticated: clients need a token and, unless the node is alone, members need
+/// the cluster secret, because a member can read everything.
+pub(in crate::cli) fn requires_auth(settings: &Settings, members: usize) -> bool {
+    settings.token.is_set() && (members == 1 || settings.cluster_secret.is_some())
+}
+
+/// Rejects settings that would allow unauthenticated access, unless `-insecure-no-auth` is set. In a cluster, a token
+/// without a cluster secret is rejected even on loopback addresses, because it only appears to protect the data.
+fn check_exposure(settings: &Settings, members: usize) -> Result<(), StartError> {
+    if settings.insecure_no_auth || requires_auth(settings, members) {
+        return Ok(());
+    }
+    if settings.token.is_set() {
+        return Err(StartError::new(
+            "CLIENT_TOKEN is set and CLUSTER_SECRET is not: whoever reaches the port could join in as a member, and read \
+             and write without a token",
+            "set CLUSTER_SECRET as well, the same on all members (openssl rand -hex 32 makes one)",
+        ));
+    }
+    let mut addresses = settings.listen.iter();
+    match addresses.find(|address| !address.is_loopback()) {
+        None => Ok(()),
+        Some(open) => Err(StartError::new(
+            format!(
+                "NET_LISTEN ({}): {open} is reachable from other machines, and clients need no token",
+                settings.source("NET_LISTEN")
+            ),
+            "set CLIENT_TOKEN (openssl rand -hex 32 makes one), or add -insecure-no-auth to let everybody who can reach \
+             it read and write",
+        )),
+    }
+}
+
+/// Returns the zone of each member that has one, by ring name.
+fn zones(
+    settings: &Settings,
+    names: &[String],
+    may_grow: bool,
+) -> Result<BTreeMap<String, String>, StartError> {
+    let mut zones = BTreeMap::new();
+    for (member, zone) in &settings.zones {
+        let name = ring_name(member);
+        let bad = |what: &str| {
+            StartError::new(
+                format!(
+                    "CLUSTER_ZONES ({}): {member} {what}",
+                    settings.source("CLUSTER_ZONES")
+                ),
+                "name each member once, as it appears in -peers",
+            )
+        };
+        if !names.contains(&name) && !may_grow {
+            return Err(bad("is no member of this cluster"));
+        }
+        if zones.insert(name, zone.clone()).is_some() {
+            return Err(bad("is listed twice"));
+        }
+    }
+    Ok(zones)
+}
+
+/// Resolves `-accept-member` to the members that are accepted with a new data directory. This node cannot be one of
+/// them.
+fn accepted(
+    settings: &Settings,
+    topology: &Topology,
+    me: NodeId,
+    has_voted: bool,
+) -> Result<Vec<NodeId>, StartError> {
+    let is_listed = |name: &&String| !has_voted || topology.find(&ring_name(name)).is_some();
+    let names = settings.accept_member.iter().filter(is_listed);
+    let nodes = names.map(|name| {
+        let found = topology.find(&ring_name(name)).filter(|node| *node != me);
+        found.ok_or_else(|| {
+            StartError::new(
+                format!(
+                    "KVSTORE_ACCEPT_MEMBER ({}): {name} is not another member of this cluster",
+                    settings.source("KVSTORE_ACCEPT_MEMBER")
+                ),
+                "name a member as it appears in -peers, and not this node itself",
+            )
+        })
+    });
+    nodes.collect()
+}
+
+fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {
+    let Some(secret) = &settings.cluster_secret else {
+        return Ok(None);
+    };
+    Secret::new(secret.as_bytes()).map(Some).map_err(|_| {
+        StartError::new(
+            format!(
+                "CLUSTER_SECRET ({}): shorter than {SECRET_BYTES_MIN} bytes",
+                settings.source("CLUSTER_SECRET")
+            ),
+            "use a random one, the same on all members: openssl rand -hex 32",
+        )
+    })
+}
+
+/// Returns a note if more virtual nodes would spread the data more evenly. That is possible only with more members than
+/// replicas.
+fn imbalance_note(topology: &Topology) -> Option<String> {
+    const SUGGESTED_VNODES: u32 = 128;
+    if topology.members().len() <= topology.replication_factor()
+        || topology.virtual_nodes() >= SUGGESTED_VNODES
+    {
+        return None;
+    }
+    let load = |topology: &Topology| Ring::new(topology).load().max_over_mean;
+    let better = Topology::new(
+        topology.members().to_vec(),
+        topology.replication_factor(),
+        SUGGESTED_VNODES,
+    )
+    .ok()?;
+    let (current, improved) = (load(topology), load(&better));
+    (improved < current).then(|| {
+        format!(
+            "the fullest member keeps {current:.2} times the average with {} virtual nodes; CLUSTER_VIRTUAL_NODES={SUGGESTED_VNODES} \
+             would make it {improved:.2} (the same on all members)",
+            topology.virtual_nodes(),
+        )
+    })
+}
+
+/// True if `peer`, a `host:port`, is this node. A host name other than `localhost` matches only if it is in
+/// `-host-names`, because resolving it would make startup depend on DNS.
+fn is_self(settings: &Settings, peer: &str) -> bool {
+    let Some((host, port)) = peer.rsplit_once(':') else {
+        return false;
+    };
+    if port.parse() != Ok(settings.port) {
+        return false;
+    }
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    match host.parse::<IpAddr>() {
+        Ok(address) => address.is_loopback() || settings.listen.contains(&address),
+        Err(_) => {
+            host.eq_ignore_ascii_case("localhost")
+                || settings
+                    .host_names
+                    .iter()
+                    .any(|name| name.eq_ignore_ascii_case(host))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

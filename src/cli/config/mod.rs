@@ -1,0 +1,16 @@
+//! The settings of a node: their table, how they are loaded from flags, the environment and `.env`, and their
+//! validation.
+
+mod addresses;
+pub mod cluster;
+pub(super) mod cpus;
+mod env;
+pub mod env_file;
+mod hostnames;
+pub(super) mod load;
+pub(super) mod memory;
+pub(super) mod parse;
+mod paths;
+pub mod settings;
+pub mod tls;
+pub(super) mod tokens;

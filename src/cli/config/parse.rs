@@ -1,0 +1,139 @@
+//! Pure. Parsers for the values of settings: numbers, sizes, durations, paths, keywords and tokens.
+//!
+//! Each function returns the parsed value or, as its error, a description of the allowed values.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crate::base::limits::{CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN};
+use crate::base::units::{parse_duration, parse_size, show_duration, show_size};
+use crate::rt::linux::Backend;
+use crate::store::format::compress::Compression;
+
+/// The hint on how to generate a token.
+pub(super) const GENERATE_TOKEN_HINT: &str = "openssl rand -hex 32 makes one";
+/// The length of the longest path that the kernel accepts.
+const PATH_BYTES_MAX: usize = 4095;
+
+pub(super) fn path(value: &str) -> Result<String, String> {
+    if value.is_empty() || value.len() > PATH_BYTES_MAX {
+        return Err(format!("a path of 1 to {PATH_BYTES_MAX} bytes"));
+    }
+    Ok(value.to_string())
+}
+
+/// Parses an unsigned decimal integer within `range`.
+pub(in crate::cli) fn integer<T: TryFrom<u64>>(
+    value: &str,
+    range: RangeInclusive<u64>,
+) -> Result<T, String> {
+    // Only digits are allowed. Rust's parser would also accept "+1".
+    Some(value)
+        .filter(|value| value.bytes().all(|b| b.is_ascii_digit()))
+        .and_then(|value| value.parse::<u64>().ok())
+        .filter(|n| range.contains(n))
+        .and_then(|n| T::try_from(n).ok())
+        .ok_or_else(|| format!("a whole number from {} to {}", range.start(), range.end()))
+}
+
+pub(super) fn size(value: &str, min: u64, max: u64) -> Result<u64, String> {
+    parse_size(value)
+        .filter(|bytes| (min..=max).contains(bytes))
+        .ok_or_else(|| {
+            format!(
+                "a size from {} to {}, such as 67108864 or 64MB",
+                show_size(min),
+                show_size(max)
+            )
+        })
+}
+
+pub(in crate::cli) fn duration(
+    value: &str,
+    min_ms: u64,
+    max_ms: u64,
+    example: &str,
+) -> Result<Duration, String> {
+    let (min, max) = (Duration::from_millis(min_ms), Duration::from_millis(max_ms));
+    parse_duration(value)
+        .filter(|duration| (min..=max).contains(duration))
+        .ok_or_else(|| {
+            format!(
+                "a duration from {} to {}, such as {example}",
+                show_duration(min),
+                show_duration(max)
+            )
+        })
+}
+
+/// Parses a boolean, with the spellings that Go accepts.
+pub(in crate::cli) fn boolean(value: &str) -> Result<bool, String> {
+    match value {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err("true or false".to_string()),
+    }
+}
+
+/// Parses the compression of tables.
+pub(super) fn compression(value: &str) -> Result<Compression, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "off" => Ok(Compression::Off),
+        "lz4" => Ok(Compression::Lz4),
+        _ => Err("off or lz4".to_string()),
+    }
+}
+
+/// Parses the I/O backend. `auto` gives `None`.
+pub(super) fn io_backend(value: &str) -> Result<Option<Backend>, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "auto" => Ok(None),
+        "io_uring" => Ok(Some(Backend::IoUring)),
+        "epoll" => Ok(Some(Backend::Epoll)),
+        _ => Err("auto, io_uring or epoll".to_string()),
+    }
+}
+
+/// Validates a token, which must be long enough and usable in an HTTP header.
+pub(super) fn token(text: &str) -> Result<String, String> {
+    let lengths = CLIENT_TOKEN_BYTES_MIN..=CLIENT_TOKEN_BYTES_MAX;
+    if lengths.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(text.to_string());
+    }
+    Err(format!(
+        "{CLIENT_TOKEN_BYTES_MIN} to {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters without spaces; {GENERATE_TOKEN_HINT}"
+    ))
+}
+
+pub(super) fn join(value: &str) -> Result<super::settings::Join, String> {
+    use super::settings::Join;
+    match boolean(value) {
+        Ok(true) => Ok(Join::Waits),
+        Ok(false) => Ok(Join::No),
+        Err(_) if value.trim().eq_ignore_ascii_case("auto") => Ok(Join::Asks),
+        Err(_) => Err("true, false or auto".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_long_and_fits_a_header_field() {
+        const GOOD: &str = "0123456789abcdef";
+        let (longest, longer) = ("x".repeat(1024), "x".repeat(1025));
+        for good in [GOOD, "#$%&/()=?*'_:;><", &longest] {
+            assert_eq!(token(good).as_deref(), Ok(good));
+        }
+        for bad in [
+            "",
+            &GOOD[1..],
+            "0123456789 abcdef",
+            "0123456789abcde\u{e9}",
+            &longer,
+        ] {
+            assert!(token(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,582 @@
+//! Pure. The table of all settings, with the flag, environment variable, default, parser and help text of each.
+//!
+//! A flag overrides the environment, which overrides `.env`, which overrides the default.
+//!
+//! `-help` and the error messages are generated from the table, and a test compares docs/configuration.md with it. An
+//! invalid value is rejected even if a source of higher precedence overrides it, because it would otherwise cause a
+//! failure later, when the override is removed. Checks that involve several settings, such as a quorum above the
+//! replication factor, are in [`crate::cli::config::cluster`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::addresses::{addresses, host_names, origins, peers, zones};
+use super::parse::{boolean, compression, duration, integer, io_backend, join, path, size, token};
+use super::tls::{self, TlsSettings};
+use crate::base::limits::SHARDS_MAX;
+use crate::store::format::compress::Compression;
+
+mod all;
+pub(in crate::cli) use self::all::AllSettings;
+
+/// The validated settings of the process, in the units that the code uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    pub port: u16,
+    pub peers: Vec<String>,
+    /// The `host:port` at which the other members reach this node. If `None`, it is derived from `peers`.
+    pub advertise: Option<String>,
+    /// Members that are accepted even if their data directory is not the known one.
+    pub accept_member: Vec<String>,
+    pub join: Join,
+    /// If true, the members in `peers` replace the cluster's stored configuration at this start.
+    pub reform: bool,
+    /// The limit on streaming during a membership change, in bytes per second.
+    pub move_rate: u64,
+    pub cluster_secret: Option<String>,
+    /// The tokens that allow clients to read and write.
+    pub token: TokenSource,
+    /// The tokens that allow only reads.
+    pub read_token: TokenSource,
+    /// The tokens that also allow membership changes.
+    pub admin_token: TokenSource,
+    pub tls: TlsSettings,
+    /// The data directory as the user wrote it, because the banner prints it.
+    pub dir: String,
+    pub listen: Vec<IpAddr>,
+    pub host_names: Vec<String>,
+    /// The allowed CORS origins, in the form in which browsers send them in `Origin`.
+    pub origins: Vec<String>,
+    pub insecure_no_auth: bool,
+    /// The nodes that client commands contact, not yet parsed. A node does not use this setting.
+    pub url: Option<String>,
+    /// The number of shards. If `None`, a new directory gets one for each serving core.
+    pub shards: Option<u16>,
+    /// The number of serving cores. If `None`, there is one for each available CPU, within the CPU quota.
+    pub cores: Option<usize>,
+    /// True if there may be more cores than CPUs.
+    pub shares_cpus: bool,
+    /// The memory limit in bytes. If `None`, it is derived from the memory of the host or control group.
+    pub memory_limit: Option<u64>,
+    pub memtable_bytes: u64,
+    pub l0_files_max: usize,
+    pub keys_per_block_max: usize,
+    /// The total size of the block caches of all cores. If `None`, each core gets `CACHE_BYTES_PER_CORE`.
+    pub cache_bytes: Option<u64>,
+    /// The compression of tables in level 2 and deeper.
+    pub compression: Compression,
+    pub gc_grace: Duration,
+    pub wal_records_per_group_max: usize,
+    pub virtual_nodes: u32,
+    /// The (member, zone) pairs.
+    pub zones: Vec<(String, String)>,
+    pub replication_factor: u32,
+    pub write_quorum: u32,
+    pub read_quorum: u32,
+    pub network_timeout: Duration,
+    /// The pause between anti-entropy passes. Zero disables anti-entropy.
+    pub repair_interval: Duration,
+    pub batch_concurrency: usize,
+    pub bloom_l0: u64,
+    pub bloom_l1: u64,
+    /// The source of each setting, by the name of its environment variable. A setting without an entry has its default.
+    pub sources: BTreeMap<&'static str, Source>,
+}
+
+/// What a node does if `peers` does not list it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Join {
+    /// The node considers itself a member, in addition to those in `peers`.
+    #[default]
+    No,
+    /// The node waits until an operator adds it with `kvstore cluster add`.
+    Waits,
+    /// The node asks the members in `peers` to add it, and waits until they have.
+    Asks,
+}
+
+/// The source of one kind of token: a single token or a file. At most one of the two may be set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TokenSource {
+    pub value: Option<String>,
+    /// The path of a file with one token per line.
+    pub file: Option<String>,
+}
+
+impl TokenSource {
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.value.is_some() || self.file.is_some()
+    }
+}
+
+/// The source of a setting's value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    Default,
+    File { path: String, line: usize },
+    Environment,
+    Flag(&'static str),
+}
+
+/// The definition of one setting: a row of [`SETTINGS`].
+pub struct Setting {
+    /// The name in the environment and in `.env`.
+    pub env: &'static str,
+    /// The name on the command line, without the dash.
+    pub flag: Option<&'static str>,
+    /// The default value. If it is empty, the setting is unset or derived at startup, as `help` describes.
+    pub default: &'static str,
+    pub help: &'static str,
+    /// Parses and stores a value. The error describes the allowed values.
+    set: fn(&mut AllSettings, &str) -> Result<(), String>,
+}
+
+/// The settings whose values are never printed, not even in an error about them.
+pub(super) const SECRETS: [&str; 4] = [
+    "CLUSTER_SECRET",
+    "ADMIN_TOKEN",
+    "CLIENT_TOKEN",
+    "CLIENT_READ_TOKEN",
+];
+/// An error shows at most this many characters of an invalid value.
+const VALUE_CHARS_SHOWN: usize = 200;
+
+/// An invalid value of a setting.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BadValue {
+    pub setting: &'static str,
+    pub source: Source,
+    pub value: String,
+    /// A description of the allowed values.
+    pub allowed: String,
+}
+
+/// All settings, in the order in which the help text lists them.
+pub const SETTINGS: &[Setting] = &[
+    Setting {
+        env: "NET_PORT",
+        flag: Some("port"),
+        default: "8081",
+        help: "TCP port clients connect to",
+        set: |s, v| store_valid(&mut s.port, integer(v, 1..=65535)),
+    },
+    Setting {
+        env: "KVSTORE_PEERS",
+        flag: Some("peers"),
+        default: "",
+        help: "cluster members as host:port, separated by commas; the list may include this node",
+        set: |s, v| store_valid(&mut s.peers, peers(v)),
+    },
+    Setting {
+        env: "KVSTORE_ADVERTISE",
+        flag: Some("advertise"),
+        default: "",
+        help: "this node's host:port as the other members list it in -peers; default: its entry in -peers, or localhost:port",
+        set: |s, v| {
+            store_valid(
+                &mut s.advertise,
+                peers(v).map(|list| list.into_iter().next()),
+            )
+        },
+    },
+    Setting {
+        env: "KVSTORE_ACCEPT_MEMBER",
+        flag: Some("accept-member"),
+        default: "",
+        help: "accept this member (host:port as in -peers) with a new data directory, and send it the missing data; set for one start only",
+        set: |s, v| store_valid(&mut s.accept_member, peers(v)),
+    },
+    Setting {
+        env: "KVSTORE_JOIN",
+        flag: Some("join"),
+        default: "false",
+        help: "for a node that is not in -peers: true waits for kvstore cluster add, auto asks the members in -peers to add it",
+        set: |s, v| store_valid(&mut s.join, join(v)),
+    },
+    Setting {
+        env: "KVSTORE_REFORM",
+        flag: Some("reform"),
+        default: "false",
+        help: "after the permanent loss of most members, form a cluster of those in -peers; set for one start of each of them",
+        set: |s, v| store_valid(&mut s.reform, boolean(v)),
+    },
+    Setting {
+        env: "MOVE_RATE",
+        flag: None,
+        default: "64MB",
+        help: "maximum data per second that a node streams during a membership change",
+        set: |s, v| store_valid(&mut s.move_rate, size(v, 1 << 10, 1 << 40)),
+    },
+    Setting {
+        env: "CLUSTER_SECRET",
+        flag: None,
+        default: "",
+        help: "secret shared by all members, at least 16 bytes; without it anyone who reaches the port can join as a member",
+        set: |s, v| {
+            store_valid(
+                &mut s.cluster_secret,
+                Ok(Some(v.to_string()).filter(|v| !v.is_empty())),
+            )
+        },
+    },
+    Setting {
+        env: "CLIENT_TOKEN",
+        flag: None,
+        default: "",
+        help: "token that clients must send (Authorization: Bearer ..), at least 16 characters; without one anyone who reaches the port has full access",
+        set: |s, v| store_valid(&mut s.token.value, token(v).map(Some)),
+    },
+    Setting {
+        env: "CLIENT_TOKEN_FILE",
+        flag: None,
+        default: "",
+        help: "alternative to CLIENT_TOKEN: a file with one valid token per line, readable only by owner and group",
+        set: |s, v| store_valid(&mut s.token.file, path(v).map(Some)),
+    },
+    Setting {
+        env: "CLIENT_READ_TOKEN",
+        flag: None,
+        default: "",
+        help: "token that allows only reads",
+        set: |s, v| store_valid(&mut s.read_token.value, token(v).map(Some)),
+    },
+    Setting {
+        env: "CLIENT_READ_TOKEN_FILE",
+        flag: None,
+        default: "",
+        help: "alternative to CLIENT_READ_TOKEN: a file with one token per line",
+        set: |s, v| store_valid(&mut s.read_token.file, path(v).map(Some)),
+    },
+    Setting {
+        env: "ADMIN_TOKEN",
+        flag: None,
+        default: "",
+        help: "token that allows reads, writes and membership changes; if unset, CLIENT_TOKEN allows these changes",
+        set: |s, v| store_valid(&mut s.admin_token.value, token(v).map(Some)),
+    },
+    Setting {
+        env: "ADMIN_TOKEN_FILE",
+        flag: None,
+        default: "",
+        help: "alternative to ADMIN_TOKEN: a file with one token per line",
+        set: |s, v| store_valid(&mut s.admin_token.file, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_MODE",
+        flag: None,
+        default: "off",
+        help: "TLS for clients and members: off, offer (TLS and plain HTTP on one port) or require",
+        set: |s, v| store_valid(&mut s.tls.mode, tls::mode(v)),
+    },
+    Setting {
+        env: "TLS_CERT_FILE",
+        flag: None,
+        default: "",
+        help: "this node's certificate in PEM, followed by any intermediate certificates",
+        set: |s, v| store_valid(&mut s.tls.certificate, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_KEY_FILE",
+        flag: None,
+        default: "",
+        help: "this node's private key in PEM; only its owner and group may read it",
+        set: |s, v| store_valid(&mut s.tls.key, path(v).map(Some)),
+    },
+    Setting {
+        env: "TLS_CA_FILE",
+        flag: None,
+        default: "",
+        help: "CA certificates in PEM, with which members and commands verify a node's certificate",
+        set: |s, v| store_valid(&mut s.tls.authorities, path(v).map(Some)),
+    },
+    Setting {
+        env: "KVSTORE_DIR",
+        flag: Some("dir"),
+        default: "./data/node1",
+        help: "data directory; created when missing",
+        set: |s, v| store_valid(&mut s.dir, path(v)),
+    },
+    Setting {
+        env: "NET_LISTEN",
+        flag: Some("listen"),
+        default: "localhost",
+        help: "addresses to listen on, separated by commas; non-loopback ones need CLIENT_TOKEN or -insecure-no-auth",
+        set: |s, v| store_valid(&mut s.listen, addresses(v)),
+    },
+    Setting {
+        env: "NET_HOST_NAMES",
+        flag: Some("host-names"),
+        default: "",
+        help: "host names clients may use for this node besides localhost, IP addresses and the name in -advertise, separated by commas",
+        set: |s, v| store_valid(&mut s.host_names, host_names(v)),
+    },
+    Setting {
+        env: "CORS_ORIGINS",
+        flag: Some("cors-origins"),
+        default: "",
+        help: "origins whose web pages may call the API (CORS), such as https://app.example, separated by commas",
+        set: |s, v| store_valid(&mut s.origins, origins(v)),
+    },
+    Setting {
+        env: "KVSTORE_SHARDS",
+        flag: Some("shards"),
+        default: "",
+        help: "number of shards of a new data directory, fixed at its creation; default: one per serving core",
+        set: |s, v| {
+            store_valid(
+                &mut s.shards,
+                integer(v, 1..=u64::from(SHARDS_MAX)).map(Some),
+            )
+        },
+    },
+    Setting {
+        env: "KVSTORE_CORES",
+        flag: Some("cores"),
+        default: "",
+        help: "number of serving cores; default: all CPUs available to the process, within its CPU quota",
+        set: |s, v| store_valid(&mut s.cores, integer(v, 1..=1024).map(Some)),
+    },
+    Setting {
+        env: "KVSTORE_SHARED_CPUS",
+        flag: None,
+        default: "false",
+        help: "allow more KVSTORE_CORES than CPUs, to measure the overhead of many cores; this is never faster",
+        set: |s, v| store_valid(&mut s.shares_cpus, boolean(v)),
+    },
+    Setting {
+        env: "IO_BACKEND",
+        flag: None,
+        default: "auto",
+        help: "io_uring, epoll, or auto, which uses io_uring if the host allows it",
+        set: |s, v| store_valid(&mut s.io_backend, io_backend(v)),
+    },
+    Setting {
+        env: "MEMORY_LIMIT",
+        flag: Some("memory-limit"),
+        default: "",
+        help: "memory limit of the node; default: three quarters of the host's memory or of the cgroup limit",
+        set: |s, v| store_valid(&mut s.memory_limit, size(v, 1 << 20, 1 << 50).map(Some)),
+    },
+    Setting {
+        env: "MEMTABLE_SIZE",
+        flag: None,
+        default: "64MB",
+        help: "size at which a shard's memtable is flushed to a table",
+        set: |s, v| store_valid(&mut s.memtable_bytes, size(v, 64 << 10, 1 << 30)),
+    },
+    Setting {
+        env: "MAX_L0_FILES",
+        flag: None,
+        default: "4",
+        help: "number of level 0 tables that triggers a compaction",
+        set: |s, v| store_valid(&mut s.l0_files_max, integer(v, 1..=1000)),
+    },
+    Setting {
+        env: "SPARSE_INDEX_INTERVAL",
+        flag: None,
+        default: "128",
+        help: "maximum number of keys per entry of a table's index",
+        set: |s, v| store_valid(&mut s.keys_per_block_max, integer(v, 1..=4096)),
+    },
+    Setting {
+        env: "CACHE_SIZE",
+        flag: None,
+        default: "",
+        help: "total size of the node's block cache; default: 256MB per serving core",
+        set: |s, v| store_valid(&mut s.cache_bytes, size(v, 1 << 20, 1 << 40).map(Some)),
+    },
+    Setting {
+        env: "COMPRESSION",
+        flag: None,
+        default: "off",
+        help: "compression of tables in level 2 and deeper: off or lz4; applies only to newly written tables",
+        set: |s, v| store_valid(&mut s.compression, compression(v)),
+    },
+    Setting {
+        env: "GC_GRACE",
+        flag: None,
+        default: "240h",
+        help: "minimum age at which a tombstone (the record of a deletion) is purged",
+        set: |s, v| {
+            store_valid(
+                &mut s.gc_grace,
+                duration(v, 0, 100 * 365 * 24 * 3_600_000, "240h"),
+            )
+        },
+    },
+    Setting {
+        env: "WAL_COMMIT_INTERVAL",
+        flag: None,
+        default: "5ms",
+        help: "ignored, and accepted for compatibility; the log is synced as soon as the disk is idle",
+        set: |_, v| duration(v, 0, 1000, "5ms").map(|_| ()),
+    },
+    Setting {
+        env: "WAL_MAX_BATCH_SIZE",
+        flag: None,
+        default: "512",
+        help: "maximum number of writes in one group commit of the write-ahead log",
+        set: |s, v| store_valid(&mut s.wal_records_per_group_max, integer(v, 1..=65536)),
+    },
+    Setting {
+        env: "CLUSTER_VIRTUAL_NODES",
+        flag: None,
+        default: "10",
+        help: "number of virtual nodes (positions on the hash ring) per member",
+        set: |s, v| store_valid(&mut s.virtual_nodes, integer(v, 1..=1024)),
+    },
+    Setting {
+        env: "CLUSTER_ZONES",
+        flag: None,
+        default: "",
+        help: "failure zone of each member in -peers, such as localhost:8081=a,localhost:8082=b; a key's replicas are spread over the zones; must be the same on all members",
+        set: |s, v| store_valid(&mut s.zones, zones(v)),
+    },
+    Setting {
+        env: "CLUSTER_REPLICATION_FACTOR",
+        flag: None,
+        default: "3",
+        help: "number of replicas of each key (N); capped at the number of members",
+        set: |s, v| store_valid(&mut s.replication_factor, integer(v, 1..=255)),
+    },
+    Setting {
+        env: "CLUSTER_WRITE_QUORUM",
+        flag: None,
+        default: "1",
+        help: "number of replicas that must store a write before it is acknowledged (W)",
+        set: |s, v| store_valid(&mut s.write_quorum, integer(v, 1..=255)),
+    },
+    Setting {
+        env: "CLUSTER_READ_QUORUM",
+        flag: None,
+        default: "1",
+        help: "number of replicas that must answer a read (R)",
+        set: |s, v| store_valid(&mut s.read_quorum, integer(v, 1..=255)),
+    },
+    Setting {
+        env: "NETWORK_TIMEOUT",
+        flag: None,
+        default: "2s",
+        help: "timeout for requests to other nodes",
+        set: |s, v| store_valid(&mut s.network_timeout, duration(v, 1, 600_000, "2s")),
+    },
+    Setting {
+        env: "REPAIR_INTERVAL",
+        flag: None,
+        default: "1h",
+        help: "pause between anti-entropy repair passes; 0s disables them, and deleted keys can then reappear",
+        set: |s, v| {
+            store_valid(
+                &mut s.repair_interval,
+                duration(v, 0, 7 * 24 * 3_600_000, "1h"),
+            )
+        },
+    },
+    Setting {
+        env: "BATCH_CONCURRENCY",
+        flag: None,
+        default: "50",
+        help: "ignored, and accepted for compatibility; a batch is written as one log record per shard",
+        set: |s, v| store_valid(&mut s.batch_concurrency, integer(v, 1..=65536)),
+    },
+    Setting {
+        env: "BLOOM_SIZE_L0",
+        flag: None,
+        default: "650000",
+        help: "Bloom filter size in level 0: bits per key if at most 64, otherwise minimum bits per table",
+        set: |s, v| store_valid(&mut s.bloom_l0, integer(v, 1..=1 << 32)),
+    },
+    Setting {
+        env: "BLOOM_SIZE_L1",
+        flag: None,
+        default: "3000000",
+        help: "Bloom filter size in level 1 and deeper, in the same units as BLOOM_SIZE_L0",
+        set: |s, v| store_valid(&mut s.bloom_l1, integer(v, 1..=1 << 32)),
+    },
+    Setting {
+        env: "KVSTORE_INSECURE_NO_AUTH",
+        flag: Some("insecure-no-auth"),
+        default: "false",
+        help: "allow non-loopback addresses without authentication: anyone who reaches them has full access",
+        set: |s, v| store_valid(&mut s.insecure_no_auth, boolean(v)),
+    },
+    Setting {
+        env: "KVSTORE_URL",
+        flag: None,
+        default: "",
+        help: "nodes that kvstore get, put, del and scan contact, separated by commas; default: the node that these settings describe",
+        set: |s, v| store_valid(&mut s.url, Ok(Some(v.to_string()))),
+    },
+];
+
+impl Setting {
+    /// Returns the setting with this environment variable name.
+    pub(super) fn named(env: &str) -> Option<&'static Setting> {
+        SETTINGS.iter().find(|row| row.env == env)
+    }
+}
+
+impl Settings {
+    /// Returns the default settings.
+    #[must_use]
+    pub fn defaults() -> Settings {
+        AllSettings::defaults().released
+    }
+
+    /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
+    pub fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
+        self.update(|all| all.apply(row, value, source))
+    }
+
+    /// Returns the source of the setting named `env`.
+    #[must_use]
+    pub fn source(&self, env: &str) -> Source {
+        self.sources.get(env).cloned().unwrap_or(Source::Default)
+    }
+}
+
+/// Stores `value` in `field` if it is valid. Otherwise returns the error and leaves the old value.
+fn store_valid<T>(field: &mut T, value: Result<T, String>) -> Result<(), String> {
+    *field = value?;
+    Ok(())
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Default => f.write_str("default"),
+            Source::File { path, line } => write!(f, "{path}:{line}"),
+            Source::Environment => f.write_str("environment"),
+            Source::Flag(name) => write!(f, "-{name}"),
+        }
+    }
+}
+
+impl fmt::Display for BadValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if SECRETS.contains(&self.setting) {
+            return write!(
+                f,
+                "{} ({}): its value is not allowed",
+                self.setting, self.source
+            );
+        }
+        let shown: String = self.value.chars().take(VALUE_CHARS_SHOWN).collect();
+        let ellipsis = if shown.len() < self.value.len() {
+            "…"
+        } else {
+            ""
+        };
+        write!(
+            f,
+            "{} ({}): {shown:?}{ellipsis} is not allowed",
+            self.setting, self.source
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

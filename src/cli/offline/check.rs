@@ -1,0 +1,215 @@
+//! `kvstore check DIR`: reads every file of a stopped node or a backup, and reports corruption. It changes nothing.
+//!
+//! Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable. The last means that DIR is not a data directory, is in
+//! use, or cannot be read by this user.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Arg;
+use serde_json::json;
+
+use super::damage_report;
+use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
+use crate::cli::args::{command_with, is_on, parse_matches, switch};
+use crate::cli::backups::set::BackupSet;
+use crate::cli::client::ndjson::escape_separators;
+use crate::cli::server::identity;
+use crate::cli::server::log::escape;
+use crate::cli::{StartError, backups, help_if_requested, print_to};
+use crate::rt::linux;
+use crate::store::offline;
+use crate::store::offline::{CheckStats, Damage};
+
+const USAGE: &str = "kvstore check [-json] DIR\n\
+    \x20 DIR     a backup, or the data directory of a stopped node; nothing in it is changed\n\
+    \x20 -json   print the report as JSON\n\n\
+    Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable";
+
+/// Runs `kvstore check` with the arguments that follow the subcommand.
+pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, USAGE, out) {
+        return Ok(code);
+    }
+    let (dir, json) = parse(argv)?;
+    linux::prepare_process();
+    let root = Path::new(&dir);
+    let mut report = Report {
+        json,
+        damages: 0,
+        shards: 0,
+        totals: CheckStats::default(),
+    };
+    let set = BackupSet::read(root).map_err(with_failure_exit)?;
+    match &set {
+        None => report.check(root, Path::new(""), out)?,
+        Some(set) => {
+            for member_backup in &set.members {
+                match member_backup.mismatch(root) {
+                    None => report.check(root, Path::new(&member_backup.folder), out)?,
+                    Some(why) => {
+                        report.print_damage(&backups::lost_file(&member_backup.folder, why), out)
+                    }
+                }
+            }
+            for damage in backups::nested_as_damage(root) {
+                if !set
+                    .members
+                    .iter()
+                    .any(|it| damage.file == Path::new(&it.folder))
+                {
+                    report.print_damage(&damage, out);
+                }
+            }
+        }
+    }
+    report.print_summary(&dir, if set.is_some() { "/MEMBER" } else { "" }, out);
+    Ok(match report.damages {
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    })
+}
+
+fn parse(argv: &[String]) -> Result<(String, bool), StartError> {
+    let hint = "kvstore check -help";
+    let command = command_with([switch("json")]).arg(Arg::new("dir").num_args(0..));
+    let matches = parse_matches(&command, argv, hint)?;
+    let dirs = matches.get_many::<String>("dir").unwrap_or_default();
+    match dirs.collect::<Vec<_>>()[..] {
+        [dir] if !dir.is_empty() => Ok((dir.clone(), is_on(&matches, "json", hint)?)),
+        _ => Err(StartError::usage("check needs one data directory", hint)),
+    }
+}
+
+/// The report that is being printed, with its running totals.
+#[derive(Clone, Copy)]
+struct Report {
+    json: bool,
+    damages: u64,
+    shards: u32,
+    totals: CheckStats,
+}
+
+impl Report {
+    /// Checks the data directory `folder` within `root`. The report names files by their paths relative to `root`.
+    fn check(&mut self, root: &Path, folder: &Path, out: &mut dyn Write) -> Result<(), StartError> {
+        let dir: PathBuf = root.components().chain(folder.components()).collect();
+        let stopped = OfflineDir::open(&dir)?;
+        let is_backup = backups::is_unused(&dir);
+        let resharded = identity::check_not_resharded(&dir).err().map(|it| it.error);
+        let nested = backups::describe_nested(&dir).filter(|_| !is_backup);
+        let nested = nested.map(|it| format!("not checked, and not used by the node: {it}"));
+        let notes = [identity::describe_origin(&dir), resharded, nested];
+        for note in notes.iter().flatten().filter(|_| !self.json) {
+            print_to(out, &format!("{}\n", escape(note)));
+        }
+        let mut damages = stopped.damages.clone();
+        if is_backup {
+            damages.extend(backups::check_listed_files(&dir));
+            damages.extend(backups::nested_as_damage(&dir));
+        }
+        let folder = folder.to_owned();
+        let relative_to_root = move |damage: Damage| Damage {
+            file: folder.join(&damage.file),
+            ..damage
+        };
+        for damage in damages {
+            self.print_damage(&relative_to_root(damage), out);
+        }
+        let (identity, report) = (stopped.identity, *self);
+        *self = run_offline(&stopped.dir, None, move |rt| {
+            let (dir, relative_to_root, mut report) =
+                (dir.clone(), relative_to_root.clone(), report);
+            async move {
+                let contents = contents(&rt, &dir, identity).await?;
+                report.shards += u32::from(contents.shards);
+                for tree in &contents.trees {
+                    let mut on_damage =
+                        |it| report.print_damage(&relative_to_root(it), &mut std::io::stdout());
+                    let tree_totals = offline::check(&rt, tree, &mut on_damage).await?;
+                    report.totals += tree_totals;
+                }
+                Ok(report)
+            }
+        })?;
+        Ok(())
+    }
+
+    /// Prints one finding immediately instead of collecting it, because there may be many.
+    fn print_damage(&mut self, damage: &Damage, out: &mut dyn Write) {
+        let text = match (self.json, self.damages) {
+            (true, 0) => format!("{{\"damages\":[\n{}", damage_report::as_json(damage)),
+            (true, _) => format!(",\n{}", damage_report::as_json(damage)),
+            (false, _) => {
+                let lost =
+                    damage_report::describe_loss(damage).unwrap_or_else(|| "nothing".to_owned());
+                format!(
+                    "{}\n  lost: {lost}\n",
+                    damage_report::describe_location(damage)
+                )
+            }
+        };
+        self.damages += 1;
+        print_to(
+            out,
+            &String::from_utf8_lossy(&escape_separators(text.as_bytes())),
+        );
+    }
+
+    /// Prints the summary. `member_suffix` is what must be appended to `dir` to name a data directory for `kvstore salvage`.
+    fn print_summary(&self, dir: &str, member_suffix: &str, out: &mut dyn Write) {
+        let shards = self.shards;
+        let CheckStats {
+            tables,
+            entries,
+            logged,
+        } = self.totals;
+        let text = if self.json {
+            let begin = if self.damages == 0 {
+                "{\"damages\":["
+            } else {
+                ""
+            };
+            let rest = json!({
+                "whole": self.damages == 0,
+                "shards": shards,
+                "tables": tables,
+                "entries": entries,
+                "logged": logged,
+            });
+            format!("{begin}],\n{}\n", rest.to_string().trim_start_matches('{'))
+        } else {
+            let read = format!(
+                "{shards} shards, {tables} tables with {entries} entries, {logged} writes in logs"
+            );
+            match self.damages {
+                0 => format!("{} is whole: {read}\n", escape(dir)),
+                count => format!(
+                    "{0} is damaged in {count} {1}: {read}\nkvstore salvage {0}{member_suffix} OUT copies what is left to a new directory\n",
+                    escape(dir),
+                    if count == 1 { "place" } else { "places" }
+                ),
+            }
+        };
+        print_to(out, &text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_directory_is_required() {
+        let parsed = |line: &str| {
+            let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+            parse(&argv).map_err(|error| error.exit)
+        };
+        assert_eq!(parsed("data"), Ok(("data".to_owned(), false)));
+        assert_eq!(parsed("-json data"), Ok(("data".to_owned(), true)));
+        for line in ["", "a b", "-dir a", "-json"] {
+            assert_eq!(parsed(line), Err(2), "{line}");
+        }
+    }
+}

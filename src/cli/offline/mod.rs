@@ -1,0 +1,7 @@
+//! Commands that work on the data directory of a stopped node: `check`, `salvage` and `reshard`.
+
+pub mod check;
+pub(super) mod damage_report;
+pub(super) mod offline_dir;
+pub(super) mod reshard;
+pub mod salvage;

@@ -1,0 +1,243 @@
+//! Opens the data directory of a stopped node, for the commands that check it or copy it to a new directory.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::base::checksummed;
+use crate::base::limits::SHARDS_MAX;
+use crate::cli::config::settings::Settings;
+use crate::cli::server::identity;
+use crate::cli::server::identity::{Identity, NodeFiles};
+use crate::cli::{StartError, backups};
+use crate::node::peer::purge_file;
+use crate::node::repair::hint_log::folder_in_use;
+use crate::node::shared::backup_files::RESTORED;
+use crate::rt::linux::DirLock;
+use crate::rt::{Rt, blocking_fs, linux};
+use crate::store::error::FileError;
+use crate::store::format::Owner;
+use crate::store::offline;
+use crate::store::offline::{Damage, Layout, Lost, ShardFiles};
+
+/// The exit code for files that could not be read, regardless of their content.
+pub(super) const EXIT_UNREADABLE: u8 = 3;
+
+/// The only entry of a newly created ext4 volume.
+pub(in crate::cli) const LOST_AND_FOUND: &str = "lost+found";
+
+/// The newest format of the metadata files that this program can read.
+const FORMAT: u32 = 2;
+
+/// A data directory that is held so that no node can use it while this value exists.
+pub(in crate::cli) struct OfflineDir {
+    pub(in crate::cli) dir: PathBuf,
+    /// The identity, or `None` if both `NODE` and `NODE.bak` are corrupt or missing.
+    pub(in crate::cli) identity: Option<Identity>,
+    /// The corruption that was found in the metadata files.
+    pub(in crate::cli) damages: Vec<Damage>,
+    _lock: Option<DirLock>,
+}
+
+/// The shard count of a data directory, and the LSM trees of its shards and hint logs.
+pub(in crate::cli) struct Contents {
+    pub(super) shards: u16,
+    pub(in crate::cli) trees: Vec<ShardFiles>,
+}
+
+impl OfflineDir {
+    /// Checks that no node is running on `dir`, and reads its metadata files.
+    pub(in crate::cli) fn open(dir: &Path) -> Result<OfflineDir, StartError> {
+        let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
+        let NodeFiles { identity, problems } =
+            identity::inspect(dir).map_err(|error| StartError {
+                exit: EXIT_UNREADABLE,
+                ..error
+            })?;
+        let has_shards =
+            blocking_fs::list(&dir.join("shards")).is_ok_and(|names| !names.is_empty());
+        if identity.is_none() && !has_shards {
+            let error = format!("{} is no data directory of kvstore", dir.display());
+            return Err(with_failure_exit(match backups::describe_nested(dir) {
+                Some(nested) => StartError::new(
+                    format!("{error}, but {nested}"),
+                    "name the directory of the backup itself",
+                ),
+                None => StartError::new(error, "name the directory that the node has as its -dir"),
+            }));
+        }
+        let mut offline_dir = OfflineDir {
+            dir: dir.to_owned(),
+            identity,
+            damages: Vec::new(),
+            _lock: lock,
+        };
+        for (path, why) in problems {
+            offline_dir.record_damage(&path, why);
+        }
+        for name in ["MEMBERS", "CLOCK", "EPOCH", purge_file::FILE, RESTORED] {
+            let path = dir.join(name);
+            match blocking_fs::read_small(&path) {
+                Ok(None) => {}
+                Ok(Some(bytes)) => {
+                    if let Err(bad) = checksummed::decode::<serde_json::Value>(&bytes, FORMAT) {
+                        offline_dir.record_damage(&path, bad.to_string());
+                    }
+                }
+                Err(error) => offline_dir.record_damage(&path, error.to_string()),
+            }
+        }
+        Ok(offline_dir)
+    }
+
+    fn record_damage(&mut self, path: &Path, why: String) {
+        self.damages.push(Damage {
+            file: path.strip_prefix(&self.dir).unwrap_or(path).to_owned(),
+            offset: 0,
+            why,
+            lost: Lost::Nothing,
+        });
+    }
+}
+
+/// Rejects `new` as the target for a copy of `dir` unless it is empty or absent, because an old file in it would be
+/// mistaken for data.
+pub(super) fn check_empty_target(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
+    let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
+    check_disjoint(dir, new, hint)?;
+    match blocking_fs::list(new) {
+        Ok(names) if names.iter().all(|name| name == LOST_AND_FOUND) => Ok(()),
+        Ok(_) => Err(refused("it is not empty; name a new directory")),
+        Err(error) => Err(refused(&error.to_string())),
+    }
+}
+
+/// Rejects `new` as the target for a copy of `dir` if either directory contains the other.
+pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
+    let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
+    if dir.as_os_str().is_empty() || new.as_os_str().is_empty() {
+        return Err(StartError::usage("the name of a directory is empty", hint));
+    }
+    // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
+    let is_missing = |path: &Path| blocking_fs::list(path).is_ok_and(|names| names.is_empty());
+    if new
+        .ancestors()
+        .any(|it| it.ends_with("..") && is_missing(it))
+    {
+        return Err(refused("the folder before .. does not exist"));
+    }
+    if blocking_fs::is_within(new, dir) || blocking_fs::is_within(dir, new) {
+        return Err(refused("one of the two directories is in the other"));
+    }
+    Ok(())
+}
+
+/// Returns the table layout for a copied directory, which is that of the default settings.
+pub(super) fn layout() -> Layout {
+    let defaults = Settings::defaults();
+    Layout {
+        keys_per_block_max: defaults.keys_per_block_max,
+        bloom: defaults.bloom_l1,
+    }
+}
+
+/// Changes the exit code of `error` to [`EXIT_UNREADABLE`].
+pub(in crate::cli) fn with_failure_exit(error: StartError) -> StartError {
+    StartError {
+        exit: EXIT_UNREADABLE,
+        ..error
+    }
+}
+
+/// Finds the shards of a directory and their hint logs.
+pub(in crate::cli) async fn contents(
+    rt: &Rt,
+    dir: &Path,
+    identity: Option<Identity>,
+) -> Result<Contents, FileError> {
+    let Identity { node_uuid, shards } = match identity {
+        Some(identity) => identity,
+        None => infer_identity(rt, dir).await?,
+    };
+    let mut trees = Vec::new();
+    for shard in 0..shards {
+        let hints = folder_in_use(rt, dir, shard).await;
+        let hints = hints.map_err(FileError::io(dir))?;
+        for below in std::iter::once(PathBuf::new()).chain(hints) {
+            trees.push(ShardFiles {
+                dir: dir.to_owned(),
+                below,
+                owner: Owner {
+                    node: node_uuid,
+                    shard,
+                },
+            });
+        }
+    }
+    Ok(Contents { shards, trees })
+}
+
+/// Infers the identity from the files of the shards, for a directory without a usable `NODE`.
+async fn infer_identity(rt: &Rt, dir: &Path) -> Result<Identity, FileError> {
+    let below = dir.join("shards");
+    let names = rt.list(&below).await.map_err(FileError::io(&below))?;
+    let last = names
+        .iter()
+        .filter_map(|name| name.parse::<u16>().ok())
+        .max();
+    let shards = last.map_or(0, |last| last.saturating_add(1).min(SHARDS_MAX));
+    let mut node_uuid = None;
+    for shard in 0..shards {
+        if node_uuid.is_none() {
+            node_uuid = offline::writer_uuid(rt, dir, shard).await;
+        }
+    }
+    Ok(Identity {
+        node_uuid: node_uuid.unwrap_or_default(),
+        shards,
+    })
+}
+
+/// Runs `body` on an offline runtime that reads `dir` and, if given, writes to `out`. Converts its errors for the
+/// command line.
+pub(in crate::cli) fn run_offline<T, B, F>(
+    dir: &Path,
+    out: Option<&Path>,
+    body: B,
+) -> Result<T, StartError>
+where
+    T: Send + 'static,
+    B: Fn(Rt) -> F + Clone + Send + 'static,
+    F: Future<Output = Result<T, FileError>> + 'static,
+{
+    let result = linux::run_offline(dir, out, body).map_err(cannot_read)?;
+    result.map_err(|error| {
+        let hint = match error.io {
+            None | Some(ErrorKind::PermissionDenied) => {
+                "run it as the user that the node runs as, or as root"
+            }
+            Some(ErrorKind::Unsupported) => "use the kvstore that the node runs, or a later one",
+            Some(kind) => linux::remedy(kind),
+        };
+        StartError {
+            exit: EXIT_UNREADABLE,
+            ..StartError::new(error.to_string(), hint)
+        }
+    })
+}
+
+/// Converts a startup error of the runtime, with hints for a directory that is read instead of served.
+fn cannot_read(error: linux::StartError) -> StartError {
+    let hint = match &error {
+        linux::StartError::DirLocked { .. } => {
+            "stop the node first: its files change while it runs"
+        }
+        linux::StartError::DirUnusable { .. } => {
+            "name the data directory of a stopped node, as a user that may read it"
+        }
+        other => other.hint(),
+    };
+    StartError {
+        exit: EXIT_UNREADABLE,
+        ..StartError::new(error.to_string(), hint)
+    }
+}

@@ -1,0 +1,190 @@
+//! Writes the resharded data directory, in an order that makes an interruption safe.
+//!
+//! 1. `OUT/shards/incomplete`, which prevents a start on OUT until step 5.
+//! 2. The hints, the tables and the manifests.
+//! 3. The metadata files, except for `NODE`.
+//! 4. `DIR/RESHARDED`, which prevents a start on DIR from then on.
+//! 5. `OUT/NODE.bak` and `OUT/NODE`.
+//!
+//! Each step is durable before the next begins, so a node can never start on both directories, unless step 4 fails or
+//! is skipped (see [`Copied`] and [`Plan`]).
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value};
+
+use super::{hints, streaming};
+use crate::base::checksummed;
+use crate::base::checksummed::NODE_FORMAT;
+use crate::base::hash::KeyHash;
+use crate::base::record::Row;
+use crate::cli::offline::offline_dir::{contents, layout};
+use crate::cli::server::identity::{INCOMPLETE, Identity, RESHARDED};
+use crate::node::peer::membership::epoch_file;
+use crate::node::peer::membership::epoch_file::EpochFile;
+use crate::node::peer::purge_file;
+use crate::node::repair::anti_entropy::overlapping_shards;
+use crate::node::shared::backup_files::{LABEL, RESTORED};
+use crate::rt::Rt;
+use crate::store::error::FileError;
+use crate::store::format::Owner;
+use crate::store::offline::ShardFiles;
+use crate::store::offline::reshard::{NewShard, OldShards, ProgressReport};
+
+/// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
+/// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
+/// they have been in contact with OUT.
+pub(super) const UNCHANGED_FILES: [&str; 5] =
+    ["MEMBERS", "CLOCK", purge_file::FILE, LABEL, RESTORED];
+
+/// The source, target and shard count of a reshard.
+#[derive(Clone)]
+pub(super) struct Plan {
+    pub(super) dir: PathBuf,
+    pub(super) out: PathBuf,
+    /// The identity of `dir`.
+    pub(super) identity: Identity,
+    /// The number of shards of `out`.
+    pub(super) shards: u16,
+    /// The content of `RESHARDED`, or `None` if `dir` gets no such file.
+    pub(super) marker: Option<String>,
+}
+
+/// The result of a successful reshard.
+#[derive(Debug, Default)]
+pub(super) struct Copied {
+    /// The number of rows copied, including tombstones.
+    pub(super) rows: u64,
+    pub(super) hints: u64,
+    /// The error, if `RESHARDED` could not be written. That is tolerated, because the old directory may be on a full or
+    /// read-only disk.
+    pub(super) marker_error: Option<FileError>,
+}
+
+impl Plan {
+    /// Describes a new shard, which is created even if it stays empty. `below` is the path within OUT that contains its
+    /// `shards/` directory.
+    pub(super) fn new_shard(&self, shard: u16, below: PathBuf) -> NewShard {
+        let (dir, node) = (self.out.clone(), self.identity.node_uuid);
+        let owner = Owner { node, shard };
+        NewShard {
+            tree: ShardFiles { dir, below, owner },
+            sources: overlapping_shards(shard, self.shards, self.identity.shards),
+            added_rows: Vec::new(),
+            is_required: true,
+        }
+    }
+}
+
+/// Returns the path, relative to OUT, of the temporary tables for the data.
+pub(super) fn data_scratch() -> PathBuf {
+    Path::new(INCOMPLETE).join("data")
+}
+
+/// Writes the new directory. `progress` receives the rows and bytes copied since its last call, and a description of
+/// the current stage.
+pub(super) async fn copy(
+    rt: &Rt,
+    plan: &Plan,
+    progress: &mut dyn FnMut(u64, usize, &str),
+) -> Result<Copied, FileError> {
+    let incomplete = plan.out.join(INCOMPLETE);
+    let scratch = [plan.out.join(data_scratch()), incomplete.join("hints")];
+    let mut data = OldShards::new(rt, plan.identity.shards, layout(), &scratch[0]).await?;
+    let mut hint_logs = OldShards::new(rt, plan.identity.shards, layout(), &scratch[1]).await?;
+    let metadata_files = metadata_files(rt, plan).await?;
+    let node_file = node_file(rt, plan).await?;
+    let mut hint_trees = Vec::new();
+    for tree in contents(rt, &plan.dir, Some(plan.identity)).await?.trees {
+        progress(0, 0, &format!("the log of shard {}", tree.owner.shard));
+        if tree.below.as_os_str().is_empty() {
+            data.load(&tree).await?;
+        } else {
+            hint_logs.load(&tree).await?;
+            hint_trees.push(tree);
+        }
+    }
+
+    let mut copied = Copied::default();
+    let new_logs = hints::new_shards(plan, &hint_logs, &hint_trees).await?;
+    let mut report = |it: ProgressReport| {
+        copied.hints += it.rows;
+        progress(it.rows, it.bytes, &format!("{}% of the hints", it.percent));
+    };
+    hint_logs
+        .write(&new_logs, hints::placement, &mut report)
+        .await?;
+    let new_shards = (0..plan.shards).map(|shard| plan.new_shard(shard, PathBuf::new()));
+    let mut report = |it: ProgressReport| {
+        copied.rows += it.rows;
+        progress(it.rows, it.bytes, &format!("{}%", it.percent));
+    };
+    let by_key = |row: Row<'_>| Some(KeyHash::of(row.key));
+    data.write(&new_shards.collect::<Vec<_>>(), by_key, &mut report)
+        .await?;
+
+    for (name, bytes) in &metadata_files {
+        replace(rt, &plan.out.join(name), bytes).await?;
+    }
+    if let Some(text) = &plan.marker {
+        copied.marker_error = replace(rt, &plan.dir.join(RESHARDED), text.as_bytes())
+            .await
+            .err();
+    }
+    for name in ["NODE.bak", "NODE"] {
+        replace(rt, &plan.out.join(name), &node_file).await?;
+    }
+    // These directories are empty, and are ignored once `NODE` exists, so a failure to remove them is harmless.
+    for folder in scratch.iter().chain([&incomplete]) {
+        rt.remove_dir(folder).await.ok();
+    }
+    Ok(copied)
+}
+
+async fn replace(rt: &Rt, path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    rt.replace(path, bytes).await.map_err(FileError::io(path))
+}
+
+/// Reads a metadata file. Returns `None` if it does not exist.
+async fn read(rt: &Rt, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+    match rt.read_file(path).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(FileError::io(path)),
+    }
+}
+
+/// Returns the names and contents of the metadata files of OUT, except for `NODE`.
+async fn metadata_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u8>)>, FileError> {
+    let mut files = Vec::new();
+    for name in UNCHANGED_FILES {
+        files.extend(
+            read(rt, &plan.dir.join(name))
+                .await?
+                .map(|bytes| (name, bytes)),
+        );
+    }
+    let path = plan.dir.join(epoch_file::FILE);
+    // This also rejects a directory that has voted on a membership change and has lost the file.
+    let mut epoch = EpochFile::open(rt, &plan.dir)
+        .await
+        .map_err(|bad| FileError {
+            io: bad.kind,
+            ..FileError::corrupt(&path, 0, bad.why)
+        })?;
+    if read(rt, &path).await?.is_some() {
+        epoch.streamed = streaming::remap(&epoch.streamed, plan.identity.shards, plan.shards);
+        files.push((epoch_file::FILE, checksummed::encode(&epoch)));
+    }
+    Ok(files)
+}
+
+/// Returns the `NODE` of DIR with the new shard count. Its format, UUID and creation time are unchanged.
+async fn node_file(rt: &Rt, plan: &Plan) -> Result<Vec<u8>, FileError> {
+    let path = plan.dir.join("NODE");
+    let bytes = rt.read_file(&path).await.map_err(FileError::io(&path))?;
+    let mut fields: Map<String, Value> = checksummed::decode(&bytes, NODE_FORMAT)
+        .map_err(|bad| FileError::corrupt(&path, 0, bad.to_string()))?;
+    fields.insert("shards".to_owned(), plan.shards.into());
+    Ok(checksummed::encode(&fields))
+}

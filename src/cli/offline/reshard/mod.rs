@@ -1,0 +1,270 @@
+//! `kvstore reshard -shards N DIR OUT`: copies the data directory of a stopped node to a new one with N shards and the
+//! same identity (docs/reshard.md). This file handles the command line, and `copy` writes the new directory.
+//!
+//! Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed.
+
+mod copy;
+mod hints;
+mod streaming;
+#[cfg(test)]
+mod tests;
+
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Arg;
+
+use self::copy::{Copied, Plan};
+use super::damage_report;
+use super::offline_dir::{
+    LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit,
+};
+use crate::base::limits::SHARDS_MAX;
+use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
+use crate::cli::client::progress::Progress;
+use crate::cli::config::parse::integer;
+use crate::cli::server::identity;
+use crate::cli::server::identity::{Identity, RESHARDED};
+use crate::cli::server::log::{escape, format_time};
+use crate::cli::{StartError, help_if_requested, print_to};
+use crate::node::shared::backup_files::LABEL;
+use crate::rt::threaded::wall_ms;
+use crate::rt::{blocking_fs, linux};
+use crate::store::error::FileError;
+
+const USAGE: &str = "kvstore reshard -shards N [-q] DIR OUT\n\n\
+    Copies a stopped node to a directory with another number of shards. OUT is the same node: start it\n\
+    in place of DIR, with the same settings. Reshard a cluster one member at a time.\n\n\
+    \x20 DIR         the data directory of a stopped node; its data stays as it is\n\
+    \x20 OUT         a new or empty directory outside DIR, with as much free space as DIR uses\n\
+    \x20 -shards N   shard count of OUT, 1 to 1024; usually the number of cores that will serve it\n\
+    \x20 -q          print no progress\n\n\
+    DIR must not serve again once OUT has. A file RESHARDED in DIR prevents a node from starting there.\n\
+    Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed";
+
+const HELP_HINT: &str = "kvstore reshard -help";
+const DAMAGE_HINT: &str =
+    "kvstore check names all damage; let the node repair it or run kvstore salvage, then reshard";
+
+/// The entries of a data directory that are rewritten for OUT, or that hold nothing worth copying.
+const REPLACED: [&str; 8] = [
+    "NODE",
+    "NODE.bak",
+    "EPOCH",
+    "shards",
+    "hints",
+    "LOCK",
+    "tmp",
+    LOST_AND_FOUND,
+];
+
+/// The parsed arguments of `kvstore reshard`.
+#[derive(Debug, PartialEq, Eq)]
+struct ReshardOptions {
+    dir: PathBuf,
+    out: PathBuf,
+    shards: u16,
+    quiet: bool,
+}
+
+/// Runs `kvstore reshard` with the arguments that follow the subcommand.
+pub(in crate::cli) fn reshard(
+    argv: &[String],
+    stdout: &mut dyn Write,
+) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, USAGE, stdout) {
+        return Ok(code);
+    }
+    let ReshardOptions {
+        dir,
+        out,
+        shards,
+        quiet,
+    } = parse(argv)?;
+    check_empty_target(&dir, &out, HELP_HINT)?;
+    let source = OfflineDir::open(&dir)?;
+    identity::check_not_resharded(&dir).map_err(with_failure_exit)?;
+    let identity = intact_identity(&source)?;
+    let names = blocking_fs::list(&dir).map_err(io_failure(&dir))?;
+    linux::prepare_process();
+    mark_incomplete(&out).map_err(io_failure(&out))?;
+    let _lock = linux::lock_dir(&out).map_err(|error| with_failure_exit(error.into()))?;
+    let plan = Plan {
+        marker: (!is_unused_backup(&names)).then(|| marker_text(&out, shards)),
+        dir,
+        out,
+        identity,
+        shards,
+    };
+    let copied = execute(&plan, quiet).map_err(|error| StartError {
+        error: format!(
+            "{}; {} is not complete: delete it",
+            error.error,
+            plan.out.display()
+        ),
+        ..error
+    })?;
+    if let Some(why) = &copied.marker_error {
+        let warning =
+            format!("warning: nothing here stops a start on the old directory, because {why}");
+        print_to(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
+    }
+    for line in summary(&plan, &copied, &names) {
+        print_to(stdout, &format!("{}\n", escape(&line)));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
+    let refused = |error: &str| StartError::usage(error, HELP_HINT);
+    let command =
+        command_with([value_flag("shards"), switch("q")]).arg(Arg::new("dirs").num_args(0..));
+    let matches = parse_matches(&command, argv, HELP_HINT)?;
+    let dirs = matches.get_many::<String>("dirs").unwrap_or_default();
+    let [dir, out] = dirs.collect::<Vec<_>>()[..] else {
+        return Err(refused("reshard needs a data directory and a new one"));
+    };
+    let Some(shards) = matches.get_one::<String>("shards") else {
+        return Err(refused(
+            "reshard needs -shards, the number of shards of the new directory",
+        ));
+    };
+    Ok(ReshardOptions {
+        dir: dir.into(),
+        out: out.into(),
+        shards: integer(shards, 1..=u64::from(SHARDS_MAX))
+            .map_err(|allowed| refused(&format!("-shards {shards:?} is not {allowed}")))?,
+        quiet: is_on(&matches, "q", HELP_HINT)?,
+    })
+}
+
+/// Returns the identity of the directory, or an error if any of its metadata files is corrupt.
+fn intact_identity(source: &OfflineDir) -> Result<Identity, StartError> {
+    let damage = source.damages.first().map(damage_report::describe_location);
+    match (source.identity, damage) {
+        (Some(identity), None) => Ok(identity),
+        (_, damage) => Err(damaged(&source.dir, &damage.unwrap_or_default())),
+    }
+}
+
+fn damaged(dir: &Path, location: &str) -> StartError {
+    StartError::new(
+        format!("{} is damaged: {location}", dir.display()),
+        DAMAGE_HINT,
+    )
+}
+
+fn io_failure(path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+    move |error| {
+        let hint = linux::remedy(error.kind());
+        with_failure_exit(StartError::new(
+            format!("{}: {error}", path.display()),
+            hint,
+        ))
+    }
+}
+
+/// Creates `out` together with the subdirectories that make every version reject it as incomplete. This precedes all
+/// slow disk operations, because a node would treat an empty `out` as a new store.
+fn mark_incomplete(out: &Path) -> std::io::Result<()> {
+    let scratch = std::path::absolute(out.join(copy::data_scratch()))?;
+    let is_missing = |folder: &&Path| blocking_fs::list(folder).is_ok_and(|names| names.is_empty());
+    let created = scratch.ancestors().take_while(is_missing).count();
+    blocking_fs::create_dir(&scratch)?;
+    let mut parents = scratch.ancestors().skip(1).take(created);
+    parents.try_for_each(blocking_fs::sync_dir)
+}
+
+/// True if a directory with these entries is a backup on which no node has started. A backup may be restored any number
+/// of times, so it gets no `RESHARDED` marker.
+fn is_unused_backup(names: &[String]) -> bool {
+    let has = |entry: &str| names.iter().any(|name| name == entry);
+    has(LABEL) && !has("LOCK") && !has("node.log")
+}
+
+/// Returns the content of `RESHARDED`. The error of a rejected start quotes its first line.
+fn marker_text(out: &Path, shards: u16) -> String {
+    let out = std::path::absolute(out).unwrap_or_else(|_| out.to_owned());
+    format!(
+        "{} took its place at {}, with {}\n\n\
+         No node starts in this directory while this file exists: it lacks whatever the new one has acknowledged.\n\
+         To go back, and only if neither the new directory nor a copy of it has ever served, delete the new\n\
+         directory and then this file.\n",
+        escape(&out.display().to_string()),
+        format_time(wall_ms()),
+        counted(shards.into(), "shard")
+    )
+}
+
+/// Runs the copy on an offline runtime, and prints the progress to standard error.
+fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
+    let shared = plan.clone();
+    run_offline(&plan.dir, Some(&plan.out), move |rt| {
+        let plan = shared.clone();
+        async move {
+            let mut progress = Progress::start(quiet);
+            let mut report = |rows, bytes, stage: &str| progress.add(rows, bytes, stage);
+            match copy::copy(&rt, &plan, &mut report).await {
+                Ok(copied) => {
+                    progress.end("copied", "");
+                    Ok(Ok(copied))
+                }
+                Err(error) if is_damage(&error, &plan.dir) => Ok(Err(damaged(
+                    &plan.dir,
+                    &error.relative_to(&plan.dir).to_string(),
+                ))),
+                Err(error) => Err(error),
+            }
+        }
+    })?
+}
+
+/// True if `error` means that data in `dir` is corrupt or missing.
+fn is_damage(error: &FileError, dir: &Path) -> bool {
+    let is_lost = matches!(
+        error.io,
+        None | Some(ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+    );
+    is_lost && error.file.starts_with(dir)
+}
+
+/// Returns the lines that report the result and the operator's next step. `args::suggest` are the entries of DIR.
+fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
+    let (dir, out) = (plan.dir.display(), plan.out.display());
+    let mut lines = vec![format!(
+        "{out} has {} instead of {}, with {} and {}",
+        counted(plan.shards.into(), "shard"),
+        plan.identity.shards,
+        counted(copied.rows, "row"),
+        counted(copied.hints, "hint")
+    )];
+    let is_kept = |name: &str| REPLACED.contains(&name) || copy::UNCHANGED_FILES.contains(&name);
+    let mut left: Vec<&str> = names
+        .iter()
+        .map(String::as_str)
+        .filter(|name| !is_kept(name))
+        .collect();
+    left.sort_unstable();
+    if !left.is_empty() {
+        lines.push(format!(
+            "not copied, and still in {dir}: {}",
+            left.join(", ")
+        ));
+    }
+    lines.push(format!(
+        "start the node with -dir {out}; {dir} must not serve again once {out} has"
+    ));
+    if plan.marker.is_some() && copied.marker_error.is_none() {
+        let marker = plan.dir.join(RESHARDED);
+        lines.push(format!(
+            "to go back before that, delete {out} and then {}",
+            marker.display()
+        ));
+    }
+    lines
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,178 @@
+//! `kvstore salvage DIR OUT`: copies the readable data of a stopped node to a new data directory, and lists what is
+//! lost or uncertain in `OUT/LOST.txt`. DIR is not changed.
+//!
+//! The shards and hints are written first, then `LOST.txt`, and `NODE` last, so that no node starts on an incomplete
+//! OUT.
+//!
+//! The new directory gets a new identity, so the other members of a cluster treat it as a replaced disk.
+//!
+//! Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed. After a failure OUT is incomplete, and no
+//! node starts on it.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Arg;
+
+use super::damage_report;
+use super::offline_dir::{
+    Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit,
+};
+use crate::cli::args::{command_with, parse_matches};
+use crate::cli::server::identity;
+use crate::cli::server::identity::Identity;
+use crate::cli::server::log::{escape, format_time};
+use crate::cli::{StartError, help_if_requested, print_to};
+use crate::node::peer::purge_file;
+use crate::rt::threaded::wall_ms;
+use crate::rt::{Rt, blocking_fs, linux};
+use crate::store::error::FileError;
+use crate::store::format::Owner;
+use crate::store::offline;
+use crate::store::offline::{Damage, ShardFiles};
+
+const USAGE: &str = "kvstore salvage DIR OUT\n\
+    \x20 DIR  the data directory of a stopped node; nothing in it is changed\n\
+    \x20 OUT  a new directory for the readable data; it needs as much space as DIR\n\n\
+    OUT/LOST.txt lists what is lost or uncertain.\n\
+    Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed";
+
+/// The name of the file that lists the lost data.
+const LOST: &str = "LOST.txt";
+
+/// Runs `kvstore salvage` with the arguments that follow the subcommand.
+pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
+    if let Some(code) = help_if_requested(argv, USAGE, out) {
+        return Ok(code);
+    }
+    let [dir, new] = parse(argv)?;
+    linux::prepare_process();
+    let source = OfflineDir::open(&dir)?;
+    let _lock = linux::lock_dir(&new).map_err(|error| with_failure_exit(error.into()))?;
+    let mut losses = Vec::new();
+    for damage in &source.damages {
+        report_damage(damage, &mut losses, out);
+    }
+    let (from, to, known) = (dir.clone(), new.clone(), source.identity);
+    let copied = run_offline(&dir, Some(&new), move |rt| {
+        let (from, to, losses) = (from.clone(), to.clone(), losses.clone());
+        async move {
+            let contents = contents(&rt, &from, known).await?;
+            copy(&rt, &contents, &to, losses).await
+        }
+    });
+    let copied = copied.map_err(|error| StartError {
+        error: format!("{}; {} is not complete", error.error, new.display()),
+        ..error
+    })?;
+    if !copied.losses.is_empty() {
+        write_losses(&dir, &new, &copied.losses)?;
+    }
+    copy_purge_file(&dir, &new)?;
+    identity::finalize(&new, copied.identity, wall_ms()).map_err(with_failure_exit)?;
+    let new = escape(&new.display().to_string());
+    let lost = match copied.losses.len() {
+        0 => "nothing is lost".to_owned(),
+        1 => format!("{new}/{LOST} names one loss"),
+        count => format!("{new}/{LOST} names {count} losses"),
+    };
+    let entries = copied.entries;
+    print_to(out, &format!("{entries} entries copied to {new}; {lost}\n"));
+    Ok(match copied.losses.len() {
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    })
+}
+
+/// The result of copying the shards and hints. The new directory has no `NODE` yet.
+struct Copied {
+    identity: Identity,
+    entries: u64,
+    losses: Vec<String>,
+}
+
+async fn copy(
+    rt: &Rt,
+    contents: &Contents,
+    new: &Path,
+    mut losses: Vec<String>,
+) -> Result<Copied, FileError> {
+    let identity = Identity::random(contents.shards);
+    let layout = layout();
+    let mut entries = 0;
+    let mut on_damage =
+        |damage: Damage| report_damage(&damage, &mut losses, &mut std::io::stdout());
+    for tree in &contents.trees {
+        let to = ShardFiles {
+            dir: new.to_owned(),
+            below: tree.below.clone(),
+            owner: Owner {
+                node: identity.node_uuid,
+                shard: tree.owner.shard,
+            },
+        };
+        entries += offline::salvage(rt, tree, &to, layout, &mut on_damage).await?;
+    }
+    Ok(Copied {
+        identity,
+        entries,
+        losses,
+    })
+}
+
+fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartError> {
+    let path = new.join(LOST);
+    let text = format!(
+        "What kvstore salvage could not read in {} on {}:\n\n{}",
+        escape(&dir.display().to_string()),
+        format_time(wall_ms()),
+        losses.concat()
+    );
+    write(&path, text.as_bytes())
+}
+
+/// Copies the record of the tombstones that the directory has received, if that file is intact. Without it, other
+/// members would estimate the age of the new directory from its newest row, and might reject it as too old.
+fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
+    match blocking_fs::read_small(&dir.join(purge_file::FILE)) {
+        Ok(Some(bytes)) if purge_file::decode(&bytes).is_ok() => {
+            write(&new.join(purge_file::FILE), &bytes)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
+    blocking_fs::replace_small(path, bytes).map_err(|error| {
+        let hint = linux::remedy(error.kind());
+        with_failure_exit(StartError::new(
+            format!("{}: {error}", path.display()),
+            hint,
+        ))
+    })
+}
+
+/// Parses the arguments DIR and OUT, and checks that OUT is new.
+fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
+    let hint = "kvstore salvage -help";
+    let command = command_with([]).arg(Arg::new("dirs").num_args(0..));
+    let matches = parse_matches(&command, argv, hint)?;
+    let dirs = matches.get_many::<String>("dirs").unwrap_or_default();
+    let [dir, new] = dirs.collect::<Vec<_>>()[..] else {
+        let error = "salvage needs a data directory and a new one";
+        return Err(StartError::usage(error, hint));
+    };
+    let (dir, new) = (PathBuf::from(dir), PathBuf::from(new));
+    check_empty_target(&dir, &new, hint)?;
+    Ok([dir, new])
+}
+
+/// Prints one finding, and adds the data that it has lost to `losses`.
+fn report_damage(damage: &Damage, losses: &mut Vec<String>, out: &mut dyn Write) {
+    let location = damage_report::describe_location(damage);
+    print_to(out, &format!("{location}\n"));
+    if let Some(lost) = damage_report::describe_loss(damage) {
+        losses.push(format!("{lost}\n  {location}\n"));
+    }
+}

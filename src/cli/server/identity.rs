@@ -1,0 +1,593 @@
+//! The file `NODE`, which holds the identity of a data directory and is written when the directory is created.
+//!
+//! ```text
+//! {"format":1,"node_uuid":"9f86d081884c7d659a2feaa0c55ad015","shards":2,"created_ms":1764000000000}\n
+//! crc32:1a2b3c4d\n                                 see base/checksummed.rs
+//! ```
+//!
+//! The shard count determines the shard of each key, so it is fixed for the life of the directory. A later start with a
+//! different `-shards` is rejected, while the number of cores may change. `kvstore reshard` copies the identity to a
+//! new directory and writes `RESHARDED` to the old one, on which no node starts afterwards.
+//!
+//! A directory that has shards but no `NODE` is rejected. It is either the wrong mount or corrupt, and serving an empty
+//! store from it would look like data loss. `NODE.bak` has the same content as `NODE`. Either file suffices, and a bad
+//! one is rewritten from the other.
+//!
+//! The first start writes a durable `CURRENT` for every shard, and only then `NODE`. So if `NODE` exists, a shard
+//! without `CURRENT` has lost its files and does not open. A crash before `NODE` is written leaves only empty shards,
+//! which the next start creates again.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::checksummed;
+use crate::base::checksummed::NODE_FORMAT;
+use crate::base::limits::SHARDS_MAX;
+use crate::cli::StartError;
+use crate::cli::config::settings::Source;
+use crate::node::peer::membership::epoch_file;
+use crate::rt::blocking_fs;
+use crate::rt::linux::{random_u64, remedy};
+use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
+
+/// The format number of a new data directory. It is raised to `NODE_FORMAT` at the first membership vote.
+const FORMAT: u32 = 1;
+
+/// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
+pub(in crate::cli) const RESHARDED: &str = "RESHARDED";
+/// The directory for the temporary files of `kvstore reshard`, within its output. It is in `shards/` because every
+/// released version rejects a data directory that has entries there and no `NODE`.
+pub(in crate::cli) const INCOMPLETE: &str = "shards/incomplete";
+/// The subdirectory of [`INCOMPLETE`] that exists while `kvstore restore` writes the data directory.
+pub(in crate::cli) const RESTORING: &str = "restore";
+
+/// The identity of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub node_uuid: u128,
+    pub shards: u16,
+}
+
+impl Identity {
+    /// Generates the identity of a new directory.
+    pub(in crate::cli) fn random(shards: u16) -> Identity {
+        Identity {
+            node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()),
+            shards,
+        }
+    }
+}
+
+/// The JSON content of `NODE`.
+#[derive(Serialize, Deserialize)]
+struct NodeRecord {
+    format: u32,
+    node_uuid: String,
+    shards: u16,
+    created_ms: u64,
+}
+
+/// The result of [`open`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Found {
+    pub identity: Identity,
+    /// True if the directory is new, and the identity was just created.
+    pub created: bool,
+    /// If `NODE` or `NODE.bak` was corrupt or missing, a description of that and of the repair.
+    pub warning: Option<String>,
+}
+
+/// The reason why `NODE` or `NODE.bak` cannot be used.
+#[derive(Debug, PartialEq, Eq)]
+enum NodeFileError {
+    Absent,
+    Invalid(checksummed::InvalidFile),
+    Unreadable(io::ErrorKind, String),
+}
+
+/// Reads the identity of `dir`, or creates one. `requested` is the value of `-shards` with its source. Without it, a new
+/// directory gets `cores` shards. The caller must hold the directory lock.
+pub fn open(
+    dir: &Path,
+    requested: Option<(u16, Source)>,
+    cores: usize,
+    now_ms: u64,
+) -> Result<Found, StartError> {
+    check_not_resharded(dir)?;
+    let paths = [dir.join("NODE"), dir.join("NODE.bak")];
+    let [one, two] = paths.each_ref().map(|path| read(path));
+    let (identity, warning) = match (one, two) {
+        (Ok((one, _)), Ok((two, _))) if one != two => {
+            return Err(identity_mismatch(&paths));
+        }
+        (Ok((identity, _)), Ok(_)) => (identity, None),
+        (Ok((identity, bytes)), Err(bad)) => {
+            (identity, Some(repair(&bad, &paths[1], &paths[0], &bytes)))
+        }
+        (Err(bad), Ok((identity, bytes))) => {
+            (identity, Some(repair(&bad, &paths[0], &paths[1], &bytes)))
+        }
+        (Err(NodeFileError::Absent), Err(NodeFileError::Absent)) => {
+            check_not_incomplete(dir)?;
+            let shards = requested.map(|(shards, _)| shards);
+            return create(dir, &paths, shards, cores, now_ms);
+        }
+        (Err(one), Err(two)) => return Err(both_files_unusable(&paths, &one, &two)),
+    };
+    check_shard_count(dir, identity, requested)?;
+    Ok(Found {
+        identity,
+        created: false,
+        warning,
+    })
+}
+
+/// Rejects a directory that `kvstore reshard` has copied, because it lacks the writes that the new directory has
+/// acknowledged since.
+pub(in crate::cli) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
+    let path = dir.join(RESHARDED);
+    let Some(bytes) = blocking_fs::read_small(&path).map_err(|error| io_error(&path, &error))?
+    else {
+        return Ok(());
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let details = text.lines().next().unwrap_or_default();
+    Err(StartError::new(
+        format!(
+            "{} was resharded and must not serve again: {details}",
+            dir.display()
+        ),
+        format!(
+            "use the new directory; only if neither it nor a copy of it has ever served, delete it and then {}",
+            path.display()
+        ),
+    ))
+}
+
+/// Rejects the partial output of an interrupted `kvstore reshard` or `kvstore restore`. Call this only for a directory
+/// without `NODE`.
+fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
+    let names = blocking_fs::list(&dir.join(INCOMPLETE)).unwrap_or_default();
+    if names.iter().any(|name| name == RESTORING) {
+        return Err(StartError::new(
+            format!(
+                "{} is incomplete: kvstore restore has not finished it",
+                dir.display()
+            ),
+            "run kvstore restore again",
+        ));
+    }
+    if !names.is_empty() {
+        return Err(StartError::new(
+            format!(
+                "{} is incomplete: kvstore reshard has not finished it",
+                dir.display()
+            ),
+            "delete it and run kvstore reshard again; the old directory has all the data",
+        ));
+    }
+    Ok(())
+}
+
+/// The content and condition of `NODE` and `NODE.bak`.
+pub(in crate::cli) struct NodeFiles {
+    /// The identity, or `None` if neither file is usable.
+    pub(in crate::cli) identity: Option<Identity>,
+    /// Each unusable file, with the reason.
+    pub(in crate::cli) problems: Vec<(PathBuf, String)>,
+}
+
+/// Reads the identity without creating or repairing anything.
+pub(in crate::cli) fn inspect(dir: &Path) -> Result<NodeFiles, StartError> {
+    let paths = [dir.join("NODE"), dir.join("NODE.bak")];
+    let [one, two] = paths.each_ref().map(|path| read(path));
+    let identity = match (&one, &two) {
+        (Ok((one, _)), Ok((two, _))) if one != two => return Err(identity_mismatch(&paths)),
+        (Ok((identity, _)), _) | (_, Ok((identity, _))) => Some(*identity),
+        (Err(one), Err(two)) => {
+            let is_fatal = |bad: &NodeFileError| {
+                !matches!(
+                    bad,
+                    NodeFileError::Absent
+                        | NodeFileError::Invalid(checksummed::InvalidFile::Damaged(_))
+                )
+            };
+            if is_fatal(one) || is_fatal(two) {
+                return Err(both_files_unusable(&paths, one, two));
+            }
+            if (one, two) == (&NodeFileError::Absent, &NodeFileError::Absent) {
+                check_not_incomplete(dir)?;
+            }
+            None
+        }
+    };
+    let problems = paths.into_iter().zip([one, two]);
+    let problems = problems.filter_map(|(path, read)| Some((path, read.err()?.to_string())));
+    Ok(NodeFiles {
+        identity,
+        problems: problems.collect(),
+    })
+}
+
+/// True if the directory has taken part in a membership change.
+pub(super) fn has_voted(dir: &Path) -> bool {
+    let node = blocking_fs::read_small(&dir.join("NODE"))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    let is_marked = checksummed::decode(&node, NODE_FORMAT)
+        .is_ok_and(|record: NodeRecord| record.format == NODE_FORMAT);
+    is_marked
+        || blocking_fs::list(dir)
+            .unwrap_or_default()
+            .iter()
+            .any(|name| name == epoch_file::FILE)
+}
+
+/// If the directory was restored from a backup, returns a log message that names the backup.
+pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
+    let label = crate::cli::backups::read_label(dir).ok()??;
+    let member = label.member.as_deref().unwrap_or("a single node");
+    let (name, time) = (&label.name, super::log::format_time(label.began_ms));
+    Some(format!(
+        "{} began as the backup {name} of {member}, made at {time}",
+        dir.display()
+    ))
+}
+
+/// Returns the error for a `NODE` and a `NODE.bak` with different identities.
+fn identity_mismatch(paths: &[PathBuf; 2]) -> StartError {
+    StartError::new(
+        format!(
+            "{} and {} are of different nodes",
+            paths[0].display(),
+            paths[1].display()
+        ),
+        "one of them was copied here: remove that one",
+    )
+}
+
+fn create(
+    dir: &Path,
+    paths: &[PathBuf],
+    requested: Option<u16>,
+    cores: usize,
+    now_ms: u64,
+) -> Result<Found, StartError> {
+    let shards_dir = dir.join("shards");
+    if !has_only_empty_shards(&shards_dir).map_err(|error| io_error(&shards_dir, &error))? {
+        return Err(StartError::new(
+            format!("{} holds shards but no NODE file", dir.display()),
+            "restore its NODE file, or name an empty directory with -dir",
+        ));
+    }
+    let shards =
+        requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
+    let identity = Identity::random(shards);
+    create_shards(dir, shards).map_err(|error| io_error(&shards_dir, &error))?;
+    write(paths, identity, now_ms)?;
+    Ok(Found {
+        identity,
+        created: true,
+        warning: None,
+    })
+}
+
+/// Writes the identity of a directory whose shards are complete, after which a node can start on it.
+pub(in crate::cli) fn finalize(
+    dir: &Path,
+    identity: Identity,
+    now_ms: u64,
+) -> Result<(), StartError> {
+    write(&[dir.join("NODE"), dir.join("NODE.bak")], identity, now_ms)
+}
+
+/// Writes both files, `NODE` last. After a crash between the two writes, `NODE.bak` alone describes the directory.
+fn write(paths: &[PathBuf], identity: Identity, now_ms: u64) -> Result<(), StartError> {
+    let bytes = encode(identity, now_ms);
+    for path in paths.iter().rev() {
+        blocking_fs::replace_small(path, &bytes).map_err(|error| io_error(path, &error))?;
+    }
+    Ok(())
+}
+
+/// Reads one of the two files, and returns its identity and its bytes.
+fn read(path: &Path) -> Result<(Identity, Vec<u8>), NodeFileError> {
+    match blocking_fs::read_small(path) {
+        Ok(Some(bytes)) => decode(&bytes).map(|identity| (identity, bytes)),
+        Ok(None) => Err(NodeFileError::Absent),
+        Err(error) => Err(NodeFileError::Unreadable(error.kind(), error.to_string())),
+    }
+}
+
+/// Overwrites the bad file with the content of the good one, and returns a warning. A failure does not prevent the
+/// start, because one file suffices.
+fn repair(bad: &NodeFileError, path: &Path, good: &Path, bytes: &[u8]) -> String {
+    let done = match blocking_fs::replace_small(path, bytes) {
+        Ok(()) => "written anew".to_string(),
+        Err(error) => format!("and cannot be written anew ({error})"),
+    };
+    format!("{}: {bad}; {done} from {}", path.display(), good.display())
+}
+
+fn both_files_unusable(
+    paths: &[PathBuf; 2],
+    one: &NodeFileError,
+    two: &NodeFileError,
+) -> StartError {
+    let error = format!(
+        "{}: {one}; {}: {two}",
+        paths[0].display(),
+        paths[1].display()
+    );
+    let hint = match (one, two) {
+        (NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. }), _)
+        | (_, NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. })) => {
+            "use a newer kvstore for this directory; it is left as it is"
+        }
+        (NodeFileError::Unreadable(kind, _), _) | (_, NodeFileError::Unreadable(kind, _)) => {
+            remedy(*kind)
+        }
+        _ => "restore NODE or NODE.bak of this directory from a backup",
+    };
+    StartError::new(error, hint)
+}
+
+/// True if `shards_dir` holds only empty shards, fully or partly created, as after a crash before `NODE` was written.
+fn has_only_empty_shards(shards_dir: &Path) -> io::Result<bool> {
+    for shard in blocking_fs::list(shards_dir)? {
+        let folder = shards_dir.join(shard);
+        let names = blocking_fs::list(&folder)?;
+        let tmp = format!("{CURRENT}{TMP_SUFFIX}");
+        let only_current = names.iter().all(|name| name == CURRENT || *name == tmp);
+        let current = blocking_fs::read_small(&folder.join(CURRENT))?;
+        if !only_current || current.is_some_and(|bytes| bytes != initial_current(0).1) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Creates all shards durably. The directory entry of `shards/` itself becomes durable with the sync that follows the
+/// write of `NODE`.
+fn create_shards(dir: &Path, shards: u16) -> io::Result<()> {
+    for shard in 0..shards {
+        let (path, bytes) = initial_current(shard);
+        let path = dir.join(path);
+        blocking_fs::create_dir(path.parent().unwrap_or(dir))?;
+        blocking_fs::replace_small(&path, &bytes)?;
+    }
+    blocking_fs::sync_dir(&dir.join("shards"))
+}
+
+fn io_error(path: &Path, error: &io::Error) -> StartError {
+    StartError::new(format!("{}: {error}", path.display()), remedy(error.kind()))
+}
+
+fn check_shard_count(
+    dir: &Path,
+    identity: Identity,
+    requested: Option<(u16, Source)>,
+) -> Result<(), StartError> {
+    let shards = identity.shards;
+    match requested {
+        Some((requested, source)) if requested != shards => Err(StartError::new(
+            format!(
+                "KVSTORE_SHARDS ({source}): {} was created with {shards} {}, not {requested}",
+                dir.display(),
+                if shards == 1 { "shard" } else { "shards" }
+            ),
+            format!(
+                "leave KVSTORE_SHARDS and -shards out, or say {shards}; the number of cores may change freely, and kvstore reshard changes the number of shards"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn encode(identity: Identity, created_ms: u64) -> Vec<u8> {
+    let record = NodeRecord {
+        format: FORMAT,
+        node_uuid: format!("{:032x}", identity.node_uuid),
+        shards: identity.shards,
+        created_ms,
+    };
+    checksummed::encode(&record)
+}
+
+fn decode(bytes: &[u8]) -> Result<Identity, NodeFileError> {
+    let record: NodeRecord =
+        checksummed::decode(bytes, NODE_FORMAT).map_err(NodeFileError::Invalid)?;
+    let damaged = |why: String| NodeFileError::Invalid(checksummed::InvalidFile::Damaged(why));
+    if record.shards == 0 || record.shards > SHARDS_MAX {
+        return Err(damaged(format!("{} shards are impossible", record.shards)));
+    }
+    let node_uuid =
+        u128::from_str_radix(&record.node_uuid, 16).map_err(|error| damaged(error.to_string()))?;
+    Ok(Identity {
+        node_uuid,
+        shards: record.shards,
+    })
+}
+
+impl fmt::Display for NodeFileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NodeFileError::Absent => f.write_str("missing"),
+            NodeFileError::Invalid(bad @ checksummed::InvalidFile::Damaged(_)) => {
+                write!(f, "damaged: {bad}")
+            }
+            NodeFileError::Invalid(bad @ checksummed::InvalidFile::Newer { .. }) => {
+                write!(f, "{bad}")
+            }
+            NodeFileError::Unreadable(_, why) => write!(f, "cannot be read: {why}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_identity_is_created_once_and_independent_of_the_cores() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = open(dir.path(), None, 1, 7).unwrap();
+        assert_eq!((made.identity.shards, made.created), (1, true));
+        let again = open(dir.path(), Some((1, Source::Environment)), 8, 8).unwrap();
+        assert_eq!(
+            (again.identity, again.created, again.warning),
+            (made.identity, false, None)
+        );
+        let refused = open(dir.path(), Some((3, Source::Environment)), 1, 8).unwrap_err();
+        assert!(
+            refused.error.starts_with("KVSTORE_SHARDS (environment): "),
+            "{refused:?}"
+        );
+        assert!(
+            refused.error.contains("created with 1 shard, not 3"),
+            "{refused:?}"
+        );
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test damages files")]
+    fn either_file_suffices_and_the_other_is_repaired() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = open(dir.path(), Some((5, Source::Default)), 2, 7).unwrap();
+        let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
+        let bytes = std::fs::read(&paths[0]).unwrap();
+        let damages: [fn(&Path); 2] = [
+            |path| std::fs::write(path, b"").unwrap(),
+            |path| std::fs::remove_file(path).unwrap(),
+        ];
+        for file in &paths {
+            for damage in damages {
+                damage(file);
+                let found = open(dir.path(), None, 2, 7).unwrap();
+                assert_eq!(found.identity, made.identity);
+                let warning = found.warning.expect("the repair is reported");
+                assert!(
+                    warning.starts_with(&format!("{}: ", file.display())),
+                    "{warning}"
+                );
+                assert_eq!(std::fs::read(file).unwrap(), bytes, "{warning}");
+                assert_eq!(open(dir.path(), None, 2, 7).unwrap().warning, None);
+            }
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test damages files")]
+    fn two_bad_files_are_both_named_with_a_fitting_hint() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
+        let sealed =
+            |record: &str| format!("{record}crc32:{:08x}\n", crc32fast::hash(record.as_bytes()));
+        let newer = sealed("{\"format\":3,\"name\":\"x\"}\n");
+        for (one, two, error, hint) in [
+            ("{}\n", "", "checksum does not match", "from a backup"),
+            (&newer, &newer, "written in format 3", "a newer kvstore"),
+        ] {
+            for (path, text) in paths.iter().zip([one, two]) {
+                std::fs::write(path, text).unwrap();
+            }
+            let refused = open(dir.path(), None, 2, 7).unwrap_err();
+            for path in &paths {
+                let named = format!("{}: ", path.display());
+                assert!(refused.error.contains(&named), "{refused:?}");
+            }
+            assert!(refused.error.contains(error), "{refused:?}");
+            assert!(refused.hint.contains(hint), "{refused:?}");
+            assert_eq!(std::fs::read(&paths[0]).unwrap(), one.as_bytes());
+        }
+        let other = |node_uuid| {
+            encode(
+                Identity {
+                    node_uuid,
+                    shards: 2,
+                },
+                7,
+            )
+        };
+        for (path, node_uuid) in paths.iter().zip([1, 2]) {
+            std::fs::write(path, other(node_uuid)).unwrap();
+        }
+        let refused = open(dir.path(), None, 2, 7).unwrap_err();
+        assert!(refused.error.contains("different nodes"), "{refused:?}");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test makes a directory")]
+    fn shards_without_identity_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("shards/0000");
+        std::fs::create_dir_all(&folder).unwrap();
+        for (name, bytes) in [("CURRENT", "MANIFEST-000001 2c0a2d8c\n"), ("wal", "")] {
+            std::fs::write(folder.join(name), bytes).unwrap();
+            let refused = open(dir.path(), None, 2, 7).unwrap_err();
+            assert!(refused.error.contains("no NODE file"), "{refused:?}");
+            std::fs::remove_file(folder.join(name)).unwrap();
+        }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test undoes half a start")]
+    fn shards_are_created_first_and_an_interrupted_creation_is_redone() {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        let current = |shard| dir.path().join(initial_current(shard).0);
+        for shard in 0..3 {
+            assert_eq!(
+                std::fs::read(current(shard)).unwrap(),
+                initial_current(shard).1
+            );
+        }
+        // Simulate a crash before `NODE` is written: one shard is complete, one partly created, and one missing.
+        for name in ["NODE", "NODE.bak"] {
+            std::fs::remove_file(dir.path().join(name)).unwrap();
+        }
+        std::fs::rename(current(1), current(1).with_extension("tmp")).unwrap();
+        std::fs::remove_dir_all(dir.path().join("shards/0002")).unwrap();
+        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        assert!((0..3).all(|shard| current(shard).exists()));
+        // Once `NODE` exists, no shard is created any more.
+        std::fs::remove_file(current(1)).unwrap();
+        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        assert!(!current(1).exists());
+    }
+
+    /// Released versions do not know `INCOMPLETE`, but reject it through `has_only_empty_shards`.
+    #[test]
+    fn an_unfinished_reshard_is_not_taken_for_a_new_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        blocking_fs::create_dir(&dir.path().join(INCOMPLETE).join("data")).unwrap();
+        assert!(!has_only_empty_shards(&dir.path().join("shards")).unwrap());
+        let refused = open(dir.path(), None, 2, 7).unwrap_err();
+        assert!(refused.error.contains("reshard"), "{refused:?}");
+    }
+
+    #[test]
+    fn every_flipped_bit_is_noticed_and_the_bytes_are_golden() {
+        let identity = Identity {
+            node_uuid: 0x9f86_d081_884c_7d65_9a2f_eaa0_c55a_d015,
+            shards: 2,
+        };
+        let bytes = encode(identity, 1_764_000_000_000);
+        assert_eq!(
+            bytes,
+            b"{\"format\":1,\"node_uuid\":\"9f86d081884c7d659a2feaa0c55ad015\",\"shards\":2,\"created_ms\":1764000000000}\ncrc32:8228c987\n"
+        );
+        assert_eq!(decode(&bytes), Ok(identity));
+        for at in 0..bytes.len() * 8 {
+            let mut bad = bytes.clone();
+            bad[at / 8] ^= 1 << (at % 8);
+            assert!(decode(&bad).is_err(), "bit {at}");
+        }
+        for len in 0..bytes.len() {
+            assert!(decode(&bytes[..len]).is_err(), "cut at {len}");
+        }
+    }
+}

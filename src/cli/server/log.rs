@@ -1,0 +1,124 @@
+//! The operator's log: one line per event, written to `node.log` in the data directory and to the terminal.
+//!
+//! ```text
+//! 2026-11-23T23:02:19.123Z WARN .env:1: unknown setting ...
+//! ```
+//!
+//! A line may contain untrusted text, so control characters are escaped. A client therefore cannot forge a log line or
+//! send escape sequences to a terminal.
+
+use std::fmt::Write as _;
+
+use crate::cli::StartError;
+use crate::rt::log::{Echo, LogSink};
+use crate::rt::threaded::wall_ms;
+
+/// The severity of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    Info,
+    Warn,
+    Error,
+}
+
+/// A handle to the log. It can be used from any thread, and never blocks.
+#[derive(Clone)]
+pub struct Log {
+    sink: LogSink,
+}
+
+impl Log {
+    #[must_use]
+    pub fn new(sink: LogSink) -> Log {
+        Log { sink }
+    }
+
+    /// Logs an informational event to the file only.
+    pub fn info(&self, text: &str) {
+        self.event(Level::Info, text);
+    }
+
+    /// Logs an informational event to the terminal as well as the file, such as the end of a problem or the start of a
+    /// shutdown.
+    pub fn notice(&self, text: &str) {
+        let line = format_line(wall_ms(), Level::Info, text);
+        self.sink.send(Echo::Stderr, line);
+    }
+
+    pub fn warn(&self, text: &str) {
+        self.event(Level::Warn, text);
+    }
+
+    /// Logs the error that ends the process. It goes only to the file, because `main` prints it to the terminal.
+    pub fn failure(&self, failure: &StartError) {
+        for text in [&failure.error, &failure.hint] {
+            self.sink
+                .send(Echo::FileOnly, format_line(wall_ms(), Level::Error, text));
+        }
+    }
+
+    /// Writes text without a timestamp or escaping to standard output and the file. This is used for the banner.
+    pub fn plain(&self, lines: String) {
+        self.sink.send(Echo::Stdout, lines);
+    }
+
+    /// Logs an event to the file. Warnings and errors also go to standard error; standard output is reserved for the
+    /// banner.
+    fn event(&self, level: Level, text: &str) {
+        let echo = match level {
+            Level::Info => Echo::FileOnly,
+            Level::Warn | Level::Error => Echo::Stderr,
+        };
+        self.sink.send(echo, format_line(wall_ms(), level, text));
+    }
+}
+
+fn format_line(wall_ms: u64, level: Level, text: &str) -> String {
+    let level = match level {
+        Level::Info => "INFO",
+        Level::Warn => "WARN",
+        Level::Error => "ERROR",
+    };
+    format!("{} {level} {}\n", format_time(wall_ms), escape(text))
+}
+
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp.
+pub(in crate::cli) fn format_time(wall_ms: u64) -> String {
+    format!("{:.3}", crate::base::time::timestamp(wall_ms))
+}
+
+/// Returns `text` with all control characters and Unicode line separators escaped.
+#[must_use]
+pub fn escape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
+            write!(out, "{}", c.escape_default()).expect("writing to a String cannot fail");
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_has_time_level_text() {
+        assert_eq!(
+            format_line(1_700_000_000_045, Level::Warn, "disk is slow"),
+            "2023-11-14T22:13:20.045Z WARN disk is slow\n"
+        );
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(
+            format_line(0, Level::Info, "key a\n2023 ERROR x\u{1b}[2J\u{9b}"),
+            "1970-01-01T00:00:00.000Z INFO key a\\n2023 ERROR x\\u{1b}[2J\\u{9b}\n"
+        );
+        assert_eq!(escape("grün \\ ok"), "grün \\ ok");
+    }
+}

@@ -1,0 +1,7 @@
+//! Runs a node: startup, the identity of the data directory, the banner, the log, and the reloading of credentials.
+
+pub mod banner;
+pub mod identity;
+pub mod log;
+mod reload;
+pub mod serve;

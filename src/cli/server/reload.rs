@@ -1,0 +1,189 @@
+//! Loads tokens and certificates at startup, and reloads them when their files change.
+//!
+//! Files are reloaded only after they have been unchanged for two consecutive polls, because a partly written token can
+//! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
+//! old credentials stay in use and every poll retries, because a certificate may become valid later. Tokens and
+//! certificates are reloaded independently.
+
+use super::log::Log;
+use crate::base::limits::RELOAD_INTERVAL;
+use crate::cli::StartError;
+use crate::cli::config::settings::Settings;
+use crate::cli::config::{tls, tokens};
+use crate::node::Credentials;
+use crate::rt::reload;
+use crate::rt::reload::{FileFingerprint, Latest};
+use crate::rt::threaded::wall_ms;
+
+/// Polls the token and TLS files, and publishes the current credentials to the cores.
+pub(in crate::cli) struct Reloader {
+    settings: Settings,
+    /// The name of this node in its cluster, or `None` for a standalone node.
+    member: Option<String>,
+    tokens: FileGroup,
+    certificates: FileGroup,
+    latest: Latest<Credentials>,
+    /// The last warning about the certificate's expiry, kept so that it is not repeated.
+    expiry_warning: Option<String>,
+}
+
+/// A group of files that are reloaded together.
+struct FileGroup {
+    paths: Vec<String>,
+    /// The file metadata at the last poll.
+    last_polled: Vec<FileFingerprint>,
+    /// The file metadata at the last read.
+    last_read: Vec<FileFingerprint>,
+    /// The error of the last read, if it failed.
+    last_error: Option<String>,
+}
+
+impl Reloader {
+    pub(super) fn new(settings: &Settings, member: Option<&str>) -> Result<Reloader, StartError> {
+        let Settings {
+            token,
+            read_token,
+            admin_token,
+            tls,
+            ..
+        } = settings;
+        let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
+        let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
+        let first = Credentials {
+            tokens: tokens::load_for_node(settings)?,
+            tls: tls::load_for_node(tls, member)?,
+            is_stale: false,
+        };
+        Ok(Reloader {
+            settings: settings.clone(),
+            member: member.map(str::to_owned),
+            tokens,
+            certificates: if first.tls.is_some() {
+                certificates
+            } else {
+                FileGroup::new(&[])
+            },
+            latest: Latest::new(first),
+            expiry_warning: None,
+        })
+    }
+
+    /// Starts polling the files, if there are any. Returns the handle through which the cores read the credentials.
+    pub(super) fn start(mut self, log: &Log) -> Result<Latest<Credentials>, StartError> {
+        if let Some(warning) = tls::unused_certificate_warning(&self.settings) {
+            log.warn(warning);
+        }
+        let (latest, log) = (self.latest.clone(), log.clone());
+        if !(self.tokens.paths.is_empty() && self.certificates.paths.is_empty()) {
+            reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
+                StartError::new(
+                    format!("cannot start to watch tokens and certificates: {error}"),
+                    "check the limit of threads (ulimit -u)",
+                )
+            })?;
+        }
+        Ok(latest)
+    }
+
+    /// Reloads the files that have changed, and warns if the certificate expires soon.
+    fn poll(&mut self, log: &Log) {
+        let mut next = self.latest.get();
+        let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
+        let tls = self
+            .certificates
+            .poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
+        let outcomes = [
+            ("tokens", tokens.map(|read| read.map(|it| next.tokens = it))),
+            ("certificates", tls.map(|read| read.map(|it| next.tls = it))),
+        ];
+        next.is_stale = self.tokens.last_error.is_some() || self.certificates.last_error.is_some();
+        for (what, outcome) in outcomes {
+            let Some(outcome) = outcome else { continue };
+            // Publish before logging, so that the change is in effect by the time the log line appears.
+            self.latest.set(next.clone());
+            match outcome {
+                Ok(()) => log.notice(&format!("{what} were read again")),
+                Err(why) => log.warn(&format!("the {what} stay as they were: {why}")),
+            }
+        }
+        let expiry_warning = next
+            .tls
+            .and_then(|it| tls::expiry_warning(it.expiry(), wall_ms() / 1000));
+        if let Some(warning) = expiry_warning
+            .as_ref()
+            .filter(|_| expiry_warning != self.expiry_warning)
+        {
+            log.warn(warning);
+        }
+        self.expiry_warning = expiry_warning;
+    }
+}
+
+impl FileGroup {
+    /// Records the current metadata. Call this before the files are first read, so that no change is missed.
+    fn new(paths: &[&Option<String>]) -> FileGroup {
+        let paths: Vec<String> = paths.iter().copied().flatten().cloned().collect();
+        let last_polled = metadata_of(&paths);
+        FileGroup {
+            last_read: last_polled.clone(),
+            last_polled,
+            paths,
+            last_error: None,
+        }
+    }
+
+    /// Calls `last_read` if the files have changed and are stable again, or if the last read failed. Returns the new
+    /// content, or an error that differs from the previous one; otherwise `None`.
+    fn poll<T>(
+        &mut self,
+        read: impl FnOnce() -> Result<T, StartError>,
+    ) -> Option<Result<T, String>> {
+        let before = std::mem::replace(&mut self.last_polled, metadata_of(&self.paths));
+        if self.last_polled != before
+            || self.last_polled == self.last_read && self.last_error.is_none()
+        {
+            return None;
+        }
+        let outcome = read().map_err(|bad| format!("{}; {}", bad.error, bad.hint));
+        if metadata_of(&self.paths) != before {
+            return None;
+        }
+        self.last_read = before;
+        let previous_error =
+            std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
+        (previous_error.is_none() || previous_error != self.last_error).then_some(outcome)
+    }
+}
+
+fn metadata_of(paths: &[String]) -> Vec<FileFingerprint> {
+    paths.iter().map(|path| FileFingerprint::of(path)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn files_are_reloaded_once_stable_and_an_error_is_reported_once() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut files = FileGroup::new(&[&file.path().to_str().map(str::to_owned)]);
+        let write = || file.as_file().write_all(b"x").unwrap();
+        let good = || Ok(());
+        let bad = || Err::<(), _>(StartError::new("bad", "fix it"));
+        assert_eq!(files.poll(good), None);
+        write();
+        assert_eq!(files.poll(good), None, "it may be half written");
+        assert_eq!(
+            files.poll(|| good().inspect(|()| write())),
+            None,
+            "it was written meanwhile"
+        );
+        assert_eq!(files.poll(good), None);
+        assert_eq!(files.poll(bad), Some(Err("bad; fix it".to_owned())));
+        assert_eq!(files.poll(bad), None);
+        assert_eq!(files.poll(good), Some(Ok(())));
+        assert_eq!(files.poll(good), None);
+    }
+}

@@ -1,0 +1,565 @@
+//! Pure. Generates the requests of one thread, and validates their responses.
+//!
+//! A request is written straight into the connection's buffer: the parts of the head that never change are made once
+//! per target, keys and values are copied in. There is no formatting and no allocation per request.
+
+use super::keys::Keys;
+use super::plan::{KeySpace, Plan, Work, WorkloadOp};
+use super::stats::{Failure, Op, ResponseResult};
+use super::template::PlaceholderValues;
+use crate::checker::listing::listed;
+use crate::http::client::Answer;
+use crate::http::response::put_decimal;
+use crate::remote::split_scheme;
+
+/// The details of a request that are needed to validate its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestInfo {
+    pub op: Op,
+    key: u64,
+    items: u64,
+}
+
+/// The request generator of one thread.
+pub struct RequestGenerator<'a> {
+    plan: &'a Plan,
+    /// For each target, the constant part of the request head: ` HTTP/1.1`, `Host` and the other header fields.
+    heads: Vec<Vec<u8>>,
+    rng: fastrand::Rng,
+    keys: Keys,
+    /// The number of the next request, and the distance to the one after it.
+    number: u64,
+    step: u64,
+    /// The number of the first request, and its key in the sequence.
+    first: (u64, u64),
+    /// The number of the next write; its upper 16 bits are those of the thread.
+    write: u64,
+    /// The most requests of this thread that may be in flight.
+    in_flight: u64,
+    /// Keys with lower numbers must exist, because all of them were loaded and the workload does not delete.
+    must_exist_below: u64,
+    body: Vec<u8>,
+}
+
+/// The position of a thread among the threads of a run, and its share of the work.
+#[derive(Clone, Copy, Debug)]
+pub struct Thread {
+    pub index: usize,
+    pub count: usize,
+    pub connections: usize,
+    /// The number of measured requests the threads before it send, if that is known.
+    pub first: Option<u64>,
+}
+
+impl<'a> RequestGenerator<'a> {
+    #[must_use]
+    pub fn new(plan: &'a Plan, thread: Thread) -> RequestGenerator<'a> {
+        let heads = plan.targets.iter().map(|target| {
+            let connection = if plan.keep_alive {
+                ""
+            } else {
+                "Connection: close\r\n"
+            };
+            let fields = &plan.fields;
+            format!(
+                " HTTP/1.1\r\nHost: {}\r\n{connection}{fields}",
+                split_scheme(&target.host).1
+            )
+            .into_bytes()
+        });
+        let space = plan.work.space();
+        let (number, step) = match thread.first {
+            Some(first) => (first, 1),
+            None => (thread.index as u64, thread.count as u64),
+        };
+        let first_key = match (thread.first, &plan.work) {
+            (Some(first), Work::Mix { acts, .. }) if acts[0].0 == WorkloadOp::Batch => {
+                first * space.batch_items as u64
+            }
+            (Some(first), _) => first,
+            (None, _) => space.keys.count() / thread.count as u64 * thread.index as u64,
+        };
+        let must_exist_below = match &plan.work {
+            // With consistency level `one`, a read may reach a replica that does not have the key yet.
+            Work::Mix { .. } if plan.query == "consistency=one" => 0,
+            Work::Mix { acts, .. } if plan.verify && plan.loaded => {
+                let deletes = acts.iter().any(|(op, _)| *op == WorkloadOp::Delete);
+                if deletes { 0 } else { space.keys.count() }
+            }
+            _ => 0,
+        };
+        RequestGenerator {
+            plan,
+            heads: heads.collect(),
+            rng: fastrand::Rng::with_seed(plan.seed.wrapping_add(thread.index as u64)),
+            keys: space.keys.for_thread(thread.index, thread.count, first_key),
+            number,
+            step,
+            first: (number, first_key),
+            write: (thread.index as u64) << 48,
+            in_flight: (thread.connections * plan.pipeline) as u64,
+            must_exist_below,
+            body: Vec::new(),
+        }
+    }
+
+    /// Starts again with the first number and key: the requests so far were for warming up.
+    pub fn restart(&mut self) {
+        let (number, key) = self.first;
+        self.number = number;
+        self.keys.seek(key);
+    }
+
+    /// Returns the exclusive upper bound of the key numbers that may have been written.
+    #[must_use]
+    pub fn keys_end(&self) -> u64 {
+        self.keys.end()
+    }
+
+    /// Appends the next request to a target. `follow` belongs to the connection: the key of a get that is to be
+    /// followed by a put of the same key.
+    pub fn next(
+        &mut self,
+        target: usize,
+        follow: &mut Option<u64>,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
+        let plan = self.plan;
+        match &plan.work {
+            Work::Spelt { .. } => self.custom_request(target, out),
+            Work::Mix { acts, space } => {
+                if let Some(key) = follow.take() {
+                    return self.put(target, space, key, out);
+                }
+                match self.choose_op(acts) {
+                    WorkloadOp::Get => self.get(target, space, out),
+                    WorkloadOp::ReadModifyWrite => {
+                        let asked = self.get(target, space, out);
+                        *follow = Some(asked.key);
+                        asked
+                    }
+                    WorkloadOp::Put => {
+                        let key = self.draw();
+                        self.put(target, space, key, out)
+                    }
+                    WorkloadOp::Insert => {
+                        let key = self.keys.add();
+                        self.put(target, space, key, out)
+                    }
+                    WorkloadOp::Delete => self.delete(target, space, out),
+                    WorkloadOp::Scan => self.scan(target, space, out),
+                    WorkloadOp::Batch => self.batch(target, space, out),
+                }
+            }
+        }
+    }
+
+    fn choose_op(&mut self, acts: &[(WorkloadOp, u32)]) -> WorkloadOp {
+        if let [(only, _)] = acts {
+            return *only;
+        }
+        let all: u32 = acts.iter().map(|(_, weight)| weight).sum();
+        let mut left = self.rng.u32(..all);
+        for (op, weight) in acts {
+            match left.checked_sub(*weight) {
+                None => return *op,
+                Some(more) => left = more,
+            }
+        }
+        unreachable!("a number below the sum of the weights falls to one of them")
+    }
+
+    fn draw(&mut self) -> u64 {
+        self.keys.draw(&mut self.rng, self.in_flight)
+    }
+
+    fn custom_request(&mut self, target: usize, out: &mut Vec<u8>) -> RequestInfo {
+        let plan = self.plan;
+        let Work::Spelt {
+            method,
+            fields,
+            body,
+            space,
+        } = &plan.work
+        else {
+            unreachable!("asked for by the kind of work")
+        };
+        let path = &plan.targets[target].path;
+        let keyed = path.has_keys()
+            || fields.has_keys()
+            || body
+                .as_ref()
+                .is_some_and(super::template::Template::has_keys);
+        let mut filling = PlaceholderValues {
+            number: self.number,
+            key: if keyed {
+                self.keys.draw(&mut self.rng, self.in_flight)
+            } else {
+                0
+            },
+            keys: &space.format,
+            rng: &mut self.rng,
+        };
+        self.number += self.step;
+        out.extend_from_slice(method.as_bytes());
+        out.push(b' ');
+        path.put(out, &mut filling);
+        self.body.clear();
+        if let Some(body) = body {
+            body.put(&mut self.body, &mut filling);
+        }
+        out.extend_from_slice(&self.heads[target]);
+        fields.put(out, &mut filling);
+        self.end_fields(body.is_some(), out);
+        RequestInfo {
+            op: Op::Request,
+            key: 0,
+            items: 1,
+        }
+    }
+
+    fn get(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
+        let key = self.draw();
+        out.extend_from_slice(b"GET /get?key=");
+        space.format.put(out, key);
+        self.end_query(b'&', out);
+        self.finish_request(target, false, out);
+        RequestInfo {
+            op: Op::Get,
+            key,
+            items: 1,
+        }
+    }
+
+    fn put(&mut self, target: usize, space: &KeySpace, key: u64, out: &mut Vec<u8>) -> RequestInfo {
+        self.body.clear();
+        self.item(space, key);
+        out.extend_from_slice(b"POST /put");
+        self.end_query(b'?', out);
+        self.finish_request(target, true, out);
+        RequestInfo {
+            op: Op::Put,
+            key,
+            items: 1,
+        }
+    }
+
+    fn batch(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
+        self.body.clear();
+        self.body.extend_from_slice(b"{\"items\":[");
+        for at in 0..space.batch_items {
+            if at > 0 {
+                self.body.push(b',');
+            }
+            let key = self.draw();
+            self.item(space, key);
+        }
+        self.body.extend_from_slice(b"]}");
+        out.extend_from_slice(b"POST /batch");
+        self.end_query(b'?', out);
+        self.finish_request(target, true, out);
+        RequestInfo {
+            op: Op::Batch,
+            key: 0,
+            items: space.batch_items as u64,
+        }
+    }
+
+    fn item(&mut self, space: &KeySpace, key: u64) {
+        self.body.extend_from_slice(b"{\"key\":\"");
+        space.format.put(&mut self.body, key);
+        self.body.extend_from_slice(b"\",\"value\":\"");
+        space
+            .values
+            .put(&mut self.body, &mut self.rng, key, self.write);
+        self.write += 1;
+        self.body.extend_from_slice(b"\"}");
+    }
+
+    fn delete(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
+        let key = self.draw();
+        out.extend_from_slice(b"POST /delete?key=");
+        space.format.put(out, key);
+        self.end_query(b'&', out);
+        self.body.clear();
+        self.finish_request(target, true, out);
+        RequestInfo {
+            op: Op::Delete,
+            key,
+            items: 1,
+        }
+    }
+
+    fn scan(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
+        let key = self.draw();
+        let rows = match space.scan_rows_vary {
+            true => self.rng.usize(1..=space.scan_rows),
+            false => space.scan_rows,
+        };
+        out.extend_from_slice(b"GET /scan?start=");
+        space.format.put(out, key);
+        out.extend_from_slice(b"&limit=");
+        put_decimal(out, rows as u64);
+        self.end_query(b'&', out);
+        self.finish_request(target, false, out);
+        RequestInfo {
+            op: Op::Scan,
+            key,
+            items: rows as u64,
+        }
+    }
+
+    fn end_query(&self, separator: u8, out: &mut Vec<u8>) {
+        if !self.plan.query.is_empty() {
+            out.push(separator);
+            out.extend_from_slice(self.plan.query.as_bytes());
+        }
+    }
+
+    fn finish_request(&self, target: usize, body: bool, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.heads[target]);
+        self.end_fields(body, out);
+    }
+
+    fn end_fields(&self, body: bool, out: &mut Vec<u8>) {
+        if body {
+            out.extend_from_slice(b"Content-Length: ");
+            put_decimal(out, self.body.len() as u64);
+            out.extend_from_slice(b"\r\n\r\n");
+            out.extend_from_slice(&self.body);
+        } else {
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+
+    /// Whether the request may be sent twice without harm (RFC 9110 9.2.2).
+    #[must_use]
+    pub fn may_repeat(&self, asked: RequestInfo) -> bool {
+        match &self.plan.work {
+            Work::Spelt { method, .. } => matches!(
+                method.as_str(),
+                "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"
+            ),
+            Work::Mix { .. } => matches!(asked.op, Op::Get | Op::Scan),
+        }
+    }
+
+    /// Validates the response to a request.
+    #[must_use]
+    pub fn validate(&self, asked: RequestInfo, answer: &Answer<'_>) -> ResponseResult {
+        let absent = answer.status == 404 && matches!(asked.op, Op::Get | Op::Delete);
+        let mut ending = ResponseResult {
+            status: answer.status,
+            failure: None,
+            missing: absent,
+            items: asked.items,
+        };
+        if answer.status >= 400 && !absent {
+            ending.failure = Some(Failure::Status(answer.status));
+            ending.items = 0;
+        } else if absent {
+            if asked.key < self.must_exist_below {
+                ending.failure = Some(Failure::Vanished);
+                ending.missing = false;
+            }
+        } else if let Work::Mix { space, .. } = &self.plan.work {
+            match asked.op {
+                Op::Get if self.plan.verify && !space.values.is_of(answer.body, asked.key) => {
+                    ending.failure = Some(Failure::WrongValue);
+                }
+                Op::Scan if self.plan.verify => {
+                    // If values are large the server ends its answer before the limit, and says so.
+                    let cut = answer.field("X-Kv-Next").is_some();
+                    let rows = check_rows(space, asked, self.must_exist_below, (answer.body, cut));
+                    ending.items = rows.unwrap_or(0);
+                    ending.failure = rows.err();
+                }
+                Op::Scan => {
+                    // Our keys and values hold no quotes, so a row has four.
+                    ending.items = memchr::memchr_iter(b'"', answer.body).count() as u64 / 4;
+                }
+                _ => {}
+            }
+        }
+        ending
+    }
+}
+
+/// Validates a scan response, and returns the number of rows with benchmark keys. The rows must be in order, begin at
+/// or after the start key and respect the limit. Benchmark values must belong to their keys, and no key below `must_exist_below`
+/// may be missing. `cut` is true if the server has more rows.
+fn check_rows(
+    space: &KeySpace,
+    asked: RequestInfo,
+    must_exist_below: u64,
+    (body, cut): (&[u8], bool),
+) -> Result<u64, Failure> {
+    let mut start = Vec::new();
+    space.format.put(&mut start, asked.key);
+    let rows = listed(body).map_err(|_| Failure::WrongValue)?;
+    let first = rows.first().map(|(key, _)| key.as_bytes());
+    let from_start = first.is_none_or(|key| key >= start.as_slice());
+    let few = rows.len() as u64 <= asked.items;
+    // Rows written by others may lie in the range too; their values are not checked.
+    let ours = rows
+        .iter()
+        .filter_map(|(key, value)| Some((space.format.number(key)?, value)));
+    let (numbers, values): (Vec<u64>, Vec<&String>) = ours.unzip();
+    let own = numbers
+        .iter()
+        .zip(values)
+        .all(|(number, value)| space.values.is_of(value.as_bytes(), *number));
+    if !(from_start && few && own) {
+        return Err(Failure::WrongValue);
+    }
+    // If keys do not sort in numeric order, only the start key is certain to be in the result.
+    let end = match space.format.sorts(must_exist_below) {
+        true => must_exist_below,
+        false => must_exist_below.min(asked.key + 1),
+    };
+    let mut met = numbers.iter().filter(|number| **number < must_exist_below);
+    let absent = (asked.key..end).find(|due| met.next() != Some(due));
+    if let Some(absent) = absent {
+        let mut name = Vec::new();
+        space.format.put(&mut name, absent);
+        let full = cut || rows.len() as u64 == asked.items;
+        let behind = rows
+            .last()
+            .is_some_and(|(last, _)| last.as_bytes() < name.as_slice());
+        if !(full && behind) {
+            return Err(Failure::Vanished);
+        }
+    }
+    Ok(numbers.len() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::client::{ParsedResponse, ResponseParser};
+    use crate::http::request::Method;
+    use crate::load::keys::Distribution;
+    use crate::load::plan::acts;
+    use crate::load::values::{Sizes, Values};
+
+    const KEYS: u64 = 12;
+
+    fn space(format: &str) -> KeySpace {
+        KeySpace {
+            keys: Keys::new(Distribution::Sequential, KEYS),
+            format: format.parse().unwrap(),
+            values: Values::new(Sizes::Fixed(40)),
+            batch_items: 1,
+            scan_rows: 3,
+            scan_rows_vary: false,
+        }
+    }
+
+    fn plan(workload: &str, format: &str, loaded: bool) -> Plan {
+        let work = Work::Mix {
+            acts: acts(workload, 50).unwrap(),
+            space: space(format),
+        };
+        Plan {
+            verify: true,
+            loaded,
+            ..crate::load::worker::tests::plan_of(work)
+        }
+    }
+
+    /// Validates this response to a request for key number `key`.
+    fn validated(plan: &Plan, op: Op, key: u64, status: &str, body: &str) -> ResponseResult {
+        let thread = Thread {
+            index: 0,
+            count: 1,
+            connections: 1,
+            first: None,
+        };
+        let source = RequestGenerator::new(plan, thread);
+        let bytes = format!(
+            "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let mut answers = ResponseParser::new(1 << 20);
+        let ParsedResponse::Answer { answer, .. } = answers.next(bytes.as_bytes(), Method::Get)
+        else {
+            panic!("a whole answer")
+        };
+        let items = 3;
+        source.validate(RequestInfo { op, key, items }, &answer)
+    }
+
+    #[test]
+    fn loaded_keys_must_exist_unless_the_workload_deletes() {
+        let lost = |workload: &str, loaded: bool, key: u64| {
+            let ending = validated(
+                &plan(workload, "{seq:2}", loaded),
+                Op::Get,
+                key,
+                "404 X",
+                "",
+            );
+            (ending.failure, ending.missing)
+        };
+        let vanished = (Some(Failure::Vanished), false);
+        assert_eq!(lost("get", true, KEYS - 1), vanished);
+        assert_eq!(lost("get", false, 1), (None, true));
+        assert_eq!(lost("delete", true, 1), (None, true));
+        assert_eq!(lost("ycsb-d", true, KEYS), (None, true), "added by the run");
+        let one = Plan {
+            query: "consistency=one".to_string(),
+            ..plan("get", "{seq:2}", true)
+        };
+        assert!(
+            validated(&one, Op::Get, 1, "404 X", "").missing,
+            "a copy may lag"
+        );
+    }
+
+    #[test]
+    fn a_scan_leaves_nothing_out_that_was_loaded() {
+        let answer = |keys: &[&str], format: &str, loaded: bool, from: u64, cut: bool| {
+            let plan = plan("scan", format, loaded);
+            let space = plan.work.space();
+            let mut rng = fastrand::Rng::with_seed(1);
+            let rows = keys.iter().map(|key| {
+                let mut value = Vec::new();
+                if let Some(number) = space.format.number(key) {
+                    space.values.put(&mut value, &mut rng, number, 7);
+                }
+                format!("\"{key}\":\"{}\"", String::from_utf8(value).unwrap())
+            });
+            let body = format!("{{{}}}", rows.collect::<Vec<_>>().join(","));
+            let status = match cut {
+                true => "200 X\r\nX-Kv-Next: 07",
+                false => "200 X",
+            };
+            let ending = validated(&plan, Op::Scan, from, status, &body);
+            ending.failure.ok_or(ending.items)
+        };
+        let rows = |keys: &[&str], format, loaded, from| answer(keys, format, loaded, from, false);
+        let (good, vanished) = (|rows| Err(rows), Ok(Failure::Vanished));
+        for (keys, from, wanted) in [
+            (&["05", "06", "07"][..], 5, good(3)),
+            (&["05", "07", "08"], 5, vanished),
+            (&["06", "07", "08"], 5, vanished),
+            (&["05", "06"], 5, vanished),
+            (&[], 5, vanished),
+            (&["10", "11"], 10, good(2)),
+            (&["10", "11", "z"], 10, good(2)),
+            // The first page is full before the next key is due, the second is not.
+            (&["05", "05a", "05b"], 5, good(1)),
+            (&["05", "x", "y"], 5, vanished),
+            // Added by the run.
+            (&["11", "12", "13"], 11, good(3)),
+            (&["06", "05"], 5, Ok(Failure::WrongValue)),
+        ] {
+            assert_eq!(rows(keys, "{seq:2}", true, from), wanted, "{keys:?}");
+        }
+        assert_eq!(rows(&[], "{seq:2}", false, 5), good(0), "nobody wrote them");
+        assert_eq!(answer(&["05", "06"], "{seq:2}", true, 5, true), good(2));
+        // Here 10 comes before 2, so only the first key is certain.
+        assert_eq!(rows(&["5", "6"], "{seq}", true, 5), good(2));
+        assert_eq!(rows(&["6"], "{seq}", true, 5), vanished);
+    }
+}

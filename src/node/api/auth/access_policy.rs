@@ -1,0 +1,178 @@
+//! Pure. The access policy of the client API: the `Host` check against DNS rebinding, and the origins that CORS allows.
+//!
+//! If the name `evil.example` suddenly resolves to 127.0.0.1, a browser treats this node as the origin of that site's
+//! page, and only `Host` reveals the attack. A request from a loopback address must therefore name the node by an IP
+//! address, a loopback name or a configured name. Clients on the network may use any name, because there an attacker
+//! gains nothing over a direct request.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
+
+use super::tokens::Tokens;
+use crate::http::fields;
+
+/// The rules for which clients may use this node: host names, CORS origins and tokens.
+#[derive(Clone, Debug, Default)]
+pub struct AccessPolicy {
+    /// The host names, without a port, that clients may use in addition to loopback names and IP addresses.
+    pub host_names: Vec<String>,
+    /// The other origins whose pages may send requests and read the responses.
+    pub origins: Vec<Origin>,
+    /// The tokens of which a client must present one, if there are any.
+    pub tokens: Tokens,
+}
+
+/// An allowed CORS origin, with the header fields that let its pages read responses.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    name: &'static str,
+    fields: &'static str,
+}
+
+impl Origin {
+    /// Creates an origin from `name` in the form that browsers send, such as `https://app.example`. The strings are
+    /// leaked so that every request can refer to them. Their number is bounded by the settings.
+    #[must_use]
+    pub fn new(name: &str) -> Origin {
+        let fields = format!(
+            "Access-Control-Allow-Origin: {name}\r\nVary: Origin\r\n\
+             Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor\r\n"
+        );
+        Origin {
+            name: name.to_owned().leak(),
+            fields: fields.leak(),
+        }
+    }
+}
+
+impl AccessPolicy {
+    /// Returns true if pages of this origin may send cross-site requests.
+    pub(in crate::node::api) fn allows_origin(&self, origin: Option<&[u8]>) -> bool {
+        self.allowed(origin).is_some()
+    }
+
+    /// Returns the CORS header fields of the response to a request from `origin`, or `None` if no origins are
+    /// configured.
+    pub(in crate::node::api) fn cors_fields(&self, origin: Option<&[u8]>) -> Option<&'static str> {
+        let allowed = self.allowed(origin).map(|ours| ours.fields);
+        // Other origins get `Vary` too, so that a cache does not serve this response, which lacks the CORS fields, to
+        // an allowed origin.
+        allowed.or((!self.origins.is_empty()).then_some("Vary: Origin\r\n"))
+    }
+
+    /// Like [`AccessPolicy::cors_fields`], for a head that is refused before it is parsed because it is too long or
+    /// malformed. The fields let the page read the error.
+    pub(in crate::node::api) fn cors_fields_for_unparsed(
+        &self,
+        head: &[u8],
+    ) -> Option<&'static str> {
+        const NAME: &[u8] = b"origin:";
+        let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+        let mut lines = lines.take_while(|line| !line.is_empty());
+        let origin = lines.find_map(|line| {
+            let (name, value) = line.split_at_checked(NAME.len())?;
+            name.eq_ignore_ascii_case(NAME)
+                .then_some(value.trim_ascii())
+        });
+        self.cors_fields(origin)
+    }
+
+    fn allowed(&self, origin: Option<&[u8]>) -> Option<&Origin> {
+        let origin = origin?;
+        let matches = |ours: &&Origin| ours.name.as_bytes().eq_ignore_ascii_case(origin);
+        self.origins.iter().find(matches)
+    }
+}
+
+/// Returns the header fields that a CORS preflight request asks to send. If it names none, returns those that a page is
+/// likely to need.
+pub(in crate::node::api) fn requested_headers(fields: &[u8]) -> &[u8] {
+    let pairs = fields::pairs(fields).into_iter();
+    let mut requested =
+        pairs.filter(|(name, _)| name.eq_ignore_ascii_case("Access-Control-Request-Headers"));
+    let usual = b"Authorization, Content-Type, If-None-Match, X-KV-After";
+    requested.next().map_or(usual, |(_, names)| names)
+}
+
+/// Returns true if these fields from [`AccessPolicy::cors_fields`] let a page read the response.
+pub(in crate::node::api) fn allows_reading(fields: &str) -> bool {
+    fields.starts_with("Access-Control-Allow-Origin")
+}
+
+/// Returns true if `host`, with or without a port, is an IP address, a loopback name or one of `names`. An absent or
+/// empty `Host` is allowed, because no browser sends one.
+pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
+    let Some(host) = host.filter(|host| !host.is_empty()) else {
+        return true;
+    };
+    if let Some(rest) = host.strip_prefix(b"[") {
+        let end = rest.iter().position(|&byte| byte == b']');
+        return end.is_some_and(|end| is_address::<Ipv6Addr>(&rest[..end]));
+    }
+    let end = host.iter().position(|&byte| byte == b':');
+    let name = &host[..end.unwrap_or(host.len())];
+    let name = name.strip_suffix(b".").unwrap_or(name);
+    let is = |ours: &[u8]| name.eq_ignore_ascii_case(ours);
+    let has_suffix = |suffix: &[u8]| {
+        let end = name.len().checked_sub(suffix.len());
+        end.is_some_and(|end| name[end..].eq_ignore_ascii_case(suffix))
+    };
+    is(b"localhost")
+        || is_address::<Ipv4Addr>(name)
+        || has_suffix(b".localhost")
+        || names.iter().any(|ours| is(ours.as_bytes()))
+}
+
+fn is_address<A: FromStr>(text: &[u8]) -> bool {
+    std::str::from_utf8(text).is_ok_and(|text| text.parse::<A>().is_ok())
+}
+
+/// Returns true if `client` is a loopback address, including an IPv4-mapped one.
+pub(crate) fn is_loopback(client: IpAddr) -> bool {
+    client.to_canonical().is_loopback()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_names_addresses_and_configured_names_pass() {
+        let names = ["Node1.internal".to_owned()];
+        for (host, want) in [
+            ("localhost", true),
+            ("LOCALHOST:8081", true),
+            ("localhost.:8081", true),
+            ("a.localhost", true),
+            ("127.0.0.1:8081", true),
+            ("10.1.2.3", true),
+            ("[::1]:8081", true),
+            ("[fe80::1]", true),
+            ("[evil]:1", false),
+            ("node1.INTERNAL:80", true),
+            ("", true),
+            ("evil.example", false),
+            ("localhost.evil.example:8081", false),
+            ("notlocalhost", false),
+            ("127.0.0.1.evil.example", false),
+        ] {
+            assert_eq!(is_own_host(Some(host.as_bytes()), &names), want, "{host}");
+        }
+        assert!(is_own_host(None, &names));
+        assert!(!is_own_host(Some(b"\xff"), &names));
+    }
+
+    #[test]
+    fn mapped_loopback_is_loopback() {
+        for (address, want) in [
+            ("127.0.0.1", true),
+            ("::1", true),
+            ("::ffff:127.0.0.9", true),
+            ("10.0.0.1", false),
+            ("::ffff:10.0.0.1", false),
+        ] {
+            let address: IpAddr = address.parse().expect("an address");
+            assert_eq!(is_loopback(address), want, "{address}");
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Pure. Bearer-token authentication, and the rights that tokens grant.
+//!
+//! ```text
+//! Authorization: Bearer <token> ─▶ SHA-256 ─▶ compared with every known digest ─▶ a right, or 401
+//! ```
+//!
+//! Only digests are kept, and each is compared in constant time, so the timing of a refusal reveals nothing about a
+//! valid token. Each request is authenticated separately, because behind a proxy the next request on a connection may
+//! come from another client.
+
+use std::borrow::Cow;
+
+use hmac::digest::CtOutput;
+use sha2::{Digest, Sha256};
+
+use crate::http::status::Status;
+
+/// What a token permits. Each right includes the lower ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Right {
+    Read,
+    /// The right to write and to read.
+    Write,
+    /// The right to change the cluster's membership, and to write. If no token has this right, tokens with `Write` have
+    /// it.
+    Admin,
+}
+
+/// The reason why a request fails authentication or authorization.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BadToken {
+    Missing,
+    Unknown,
+    ReadOnly,
+    NotAdmin,
+}
+
+impl BadToken {
+    /// Returns the status, code and message of the error response.
+    pub(crate) fn describe(self) -> (Status, &'static str, Cow<'static, str>) {
+        let (status, code, text) = match self {
+            BadToken::Missing => (
+                Status::Unauthorized,
+                "no_token",
+                "a token is required: Authorization: Bearer <token>",
+            ),
+            BadToken::Unknown => (Status::Unauthorized, "wrong_token", "unknown token"),
+            BadToken::ReadOnly => (
+                Status::Forbidden,
+                "read_only_token",
+                "this token is for reading only",
+            ),
+            BadToken::NotAdmin => (
+                Status::Forbidden,
+                "not_admin_token",
+                "this token may not change the cluster: send the one in ADMIN_TOKEN",
+            ),
+        };
+        (status, code, text.into())
+    }
+
+    /// The `WWW-Authenticate` field of a 401 (RFC 6750 3).
+    pub(in crate::node::api) fn challenge(self) -> Option<&'static str> {
+        match self {
+            BadToken::Missing => Some("Bearer realm=\"kvstore\""),
+            BadToken::Unknown => Some("Bearer realm=\"kvstore\", error=\"invalid_token\""),
+            BadToken::ReadOnly | BadToken::NotAdmin => None,
+        }
+    }
+}
+
+/// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
+#[derive(Clone, Default)]
+pub struct Tokens(Vec<(CtOutput<Sha256>, Right)>);
+
+impl Tokens {
+    /// Grants `right` to every client that presents `token`.
+    pub fn add(&mut self, token: &str, right: Right) {
+        let digest = CtOutput::new(Sha256::digest(token));
+        self.0.push((digest, right));
+    }
+
+    /// Returns true if the client has presented a configured token.
+    pub(in crate::node::api) fn knows(&self, authorization: Option<&[u8]>) -> bool {
+        !self.0.is_empty() && self.authorize(authorization, Right::Read).is_ok()
+    }
+
+    /// Checks whether a request with this `Authorization` field has the right it needs.
+    pub(in crate::node::api) fn authorize(
+        &self,
+        authorization: Option<&[u8]>,
+        needed: Right,
+    ) -> Result<(), BadToken> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let presented = authorization.and_then(bearer).ok_or(BadToken::Missing)?;
+        let digest = CtOutput::new(Sha256::digest(presented));
+        let mut found = None;
+        for (known, right) in &self.0 {
+            if *known == digest {
+                found = found.max(Some(*right));
+            }
+        }
+        match found {
+            None => Err(BadToken::Unknown),
+            Some(right) if right >= needed => Ok(()),
+            Some(Right::Read) => Err(BadToken::ReadOnly),
+            Some(_) if self.0.iter().any(|it| it.1 == Right::Admin) => Err(BadToken::NotAdmin),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+/// Prints how many tokens there are, and nothing about them.
+impl std::fmt::Debug for Tokens {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Tokens({})", self.0.len())
+    }
+}
+
+/// Returns the token in `Bearer <token>`. The scheme is case-insensitive (RFC 9110 11.1).
+fn bearer(field: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = field.split_at_checked(7)?;
+    let token = token.trim_ascii();
+    (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: &str = "0123456789abcdef";
+    const READ: &str = "fedcba9876543210";
+
+    fn tokens() -> Tokens {
+        let mut tokens = Tokens::default();
+        tokens.add(READ, Right::Read);
+        tokens.add(ALL, Right::Write);
+        tokens.add("another good one", Right::Write);
+        tokens
+    }
+
+    #[test]
+    fn only_an_exact_token_grants_its_right() {
+        let authorize = |field: &str, needed| tokens().authorize(Some(field.as_bytes()), needed);
+        for right in [Right::Read, Right::Write] {
+            assert_eq!(authorize(&format!("Bearer {ALL}"), right), Ok(()));
+            assert_eq!(authorize(&format!("bEARER  {ALL} "), right), Ok(()));
+            assert_eq!(authorize("Bearer another good one", right), Ok(()));
+            assert_eq!(tokens().authorize(None, right), Err(BadToken::Missing));
+            for none in ["", "Bearer", "Bearer ", "Basic 0123456789abcdef", ALL] {
+                assert_eq!(authorize(none, right), Err(BadToken::Missing), "{none}");
+            }
+            for wrong in [&ALL[1..], &ALL[..15], &format!("{ALL}0"), "x", "Bearer x"] {
+                let field = format!("Bearer {wrong}");
+                assert_eq!(authorize(&field, right), Err(BadToken::Unknown), "{wrong}");
+            }
+        }
+        let reader = format!("Bearer {READ}");
+        assert_eq!(authorize(&reader, Right::Read), Ok(()));
+        assert_eq!(authorize(&reader, Right::Write), Err(BadToken::ReadOnly));
+    }
+
+    #[test]
+    fn write_tokens_have_admin_rights_unless_an_admin_token_exists() {
+        let authorize = |tokens: &Tokens, token: &str, needed| {
+            tokens.authorize(Some(format!("Bearer {token}").as_bytes()), needed)
+        };
+        let mut tokens = tokens();
+        assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(()));
+        assert_eq!(
+            authorize(&tokens, READ, Right::Admin),
+            Err(BadToken::ReadOnly)
+        );
+        tokens.add("the operator", Right::Admin);
+        assert_eq!(
+            authorize(&tokens, ALL, Right::Admin),
+            Err(BadToken::NotAdmin)
+        );
+        assert_eq!(authorize(&tokens, ALL, Right::Write), Ok(()));
+        for right in [Right::Read, Right::Write, Right::Admin] {
+            assert_eq!(authorize(&tokens, "the operator", right), Ok(()));
+        }
+    }
+
+    #[test]
+    fn without_tokens_every_request_is_allowed() {
+        for field in [None, Some(&b"Bearer x"[..])] {
+            assert_eq!(Tokens::default().authorize(field, Right::Write), Ok(()));
+        }
+    }
+
+    #[test]
+    fn the_greater_right_of_a_token_given_twice_counts() {
+        let mut tokens = tokens();
+        tokens.add(ALL, Right::Read);
+        let field = format!("Bearer {ALL}");
+        assert_eq!(
+            tokens.authorize(Some(field.as_bytes()), Right::Write),
+            Ok(())
+        );
+    }
+
+    #[test]
+    fn debug_output_shows_no_token() {
+        assert_eq!(format!("{:?}", tokens()), "Tokens(3)");
+    }
+}

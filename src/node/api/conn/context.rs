@@ -1,0 +1,88 @@
+//! The resources that a connection uses while the event loop serves it: the core's sockets, coordinator and shared
+//! buffers.
+
+use std::collections::VecDeque;
+use std::io;
+
+use super::pipeline::Slot;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::time::Instant;
+use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::request::Op;
+use crate::node::api::response::encode::Encoder;
+use crate::node::coordinator::Coordinator;
+use crate::node::shared::cluster_view::Connectivity;
+use crate::rt::net::Net;
+
+/// The core's shared state, which the event loop passes to one connection at a time.
+pub(crate) struct Context<'a> {
+    pub net: &'a mut Net,
+    pub coordinator: &'a mut Coordinator,
+    pub encoder: &'a Encoder,
+    /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
+    /// is served.
+    pub out: &'a mut Vec<u8>,
+    /// Empty pipeline queues that connections can reuse.
+    pub spares: &'a mut Vec<VecDeque<Slot>>,
+    pub policy: &'a AccessPolicy,
+    pub now: Instant,
+    /// True if a scan has already received its first pages directly in this loop iteration. Further scans get theirs
+    /// through the event loop, which serves all connections fairly.
+    pub scanned: bool,
+    /// True if requests have used up their memory budget. Scans are then refused.
+    pub is_memory_full: bool,
+    /// Which peers this node has reached since it started. Data requests wait until it has reached a quorum, and are
+    /// refused if the node stops before that, because a write could otherwise reuse a version of an earlier run.
+    pub connectivity: Connectivity,
+    /// True if the node is shutting down. Every response is then the last of its connection.
+    pub stopping: bool,
+    /// True in the later phase of a shutdown, in which idle connections are closed too.
+    pub closing: bool,
+}
+
+impl Context<'_> {
+    /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
+    /// `op` needs.
+    pub(super) fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
+        if self.connectivity == Connectivity::All || self.stopping || !op.accesses_keys() {
+            return false;
+        }
+        let level = match op {
+            Op::Get { level, .. }
+            | Op::Scan { level, .. }
+            | Op::MultiGet { level, .. }
+            | Op::Batch(_, level) => *level,
+            _ => op
+                .single_write()
+                .map_or(ConsistencyLevel::Default, |(_, options)| {
+                    match options.level {
+                        ConsistencyLevel::Default if options.condition.is_some() => {
+                            ConsistencyLevel::Quorum
+                        }
+                        level => level,
+                    }
+                }),
+        };
+        self.connectivity == Connectivity::Pending || self.coordinator.exceeds_default_quorum(level)
+    }
+}
+
+/// What the event loop must do with a connection after serving it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConnAction {
+    Keep,
+    Close,
+    /// The connection has become a link from a peer, and must be transferred to the core that serves the link.
+    Transfer,
+}
+
+impl ConnAction {
+    /// Returns the action after an I/O error. `WouldBlock` and `Interrupted` are not failures, and any other error
+    /// closes the connection.
+    pub(crate) fn after_error(error: &io::Error) -> ConnAction {
+        match error.kind() {
+            io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => ConnAction::Keep,
+            _ => ConnAction::Close,
+        }
+    }
+}

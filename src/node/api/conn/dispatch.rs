@@ -1,0 +1,358 @@
+//! Dispatches a decoded request to the coordinator, with one match arm for each endpoint.
+
+use super::context::Context;
+use super::pipeline::{KeyBarrier, Slot, State};
+use super::responder::Responder;
+use crate::base::condition::{Condition, Proposal};
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::record;
+use crate::base::record::{Entry, OwnedEntry, Row};
+use crate::base::version::Version;
+use crate::cluster::quorum::RequiredAcks;
+use crate::node::admin::node_status::StatusPurpose;
+use crate::node::api::endpoints::backup::BackupResponse;
+use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::watch::WatchResponse;
+use crate::node::api::request::Op;
+use crate::node::api::request::body::BadBody;
+use crate::node::api::request::etags::TagLists;
+use crate::node::api::request::write_options::{WriteOptions, check_expiry};
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::counters::{Metric, WriteKind};
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::{CasRequest, Failure};
+
+impl Responder {
+    /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
+    pub(super) fn execute(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        op: Op<'_>,
+    ) {
+        let request_id = self.next_request_id();
+        let encoder = context.encoder;
+        let waiting = match op {
+            op if context.connectivity == Connectivity::Pending && op.accesses_keys() => {
+                Err(Failure::Closed.into())
+            }
+            Op::Get {
+                key,
+                level,
+                after,
+                tags,
+            } => match context.coordinator.read_quorum(level) {
+                Ok(needed) => {
+                    return self.get(context, options, request_id, &key, (needed, after), tags);
+                }
+                Err(denied) => Err(denied.into()),
+            },
+            Op::Scan { .. } | Op::MultiGet { .. } if context.is_memory_full => {
+                Err(Failure::Busy.into())
+            }
+            Op::MultiGet {
+                keys,
+                level,
+                row_format,
+            } => self.start_mget(context, options, MultiGet::new(keys, row_format), level),
+            Op::Watch(watch) => WatchResponse::start(context, request_id, *watch)
+                .map(|it| State::Watch(Box::new(it))),
+            Op::OpenApi => {
+                return self.push_response(context, options, |out| encoder.openapi(out, options));
+            }
+            Op::Page(file) => {
+                let write = |out: &mut Vec<u8>| file.encode(out, options.frame, &encoder.date);
+                return self.push_response(context, options, write);
+            }
+            Op::Backup(request) => match context
+                .coordinator
+                .start_backup_request(request_id, *request)
+            {
+                Ok(()) => Ok(State::Backup(Box::new(BackupResponse::new(request_id)))),
+                Err(failure) => Err(failure.into()),
+            },
+            Op::Ready => {
+                let reasons = context.coordinator.not_ready_reasons(context.stopping);
+                return self.push_response(context, options, |out| {
+                    encoder.ready(out, options, &reasons)
+                });
+            }
+            Op::Options {
+                allow,
+                requested_headers,
+            } => {
+                let write =
+                    |out: &mut Vec<u8>| encoder.options(out, options, allow, &requested_headers);
+                return self.push_response(context, options, write);
+            }
+            other => start(context, request_id, other),
+        };
+        match waiting {
+            Ok(state) => {
+                let is_scan = matches!(state, State::Scan(_));
+                self.pipeline.push(Slot { options, state });
+                if is_scan && !std::mem::replace(&mut context.scanned, true) {
+                    // Pages that were in memory have already arrived. Consuming them now lets the next connection's
+                    // scan reuse their memory while it is still in the CPU cache. The pages of many scans together
+                    // exceed what the allocator keeps, and getting new memory from the kernel is slow.
+                    context.coordinator.deliver_task_results();
+                }
+            }
+            Err(error) => self.refuse(context, options, &error),
+        }
+    }
+
+    /// Starts a multi-get by reading each key. A read that has to wait gets its own slot, in front of the slot for the
+    /// returned state.
+    fn start_mget(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        mut mget: MultiGet,
+        level: ConsistencyLevel,
+    ) -> Result<State, ApiError> {
+        let required = (context.coordinator.read_quorum(level)?, Version::ZERO);
+        for at in 0..mget.keys.len() {
+            let found = context.coordinator.get(
+                &mget.keys[at],
+                required,
+                self.next_request_id(),
+                |entry| Outcome::Found(entry.map(|entry| entry.to_owned())),
+            );
+            match found {
+                Some(found) => mget.record(at, found.unwrap_or_else(Outcome::Failed)),
+                None => self.pipeline.push(Slot {
+                    options,
+                    state: State::MultiGetKey(at),
+                }),
+            }
+            if mget.has_failed() {
+                break;
+            }
+        }
+        Ok(State::MultiGet(Box::new(mget)))
+    }
+
+    /// Returns the id by which the outcome of the next request finds its pipeline slot.
+    fn next_request_id(&self) -> RequestId {
+        RequestId {
+            token: self.token,
+            seq: self.pipeline.next_seq(),
+        }
+    }
+
+    /// Reads one key. `requested_headers` is the required number of replicas and the minimum version.
+    fn get(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        request_id: RequestId,
+        key: &[u8],
+        required: (RequiredAcks, Version),
+        tags: Option<Box<TagLists>>,
+    ) {
+        let first = self.pipeline.is_empty();
+        let mut encoded = Vec::new();
+        let out = if first {
+            &mut *context.out
+        } else {
+            &mut encoded
+        };
+        let encoder = context.encoder;
+        // Most reads finish within this loop iteration, so their latency cannot be measured with the iteration's cached
+        // time.
+        let since = encoder
+            .counters
+            .should_time_read()
+            .then(|| context.coordinator.now());
+        let found = context.coordinator.get(key, required, request_id, |entry| {
+            let options = tags
+                .as_ref()
+                .map_or(options, |tags| tags.select(options, entry));
+            encoder.found(out, options, entry);
+        });
+        if let (Some(since), Some(Ok(()))) = (since, &found) {
+            encoder
+                .counters
+                .add_read(context.coordinator.now().since(since));
+        }
+        let state = match found {
+            Some(Ok(())) if first => return,
+            Some(Ok(())) => State::Encoded(encoded),
+            Some(Err(failure)) => return self.refuse(context, options, &failure.into()),
+            None => tags.map_or(State::Read(since), State::ReadWithTagLists),
+        };
+        self.pipeline.push(Slot { options, state });
+    }
+}
+
+/// Starts a request whose outcome arrives later, and returns the state of its slot.
+fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result<State, ApiError> {
+    let (coordinator, now) = (&mut *context.coordinator, context.now);
+    let counters = &context.encoder.counters;
+    match op {
+        Op::Put(item, write_options) => write(
+            context,
+            request_id,
+            (item.key.as_bytes(), record::State::text(&item.value)),
+            write_options,
+        ),
+        Op::PutBytes {
+            key,
+            value,
+            write_options,
+        } => {
+            let (value, text) = (&value[..], std::str::from_utf8(&value).is_ok());
+            write(
+                context,
+                request_id,
+                (&key, record::State::Live { value, text }),
+                write_options,
+            )
+        }
+        Op::Delete { key, write_options } => write(
+            context,
+            request_id,
+            (&key, record::State::Deleted),
+            write_options,
+        ),
+        Op::Batch(items, level) => {
+            let needed = coordinator.write_quorum(level)?;
+            for (at, item) in items.iter().enumerate() {
+                check_expiry(item.expiry, context.encoder.now_ms)
+                    .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
+            }
+            if items.iter().any(|item| item.expiry.is_some()) {
+                coordinator.may_use_row_meta()?;
+            }
+            counters.count(Metric::Batches);
+            coordinator.write_batch(&items, needed, request_id);
+            Ok(State::Write(
+                now,
+                coordinator
+                    .is_version_deferred(needed)
+                    .then_some(KeyBarrier::All),
+            ))
+        }
+        Op::Scan {
+            from,
+            to,
+            rows_max,
+            level,
+            row_format,
+            reverse,
+        } => {
+            let needed = coordinator.read_quorum(level)?;
+            counters.count(Metric::Scans);
+            let started = ScanResponse::start(
+                coordinator,
+                (request_id, needed),
+                [from, to],
+                rows_max,
+                (row_format, reverse),
+            );
+            Ok(State::Scan(started?))
+        }
+        Op::Cluster => Ok(coordinator
+            .request_cluster_status(request_id)
+            .map(|()| State::Read(None))?),
+        Op::Reconfigure(request) => Ok(coordinator
+            .request_membership_change(request_id, request)
+            .map(|()| State::Read(None))?),
+        Op::Health => node_status(coordinator, request_id, StatusPurpose::Health),
+        Op::Root { endpoints } => node_status(
+            coordinator,
+            request_id,
+            StatusPurpose::FrontPage { endpoints },
+        ),
+        Op::Metrics { prometheus: true } => {
+            node_status(coordinator, request_id, StatusPurpose::Prometheus)
+        }
+        Op::Metrics { prometheus: false } => {
+            node_status(coordinator, request_id, StatusPurpose::Metrics)
+        }
+        // `Responder::execute` handles all other operations itself.
+        _ => Err(ApiError::UnknownPath),
+    }
+}
+
+/// Starts collecting the node's status for `/health`, `/metrics` or `/`.
+fn node_status(
+    coordinator: &mut Coordinator,
+    request_id: RequestId,
+    purpose: StatusPurpose,
+) -> Result<State, ApiError> {
+    coordinator.request_node_status(request_id, purpose)?;
+    Ok(State::Read(None))
+}
+
+/// Starts the write of one key.
+fn write(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    (key, state): (&[u8], record::State<'_>),
+    mut write_options: WriteOptions,
+) -> Result<State, ApiError> {
+    let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
+    check_expiry(write_options.expiry, now_ms).map_err(ApiError::BadParameter)?;
+    if write_options.idempotency_key.is_some()
+        && write_options.condition.is_none()
+        && coordinator.can_deduplicate(write_options.level)
+    {
+        write_options.condition = Some(Condition::Any);
+    }
+    let needed = match (write_options.condition, write_options.expiry) {
+        (None, None) => coordinator.write_quorum(write_options.level)?,
+        (None, Some(_)) => coordinator
+            .may_use_row_meta()
+            .and(coordinator.write_quorum(write_options.level))?,
+        (Some(_), _) => coordinator.cas_quorum(write_options.level)?,
+    };
+    let (written, metric) = match state {
+        record::State::Deleted => (WriteKind::Delete, Metric::Deletes),
+        record::State::Live { .. } => (WriteKind::Put, Metric::Writes),
+    };
+    context.encoder.counters.count(metric);
+    let version = Version::ZERO;
+    if let Some(condition) = write_options.condition {
+        let proposal = Proposal {
+            condition,
+            needed: needed.count,
+            change: write_options.entry(state, now_ms),
+        };
+        let cas_request = CasRequest {
+            key: key.into(),
+            proposal,
+            forwarded_by: None,
+        };
+        coordinator.start_cas_any_of(
+            ReplyTo::Client {
+                request_id,
+                written,
+            },
+            cas_request,
+            write_options.any_of,
+        );
+    } else {
+        // Only a value with an expiry is copied, in order to put the row metadata in front of it.
+        let expiring = write_options
+            .expiry
+            .map(|_| write_options.entry(state, now_ms));
+        let entry = expiring
+            .as_ref()
+            .map_or(Entry { version, state }, OwnedEntry::as_entry);
+        let started = coordinator.write_key(Row { key, entry }, needed, written, request_id);
+        started.inspect_err(|_| context.encoder.counters.count(Metric::WritesFailed))?;
+    }
+    let is_version_deferred =
+        write_options.condition.is_some() || coordinator.is_version_deferred(needed);
+    Ok(State::Write(
+        context.now,
+        is_version_deferred.then(|| KeyBarrier::on(key)),
+    ))
+}

@@ -1,0 +1,464 @@
+//! One HTTP connection as a state machine. It parses requests, passes them to the coordinator, and sends the responses
+//! in order.
+//!
+//! ```text
+//!  socket ─read─▶ core's buffer ─▶ parser ─▶ coordinator ─┬─ at once ──▶ core's out buffer ─write─▶ socket
+//!                     │ unparsed                          └─ later ──▶ pipeline slot ──────┘     │
+//!                     ▼                                                                   unsent ▼
+//!                  leftover                                                                   output
+//! ```
+//!
+//! Guarantees to the client:
+//! * Responses are sent in the order of the requests.
+//! * A read sees every earlier write of this connection and no later one, because reads and writes wait for each other.
+//!   Consecutive reads run concurrently, and so do consecutive writes.
+//! * A request is executed only once it has arrived completely. A client that closes its sending side still gets its
+//!   responses.
+//!
+//! Parsing stops at `PIPELINE_REQUESTS_MAX` requests in progress or `OUTPUT_BYTES_HIGH` unsent bytes, and the socket is
+//! not read meanwhile. An idle connection holds no buffer. It reads into and writes from the core's shared buffers, and
+//! keeps only the bytes that it could not yet parse or send.
+//!
+//! The hot path needs no task, timer or allocation per request. The core's periodic sweep checks the deadlines.
+
+mod body_reservation;
+pub(in crate::node) mod context;
+mod dispatch;
+pub(in crate::node) mod pipeline;
+mod responder;
+
+use self::body_reservation::BodyReservation;
+use self::context::{ConnAction, Context};
+use self::responder::{Responder, Stage};
+use super::auth::access_policy;
+use super::request;
+use super::request::Op;
+use super::response::encode::ResponseOptions;
+use super::response::error::ApiError;
+use crate::base::limits::{
+    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT,
+    WRITE_TIMEOUT,
+};
+use crate::base::time::Instant;
+use crate::http::parser::{Next, Parser, Phase};
+use crate::http::request::Request;
+use crate::http::status::{Reject, Status};
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::shared::mesh::InboundPeer;
+use crate::rt::net::Token;
+use std::cell::Cell;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+
+/// The state of one accepted client connection. The core that serves the socket owns it.
+pub(crate) struct Conn {
+    pub(super) parser: Parser,
+    /// Bytes that were read but not yet consumed by the parser: an incomplete head, or requests that arrived while
+    /// parsing is stopped.
+    leftover: Vec<u8>,
+    /// True if parsing is stopped although `leftover` may hold a complete request.
+    stalled: bool,
+    /// True if the client connects from a loopback address, so that `Host` must name this node (see
+    /// [`auth::access_policy::is_own_host`]).
+    checks_host: bool,
+    pub(super) responder: Responder,
+    /// The CORS response fields for the request whose body is still arriving.
+    pub(super) cors: Option<&'static str>,
+    /// The memory that is reserved for a large request body.
+    pub(super) reservation: BodyReservation,
+    stage: Stage,
+    /// When the current stage began, or when it last made the required progress.
+    since: Instant,
+    /// The value of [`Conn::arrived`] at the time `since`.
+    arrived_at_since: usize,
+    /// The value of [`Conn::held_bytes`] that the core last included in its memory accounting.
+    pub(crate) counted: usize,
+    /// The memory that the TLS session holds.
+    tls_bytes: u32,
+    /// Set once a peer has completed its upgrade: the core that takes over the connection, and the state that this core
+    /// needs.
+    inbound_peer: Option<Box<(usize, InboundPeer)>>,
+}
+
+impl Conn {
+    pub(crate) fn new(token: Token, client: IpAddr, now: Instant) -> Conn {
+        Conn {
+            parser: Parser::new(request::ANY_BODY_BYTES_MAX),
+            leftover: Vec::new(),
+            stalled: false,
+            checks_host: access_policy::is_loopback(client),
+            responder: Responder::new(token),
+            cors: None,
+            reservation: BodyReservation::default(),
+            stage: Stage::Idle,
+            since: now,
+            arrived_at_since: 0,
+            counted: 0,
+            tls_bytes: 0,
+            inbound_peer: None,
+        }
+    }
+
+    /// Handles a readiness event of the socket. `input` is the core's shared read buffer.
+    pub(crate) fn on_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        input: &mut [u8],
+        readable: bool,
+        writable: bool,
+    ) -> ConnAction {
+        if writable && self.responder.send_unsent(context) == ConnAction::Close {
+            return ConnAction::Close;
+        }
+        // An event that is neither readable nor writable is an error or a hang-up, which a read reveals.
+        if (readable || !writable) && self.read(context, input) == ConnAction::Close {
+            return ConnAction::Close;
+        }
+        if self.inbound_peer.is_some() {
+            return ConnAction::Transfer;
+        }
+        self.advance(context)
+    }
+
+    /// Returns when request `seq` started; see [`Pipeline::since`](super::pipeline::Pipeline::since).
+    pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
+        self.responder.pipeline.since(seq)
+    }
+
+    /// Records the outcome of request `seq`. [`Conn::advance`] sends its response after all earlier ones.
+    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
+        self.responder.fill(seq, outcome);
+    }
+
+    /// Makes all progress that is possible: starts held requests, resumes parsing and sends the responses that are
+    /// ready. Returns what to do with the connection.
+    pub(crate) fn advance(&mut self, context: &mut Context<'_>) -> ConnAction {
+        if self.responder.eof && !self.stalled {
+            // No further request will arrive, so the last response can carry `Connection: close`.
+            self.responder.pipeline.mark_last();
+        }
+        let has_pending = !self.responder.pipeline.is_empty();
+        if context.stopping
+            && has_pending
+            && self.leftover.is_empty()
+            && self.parser.phase() == Phase::Idle
+        {
+            // These requests arrived before the shutdown began. The last response tells the client to close the
+            // connection.
+            self.responder.close_after_responses();
+        }
+        loop {
+            if self.responder.drain(context) == ConnAction::Close {
+                return ConnAction::Close;
+            }
+            if let Some((options, op)) = self
+                .responder
+                .pipeline
+                .take_startable(|op| context.must_wait_for_peers(op))
+            {
+                self.responder.execute(context, options, op);
+                continue;
+            }
+            if self.stalled && !self.responder.is_blocked(context) {
+                let input = std::mem::take(&mut self.leftover);
+                let used = self.consume(context, &input);
+                self.save_leftover(&input[used..]);
+                if self.inbound_peer.is_some() {
+                    return ConnAction::Transfer;
+                }
+                continue;
+            }
+            break;
+        }
+        let has_memory = self.reserve_body_memory(context);
+        if self.responder.needs_continue && self.responder.pipeline.is_empty() && has_memory {
+            self.responder.needs_continue = false;
+            context
+                .out
+                .extend_from_slice(crate::http::response::CONTINUE);
+        }
+        if context.closing && self.is_idle() {
+            self.responder.close_after_responses();
+        }
+        let action = self.responder.flush(context, self.stalled, has_memory);
+        self.responder.pipeline.return_to(context.spares);
+        let (is_handshaking, tls_bytes) = context.net.tls_progress(self.responder.token);
+        self.tls_bytes = tls_bytes as u32;
+        self.update_stage(context.now, has_memory, is_handshaking);
+        action
+    }
+
+    /// Handles the shutdown of the node: completes the requests that have begun, and then closes the connection.
+    pub(crate) fn on_stop(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> ConnAction {
+        if self.is_idle() {
+            // A request may be waiting unread in the socket. It still gets its response, with `Connection: close`.
+            if self.read(context, input) == ConnAction::Close {
+                return ConnAction::Close;
+            }
+        } else if self.parser.phase() == Phase::Idle {
+            self.responder.close_after_responses();
+        }
+        self.advance(context)
+    }
+
+    /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
+    pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
+        let scans: Vec<u64> = self.responder.pipeline.scans().collect();
+        for ticket in scans {
+            context.coordinator.end_scan(ticket);
+        }
+        if let Some(id) = self.responder.pipeline.watch() {
+            context.coordinator.end_watch(id);
+        }
+        context.net.close(self.responder.token);
+    }
+
+    /// Reads from the socket once, and handles every complete request.
+    fn read(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> ConnAction {
+        if !self.responder.is_open() {
+            return self.responder.discard(context, input);
+        }
+        let kept = self.leftover.len();
+        let Some(free) = input.get_mut(kept..).filter(|free| !free.is_empty()) else {
+            return ConnAction::Keep;
+        };
+        let read = match context.net.read(self.responder.token, free) {
+            Ok(0) => {
+                self.responder.eof = true;
+                return ConnAction::Keep;
+            }
+            Ok(read) => read,
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                self.responder
+                    .refuse(context, ResponseOptions::CLOSE, &ApiError::Unencrypted);
+                return ConnAction::Keep;
+            }
+            Err(error) => return ConnAction::after_error(&error),
+        };
+        input[..kept].copy_from_slice(&self.leftover);
+        self.leftover.clear();
+        let filled = &input[..kept + read];
+        let used = self.consume(context, filled);
+        self.save_leftover(&filled[used..]);
+        ConnAction::Keep
+    }
+
+    /// Saves unparsed bytes in `leftover`, or frees that buffer if there are none or no more requests are accepted.
+    fn save_leftover(&mut self, rest: &[u8]) {
+        if rest.is_empty() || !self.responder.is_open() {
+            self.leftover = Vec::new();
+        } else {
+            self.leftover.extend_from_slice(rest);
+        }
+    }
+
+    /// Parses and starts the requests at the beginning of `input`, and returns the number of bytes consumed.
+    fn consume(&mut self, context: &mut Context<'_>, input: &[u8]) -> usize {
+        let mut used = 0;
+        let (policy, checks_host) = (context.policy, self.checks_host);
+        let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
+        self.responder.pipeline.borrow_from(context.spares);
+        loop {
+            self.stalled = self.responder.is_blocked(context);
+            if self.stalled {
+                return used;
+            }
+            let cors = Cell::new(self.cors);
+            let body_limit = |head: &Request<'_>| {
+                cors.set(policy.cors_fields(head.origin));
+                let limit = request::body_limit(head, policy, checks_host);
+                limit.map(|bytes| bytes.min(body_bytes_max))
+            };
+            match self.parser.next(&input[used..], &body_limit) {
+                Next::NeedMore { consumed } => {
+                    self.cors = cors.get();
+                    return used + consumed;
+                }
+                Next::Continue { consumed } => {
+                    self.cors = cors.get();
+                    used += consumed;
+                    self.responder.needs_continue = true;
+                }
+                Next::Request { request, consumed } => {
+                    used += consumed;
+                    self.cors = None;
+                    self.since = context.now;
+                    self.arrived_at_since = 0;
+                    self.reservation.mark_received();
+                    self.responder.needs_continue = false;
+                    let mut options = ResponseOptions::of(&request);
+                    // During a shutdown, the requests that are pipelined behind this one are still answered.
+                    let is_last = context.closing || used == input.len();
+                    options.frame.keep_alive &= !(context.stopping && is_last);
+                    options.frame.cors = policy.cors_fields(request.origin);
+                    match request::decode(&request, policy, checks_host) {
+                        Ok(Op::Peer) => {
+                            let fields = request.fields.to_vec();
+                            if self.accept_peer(context, options, &fields, &input[used..]) {
+                                return input.len();
+                            }
+                        }
+                        Ok(op) => self.responder.start(context, options, op),
+                        Err(error) => self.responder.refuse(context, options, &error),
+                    }
+                }
+                Next::Reject { reject } => {
+                    let cors = cors.get();
+                    let cors = cors.or_else(|| policy.cors_fields_for_unparsed(&input[used..]));
+                    self.responder.reject(context, reject, cors);
+                    return input.len();
+                }
+            }
+        }
+    }
+
+    /// Returns the memory that this connection uses beyond its reservation: an incomplete body, unparsed bytes, the TLS
+    /// session and unsent responses.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let input = self.parser.memory_bytes() + self.leftover.len() + self.tls_bytes as usize;
+        input.saturating_sub(self.reservation.bytes()) + self.responder.held_bytes()
+    }
+
+    /// Sheds this connection, because it has just grown while the core is over its memory budget. It gets 503 if it is
+    /// receiving a body and has no pending responses. Otherwise it is closed.
+    pub(crate) fn on_overload(&mut self, context: &mut Context<'_>) -> ConnAction {
+        if self.parser.phase() != Phase::Body || !self.responder.is_drained() {
+            return ConnAction::Close;
+        }
+        self.refuse_for_memory(context);
+        self.advance(context)
+    }
+
+    /// Discards the input and the memory reservation of a refused request.
+    pub(super) fn discard_input(&mut self) {
+        self.leftover = Vec::new();
+        self.parser = Parser::default();
+        self.reservation = BodyReservation::None;
+    }
+
+    /// Validates the upgrade request of a connecting peer. Returns true if it is accepted, in which case the connection
+    /// must be transferred to become a link.
+    fn accept_peer(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        fields: &[u8],
+        rest: &[u8],
+    ) -> bool {
+        if !self.responder.is_drained() || !context.out.is_empty() {
+            let reason = "requests came before the upgrade".to_owned();
+            let error = HandshakeRejection::Mismatch(reason).into();
+            self.responder.refuse(context, options, &error);
+            return false;
+        }
+        let binding = context.net.binding(self.responder.token);
+        let accepted = match &context.coordinator.cluster {
+            Some(cluster) => cluster
+                .members
+                .accept_handshake(fields, binding)
+                .map_err(ApiError::from),
+            None => Err(ApiError::UnknownPath),
+        };
+        match accepted {
+            Ok((core, mut inbound_peer)) => {
+                inbound_peer.input = rest.to_vec();
+                self.inbound_peer = Some(Box::new((core, inbound_peer)));
+                true
+            }
+            Err(error) => {
+                self.responder.refuse(context, options, &error);
+                false
+            }
+        }
+    }
+
+    /// After [`ConnAction::Transfer`], returns the core that takes over this connection and the state of the peer's
+    /// handshake.
+    pub(crate) fn take_inbound_peer(&mut self) -> Option<(usize, InboundPeer)> {
+        self.inbound_peer.take().map(|inbound_peer| *inbound_peer)
+    }
+
+    /// Returns true if the connection is between requests and has no pending responses.
+    fn is_idle(&self) -> bool {
+        self.responder.is_drained() && !self.stalled && self.parser.phase() == Phase::Idle
+    }
+
+    /// Updates the stage and the time from which its deadline counts. `has_memory` is true if there is memory to read the
+    /// rest of the request.
+    fn update_stage(&mut self, now: Instant, has_memory: bool, is_handshaking: bool) {
+        let stage = self.responder.stage().unwrap_or(match self.parser.phase() {
+            Phase::Idle if is_handshaking => Stage::Handshake,
+            Phase::Idle => Stage::Idle,
+            Phase::Head => Stage::Head,
+            Phase::Body if has_memory => Stage::Body,
+            Phase::Body => Stage::Working,
+        });
+        let progress = match stage {
+            Stage::Idle => true,
+            Stage::Output => std::mem::take(&mut self.responder.sent_some),
+            Stage::Handshake | Stage::Head | Stage::Body | Stage::Linger | Stage::Working => false,
+        };
+        if stage != self.stage || progress {
+            self.since = now;
+            self.arrived_at_since = self.arrived();
+        }
+        self.stage = stage;
+    }
+
+    /// Returns the number of body bytes that have arrived, whether they were parsed or discarded.
+    fn arrived(&self) -> usize {
+        let dropped = self.responder.dropped_bytes();
+        dropped.unwrap_or_else(|| self.parser.body_bytes())
+    }
+
+    /// Returns the time at which the current stage times out if the client does nothing.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let timeout = match self.stage {
+            Stage::Idle => IDLE_TIMEOUT,
+            Stage::Handshake | Stage::Head => HEAD_TIMEOUT,
+            Stage::Body => BODY_TIMEOUT,
+            Stage::Output => WRITE_TIMEOUT,
+            Stage::Linger => LINGER_TIMEOUT,
+            // The connection is waiting for the server, so the client has no deadline.
+            Stage::Working => return None,
+        };
+        Some(self.since + timeout)
+    }
+
+    /// Handles an expired deadline: extends it if a body has made enough progress, and otherwise responds with 408 or
+    /// closes the connection.
+    pub(crate) fn on_timeout(&mut self, context: &mut Context<'_>) -> ConnAction {
+        match self.stage {
+            Stage::Working => ConnAction::Keep,
+            Stage::Body | Stage::Linger
+                if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN =>
+            {
+                self.since = context.now;
+                self.arrived_at_since = self.arrived();
+                ConnAction::Keep
+            }
+            // No error is sent in these stages. Between requests, the client could take it for the response to its next
+            // request.
+            Stage::Idle | Stage::Handshake | Stage::Output | Stage::Linger => ConnAction::Close,
+            Stage::Head | Stage::Body => {
+                let text = "the request did not arrive in time";
+                let reject = Reject::new(Status::RequestTimeout, text);
+                self.responder.reject(context, reject, self.cors);
+                self.leftover = Vec::new();
+                self.advance(context)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_connection_is_small() {
+        let bytes = size_of::<Conn>();
+        assert!(bytes <= 320, "{bytes} bytes");
+    }
+}

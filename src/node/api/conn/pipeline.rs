@@ -1,0 +1,392 @@
+//! Pure. HTTP pipelining: the requests of one connection that are in progress, in order of arrival.
+//!
+//! ```text
+//!  first                                  next
+//!    │ Waiting │ Answered │ Waiting │ Held │       responses are sent from the left only
+//!    └ seq 41    42         43        44   45
+//! ```
+//!
+//! A sequence number (`seq`) identifies a request within its connection, so that an outcome finds its slot even if
+//! earlier slots have been removed. The numbers wrap around. At most `PIPELINE_REQUESTS_MAX` are in use at once, plus
+//! those for the keys of one `/mget`.
+
+use std::collections::VecDeque;
+
+use crate::base::hash::KeyHash;
+use crate::base::record::OwnedEntry;
+use crate::base::time::Instant;
+use crate::node::api::endpoints::backup::BackupResponse;
+use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::watch::WatchResponse;
+use crate::node::api::request::etags::TagLists;
+use crate::node::api::request::{Access, Op};
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::coordinator::outcome::Outcome;
+
+/// The request queue of one connection. Between requests it is empty and holds no memory.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    slots: VecDeque<Slot>,
+    /// The sequence number of the first slot.
+    first: u32,
+    /// The number of unanswered writes. Reads wait for them, because a read could otherwise miss an earlier write.
+    writes: u32,
+    /// The number of unanswered reads and scans. Writes wait for them, because a read could otherwise see a later
+    /// write.
+    reads: u32,
+    /// True if one of the unanswered writes may have a [`KeyBarrier`].
+    has_barrier: bool,
+    /// The bytes of finished responses that wait for earlier slots.
+    buffered_bytes: usize,
+}
+
+/// One request in the pipeline.
+pub(crate) struct Slot {
+    pub options: ResponseOptions,
+    pub state: State,
+}
+
+/// The keys of a write whose version is assigned only later. The next write to any of these keys waits until this one
+/// is answered, because it could otherwise get the lower version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyBarrier {
+    /// One key, identified by its token.
+    Key(u64),
+    /// All keys, for a batch.
+    All,
+}
+
+impl KeyBarrier {
+    pub(crate) fn on(key: &[u8]) -> KeyBarrier {
+        KeyBarrier::Key(KeyHash::of(key).token())
+    }
+}
+
+/// The state of a request in the pipeline.
+pub(crate) enum State {
+    /// A write in progress, with the start time of the loop iteration in which it began.
+    Write(Instant, Option<KeyBarrier>),
+    /// A read in progress, with its start time if its latency is sampled. Status and membership requests use this state
+    /// too.
+    Read(Option<Instant>),
+    /// A read in progress whose conditional headers list several versions.
+    ReadWithTagLists(Box<TagLists>),
+    /// A request that has not started: a read behind writes, a write behind reads, or a request to a node that has not
+    /// reached its peers yet. It is always the last slot.
+    Held(Op<'static>),
+    /// A scan. It sends its response in pieces once it is the first slot.
+    Scan(ScanResponse),
+    /// A backup request. It sends its response in pieces once it is the first slot.
+    Backup(Box<BackupResponse>),
+    /// A watch or a long poll. It sends its response in pieces once it is the first slot.
+    Watch(Box<WatchResponse>),
+    /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `MultiGet` slot behind it.
+    MultiGetKey(usize),
+    /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it.
+    MultiGet(Box<MultiGet>),
+    /// A finished request whose response waits for the slots in front of it.
+    Finished(Outcome),
+    /// A finished request whose response is already encoded, and waits for the slots in front of it.
+    Encoded(Vec<u8>),
+}
+
+impl State {
+    /// Returns the size of the response data that this slot holds. Small responses count as 0.
+    fn bytes(&self) -> usize {
+        match self {
+            State::Encoded(bytes) => bytes.len(),
+            State::Finished(response) => response.value_bytes(),
+            State::MultiGet(mget) => mget.bytes,
+            State::Write(..)
+            | State::Read(_)
+            | State::ReadWithTagLists(_)
+            | State::Held(_)
+            | State::Scan(_)
+            | State::Backup(_)
+            | State::Watch(_)
+            | State::MultiGetKey(_) => 0,
+        }
+    }
+
+    /// Returns true if the request counts as an unanswered read until its slot is removed.
+    fn is_read_until_removed(&self) -> bool {
+        matches!(
+            self,
+            State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)
+        )
+    }
+}
+
+impl Pipeline {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Returns the number of unanswered reads and scans.
+    pub(crate) fn reads(&self) -> usize {
+        self.reads as usize
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
+    }
+
+    /// Returns the sequence number that the next request will get.
+    pub(crate) fn next_seq(&self) -> u32 {
+        self.first.wrapping_add(self.slots.len() as u32)
+    }
+
+    /// Returns true if `op` must wait for earlier requests.
+    pub(crate) fn must_wait(&self, op: &Op<'_>) -> bool {
+        match op.access() {
+            Access::Read => self.writes > 0,
+            // A scan holds a page of every shard, so a connection runs only one at a time.
+            Access::Scan => self.writes > 0 || self.reads > 0,
+            Access::Write => self.reads > 0 || self.writes > 0 && self.might_overtake(op),
+            Access::None => false,
+        }
+    }
+
+    /// Returns true if the write `op` might take effect before an earlier write to the same key.
+    fn might_overtake(&self, op: &Op<'_>) -> bool {
+        let is_conditional = op.single_write().is_some_and(|(_, write_options)| {
+            write_options.condition.is_some() || write_options.idempotency_key.is_some()
+        });
+        if !self.has_barrier && !is_conditional {
+            return false;
+        }
+        let own = op
+            .single_write()
+            .map_or(KeyBarrier::All, |(key, _)| KeyBarrier::on(key));
+        self.slots.iter().any(|slot| match slot.state {
+            State::Write(_, Some(barrier)) => {
+                barrier == own || [barrier, own].contains(&KeyBarrier::All)
+            }
+            State::Write(_, None) => is_conditional,
+            _ => false,
+        })
+    }
+
+    pub(crate) fn push(&mut self, slot: Slot) {
+        self.has_barrier =
+            self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
+        self.writes += u32::from(matches!(slot.state, State::Write(..)));
+        self.reads += u32::from(
+            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_))
+                || slot.state.is_read_until_removed(),
+        );
+        self.buffered_bytes += slot.state.bytes();
+        self.slots.push_back(slot);
+    }
+
+    /// Returns when request `seq` started, if it is still unanswered. Only sampled reads have a start time.
+    pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
+        let index = seq.wrapping_sub(self.first) as usize;
+        match self.slots.get(index)?.state {
+            State::Write(since, _) => Some(since),
+            State::Read(since) => since,
+            _ => None,
+        }
+    }
+
+    /// Stores an outcome in the slot of request `seq`. Returns false if no such request is waiting.
+    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) -> bool {
+        let index = seq.wrapping_sub(self.first) as usize;
+        let Some(slot) = self.slots.get_mut(index) else {
+            return false;
+        };
+        match &slot.state {
+            State::Write(..) => self.writes -= 1,
+            State::Read(_) => self.reads -= 1,
+            State::ReadWithTagLists(tags) => {
+                self.reads -= 1;
+                if let Outcome::Found(found) = &outcome {
+                    slot.options =
+                        tags.select(slot.options, found.as_ref().map(OwnedEntry::as_entry));
+                }
+            }
+            _ => return self.fill_part(index, outcome),
+        }
+        slot.state = State::Finished(outcome);
+        self.buffered_bytes += slot.state.bytes();
+        true
+    }
+
+    /// Like [`Pipeline::fill`], for an outcome that is only a part of a backup, watch or multi-get response.
+    fn fill_part(&mut self, index: usize, outcome: Outcome) -> bool {
+        match (&mut self.slots[index].state, outcome) {
+            (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
+            (State::Watch(response), outcome) => response.outcome = Some(outcome),
+            (&mut State::MultiGetKey(at), outcome) => {
+                self.slots[index].state = State::Encoded(Vec::new());
+                for slot in self.slots.range_mut(index..) {
+                    if let State::MultiGet(mget) = &mut slot.state {
+                        self.buffered_bytes -= mget.bytes;
+                        mget.record(at, outcome);
+                        self.buffered_bytes += mget.bytes;
+                        break;
+                    }
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    pub(crate) fn front(&mut self) -> Option<&mut Slot> {
+        self.slots.front_mut()
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Slot> {
+        let slot = self.slots.pop_front()?;
+        self.reads -= u32::from(slot.state.is_read_until_removed());
+        self.buffered_bytes -= slot.state.bytes();
+        self.first = self.first.wrapping_add(1);
+        Some(slot)
+    }
+
+    /// Returns true if the last request is held and has not started.
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.slots.back(), Some(slot) if matches!(slot.state, State::Held(_)))
+    }
+
+    /// Removes and returns the held request if it can start now. It gets the same sequence number when it is pushed
+    /// again. `waits` returns true if the request must wait for something other than earlier requests.
+    pub(crate) fn take_startable(
+        &mut self,
+        waits: impl FnOnce(&Op<'_>) -> bool,
+    ) -> Option<(ResponseOptions, Op<'static>)> {
+        let held = self.slots.pop_back()?;
+        match held.state {
+            State::Held(op) if !self.must_wait(&op) && !waits(&op) => Some((held.options, op)),
+            state => {
+                self.slots.push_back(Slot { state, ..held });
+                None
+            }
+        }
+    }
+
+    /// Makes the last response carry `Connection: close`, unless it is already encoded.
+    pub(crate) fn mark_last(&mut self) {
+        if let Some(slot) = self.slots.back_mut() {
+            slot.options.frame.keep_alive = false;
+        }
+    }
+
+    /// Returns the tickets of the scans that must be ended when the connection closes.
+    pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
+        self.slots.iter().filter_map(|slot| match &slot.state {
+            State::Scan(scan) => Some(scan.ticket),
+            _ => None,
+        })
+    }
+
+    /// Returns the id of the connection's watch. There is at most one.
+    pub(crate) fn watch(&self) -> Option<u64> {
+        self.slots.iter().find_map(|slot| match &slot.state {
+            State::Watch(response) => Some(response.id),
+            _ => None,
+        })
+    }
+
+    /// Takes an allocated queue from `spares` if this pipeline has none. A connection holds a queue only while it has
+    /// requests.
+    pub(crate) fn borrow_from(&mut self, spares: &mut Vec<VecDeque<Slot>>) {
+        if self.slots.capacity() == 0
+            && let Some(spare) = spares.pop()
+        {
+            self.slots = spare;
+        }
+    }
+
+    /// Returns the allocation of an empty queue to `spares`.
+    pub(crate) fn return_to(&mut self, spares: &mut Vec<VecDeque<Slot>>) {
+        const SPARES_MAX: usize = 64;
+        if self.slots.is_empty() && self.slots.capacity() > 0 {
+            let spare = std::mem::take(&mut self.slots);
+            if spares.len() < SPARES_MAX {
+                spares.push(spare);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::consistency::ConsistencyLevel;
+    use crate::base::version::Version;
+    use crate::node::api::response::row_format::RowFormat;
+    use std::borrow::Cow;
+
+    fn slot(state: State) -> Slot {
+        Slot {
+            options: ResponseOptions::CLOSE,
+            state,
+        }
+    }
+
+    #[test]
+    fn sequence_numbers_stay_valid_across_removal_and_wraparound() {
+        let mut pipeline = Pipeline {
+            first: u32::MAX,
+            ..Pipeline::default()
+        };
+        let (a, b) = (pipeline.next_seq(), pipeline.next_seq().wrapping_add(1));
+        pipeline.push(slot(State::Read(None)));
+        pipeline.push(slot(State::Read(None)));
+        assert_eq!((a, b), (u32::MAX, 0));
+        assert!(pipeline.fill(b, Outcome::Found(None)));
+        assert!(!pipeline.fill(b, Outcome::Found(None)), "answered once");
+        assert!(matches!(pipeline.front(), Some(slot) if matches!(slot.state, State::Read(_))));
+        assert!(pipeline.fill(a, Outcome::Found(None)));
+        assert!(pipeline.pop().is_some());
+        assert!(!pipeline.fill(a, Outcome::Found(None)), "it has left");
+        assert!(matches!(pipeline.front(), Some(slot) if matches!(slot.state, State::Finished(_))));
+    }
+
+    #[test]
+    fn a_held_write_starts_after_the_last_read() {
+        let mut pipeline = Pipeline::default();
+        let read = pipeline.next_seq();
+        pipeline.push(slot(State::Read(None)));
+        pipeline.push(slot(State::Scan(ScanResponse::new(9, RowFormat::Object))));
+        let key = Cow::Owned(b"k".to_vec());
+        let write_options = Default::default();
+        let delete = Op::Delete { key, write_options };
+        assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Health));
+        pipeline.push(slot(State::Held(delete)));
+        assert!(
+            pipeline.fill(read, Outcome::Found(None))
+                && pipeline.take_startable(|_| false).is_none()
+        );
+        assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_none());
+        assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_some());
+    }
+
+    #[test]
+    fn a_held_read_starts_after_the_last_write() {
+        let mut pipeline = Pipeline::default();
+        let write = pipeline.next_seq();
+        pipeline.push(slot(State::Write(Instant(0), None)));
+        let held = pipeline.next_seq();
+        let key = Cow::Owned(b"k".to_vec());
+        let (level, after) = (ConsistencyLevel::Default, Version::ZERO);
+        pipeline.push(slot(State::Held(Op::Get {
+            key,
+            level,
+            after,
+            tags: None,
+        })));
+        assert!(pipeline.is_held() && pipeline.take_startable(|_| false).is_none());
+        assert!(pipeline.fill(write, Outcome::Found(None)));
+        assert!(pipeline.take_startable(|_| false).is_some());
+        assert!(!pipeline.is_held());
+        assert_eq!(pipeline.next_seq(), held, "it keeps its number");
+    }
+}

@@ -1,0 +1,388 @@
+//! The sending half of a connection: its pipeline, its unsent output, and the steps by which it closes.
+//!
+//! ```text
+//!  Open ──(Connection: close, bad framing, node stops)──▶ Closing ──(all output sent)──▶ Lingering ──▶ closed
+//! ```
+//!
+//! In a lingering close (RFC 9112 9.6), the server sends FIN and then reads and discards input for a while. Closing at
+//! once with unread input would send a reset, which can destroy the last response before the client has read it.
+
+use super::context::{ConnAction, Context};
+use super::pipeline::{Pipeline, Slot, State};
+use crate::base::limits::{
+    BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX,
+    READ_BYTES_GUESS,
+};
+use crate::http::status::{Reject, Status};
+use crate::node::api::endpoints::scan::StreamProgress;
+use crate::node::api::request::Op;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::send_buffer::SendBuffer;
+use crate::rt::net::Token;
+
+/// The minimum assumed response size of a waiting read. Without it, one small value would let a burst of reads of large
+/// values through.
+const READ_BYTES_MIN: usize = 8 << 10;
+
+/// What a connection is waiting for. Every stage except `Working` has a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// Waiting for the next request.
+    Idle,
+    /// Waiting for the rest of a TLS handshake.
+    Handshake,
+    /// Waiting for the rest of a request head.
+    Head,
+    /// Waiting for the rest of a request body.
+    Body,
+    /// Waiting for the server to execute a request or to grant memory.
+    Working,
+    /// Waiting for the client to read its responses.
+    Output,
+    /// Waiting for the client to close the connection.
+    Linger,
+}
+
+/// How far a connection has got in closing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConnState {
+    Open,
+    /// No further requests are read, but pending responses are still sent.
+    Closing,
+    /// FIN has been sent. Up to `left` more bytes of input are read and discarded.
+    Lingering {
+        left: usize,
+    },
+}
+
+/// Starts the requests of one connection, and sends their responses in order.
+pub(crate) struct Responder {
+    pub token: Token,
+    pub pipeline: Pipeline,
+    /// The response bytes that the socket has not accepted yet.
+    output: SendBuffer,
+    /// True if bytes have been sent since the connection's stage was last updated.
+    pub sent_some: bool,
+    conn_state: ConnState,
+    /// True if the client has closed its sending side.
+    pub eof: bool,
+    /// True if the client waits for `100 Continue`, which must follow all earlier responses.
+    pub needs_continue: bool,
+    /// True if responses are ready that did not fit into the output limit. The connection must then wait for
+    /// writability even if the socket has accepted all output so far, because nothing else would wake it.
+    has_more: bool,
+    /// The assumed response size of a waiting read, which is the size of the last value that had to be waited for.
+    read_estimate: usize,
+    /// The (readable, writable) interest that was last registered for the socket.
+    interest: (bool, bool),
+}
+
+impl Responder {
+    pub(crate) fn new(token: Token) -> Responder {
+        Responder {
+            token,
+            pipeline: Pipeline::default(),
+            output: SendBuffer::default(),
+            sent_some: false,
+            conn_state: ConnState::Open,
+            eof: false,
+            needs_continue: false,
+            has_more: false,
+            read_estimate: READ_BYTES_GUESS,
+            interest: (true, false),
+        }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.conn_state == ConnState::Open
+    }
+
+    /// Returns true if there are no requests in progress and no unsent output.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.pipeline.is_empty() && self.output.is_empty()
+    }
+
+    /// Returns the number of input bytes discarded so far, if the connection is in its lingering close.
+    pub(crate) fn dropped_bytes(&self) -> Option<usize> {
+        match self.conn_state {
+            ConnState::Lingering { left } => Some(LINGER_BYTES_MAX - left),
+            ConnState::Open | ConnState::Closing => None,
+        }
+    }
+
+    /// Returns true if no further request may be started now.
+    pub(crate) fn is_blocked(&self, context: &Context<'_>) -> bool {
+        !self.is_open()
+            || self.pipeline.is_held()
+            || self.pipeline.len() >= PIPELINE_REQUESTS_MAX
+            || self.held_bytes() + context.out.len() >= OUTPUT_BYTES_HIGH
+            || self.pipeline.reads() * self.read_estimate >= OUTPUT_BYTES_HIGH
+    }
+
+    /// Returns the bytes of responses that have not been sent.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.output.len() + self.pipeline.buffered_bytes()
+    }
+
+    /// Records the outcome of request `seq`.
+    pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
+        if let Outcome::Found(found) = &outcome {
+            let value = found.as_ref().and_then(|entry| entry.as_entry().value());
+            self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN);
+        }
+        self.pipeline.fill(seq, outcome);
+    }
+
+    /// Returns the connection's stage if the sending half determines it, and `None` if the parser does.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        match self.conn_state {
+            ConnState::Lingering { .. } => Some(Stage::Linger),
+            ConnState::Open | ConnState::Closing if !self.output.is_empty() => Some(Stage::Output),
+            ConnState::Open | ConnState::Closing if !self.pipeline.is_empty() => {
+                Some(Stage::Working)
+            }
+            ConnState::Open | ConnState::Closing => None,
+        }
+    }
+
+    /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
+    pub(crate) fn start(
+        &mut self,
+        context: &mut Context<'_>,
+        mut options: ResponseOptions,
+        op: Op<'_>,
+    ) {
+        if options.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
+            // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
+            options.frame.keep_alive = false;
+        }
+        if !options.frame.keep_alive {
+            self.conn_state = ConnState::Closing;
+        }
+        if context.must_wait_for_peers(&op) || self.pipeline.must_wait(&op) {
+            let state = State::Held(op.into_owned());
+            self.pipeline.push(Slot { options, state });
+            return;
+        }
+        self.execute(context, options, op);
+    }
+
+    /// Responds to a request with an error.
+    pub(crate) fn refuse(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        error: &ApiError,
+    ) {
+        if !options.frame.keep_alive {
+            self.conn_state = ConnState::Closing;
+        }
+        let encoder = context.encoder;
+        self.push_response(context, options, |out| encoder.error(out, options, error));
+    }
+
+    /// Responds with an error to a request that could not be read, and closes the connection, because further input
+    /// cannot be parsed reliably. `cors` holds the CORS response fields, if the request's origin could be read.
+    pub(crate) fn reject(
+        &mut self,
+        context: &mut Context<'_>,
+        reject: Reject,
+        cors: Option<&'static str>,
+    ) {
+        let mut options = ResponseOptions {
+            json: reject.json,
+            ..ResponseOptions::CLOSE
+        };
+        options.frame.cors = cors;
+        let bytes_max = context.coordinator.shards.memory.body_bytes_max();
+        let error = match reject.status {
+            Status::ContentTooLarge if bytes_max < BATCH_BODY_BYTES_MAX => {
+                ApiError::BodyBeyondMemory { bytes_max }
+            }
+            _ => ApiError::Unreadable(reject),
+        };
+        self.refuse(context, options, &error);
+        self.needs_continue = false;
+    }
+
+    /// Appends a response that is known immediately. It goes to the out buffer, or into a slot if earlier requests are
+    /// still in progress.
+    pub(super) fn push_response(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        if self.pipeline.is_empty() {
+            write(context.out);
+        } else {
+            let mut encoded = Vec::new();
+            write(&mut encoded);
+            let state = State::Encoded(encoded);
+            self.pipeline.push(Slot { options, state });
+        }
+    }
+
+    /// Stops reading requests, and makes the last response carry `Connection: close`.
+    pub(crate) fn close_after_responses(&mut self) {
+        if self.is_open() {
+            self.conn_state = ConnState::Closing;
+            self.needs_continue = false;
+            self.pipeline.mark_last();
+        }
+    }
+
+    /// Encodes the finished responses at the front of the pipeline into the out buffer.
+    pub(crate) fn drain(&mut self, context: &mut Context<'_>) -> ConnAction {
+        self.has_more = false;
+        while let Some(slot) = self.pipeline.front() {
+            let options = slot.options;
+            let bytes_max = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());
+            let ready = matches!(
+                slot.state,
+                State::Finished(_)
+                    | State::Encoded(_)
+                    | State::Scan(_)
+                    | State::MultiGet(_)
+                    | State::Backup(_)
+                    | State::Watch(_)
+            );
+            if ready && context.out.len() >= bytes_max {
+                self.has_more = true;
+                return ConnAction::Keep;
+            }
+            match &mut slot.state {
+                State::Finished(outcome) => {
+                    context
+                        .encoder
+                        .encode_outcome(context.out, options, outcome)
+                }
+                State::Encoded(bytes) => context.out.extend_from_slice(bytes),
+                State::Scan(scan) => match scan.write_ready(context, options, bytes_max) {
+                    StreamProgress::Waiting => return ConnAction::Keep,
+                    StreamProgress::OutputFull => {
+                        self.has_more = true;
+                        return ConnAction::Keep;
+                    }
+                    StreamProgress::Aborted => return ConnAction::Close,
+                    StreamProgress::Done => {}
+                },
+                State::Backup(response) => match response.write_ready(context, options) {
+                    StreamProgress::Waiting | StreamProgress::OutputFull => {
+                        return ConnAction::Keep;
+                    }
+                    StreamProgress::Aborted => return ConnAction::Close,
+                    StreamProgress::Done => {}
+                },
+                State::Watch(response) => {
+                    let progress = response.write_ready(context, options, bytes_max, self.eof);
+                    if progress != StreamProgress::Done {
+                        self.has_more = progress == StreamProgress::OutputFull;
+                        return ConnAction::Keep;
+                    }
+                }
+                State::MultiGet(mget) => mget.encode(context.encoder, context.out, options),
+                State::Write(..)
+                | State::Read(_)
+                | State::ReadWithTagLists(_)
+                | State::Held(_)
+                | State::MultiGetKey(_) => {
+                    return ConnAction::Keep;
+                }
+            }
+            self.pipeline.pop();
+        }
+        ConnAction::Keep
+    }
+
+    /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_memory`
+    /// is true if there is memory for further input.
+    pub(crate) fn flush(
+        &mut self,
+        context: &mut Context<'_>,
+        stalled: bool,
+        has_memory: bool,
+    ) -> ConnAction {
+        if self.output.is_empty() {
+            let written = match context.out.is_empty() {
+                true => Ok(0),
+                false => context.net.write(self.token, context.out),
+            };
+            match written {
+                Ok(written) => self
+                    .output
+                    .tail()
+                    .extend_from_slice(&context.out[written..]),
+                Err(error) if ConnAction::after_error(&error) == ConnAction::Close => {
+                    return ConnAction::Close;
+                }
+                Err(_) => self.output.tail().extend_from_slice(context.out),
+            }
+        } else {
+            self.output.tail().extend_from_slice(context.out);
+        }
+        context.out.clear();
+        if self.is_drained() {
+            match self.conn_state {
+                ConnState::Open if self.eof && !stalled => return ConnAction::Close,
+                ConnState::Closing if self.eof => return ConnAction::Close,
+                ConnState::Closing => {
+                    context.net.shutdown_write(self.token);
+                    let left = LINGER_BYTES_MAX;
+                    self.conn_state = ConnState::Lingering { left };
+                }
+                ConnState::Open | ConnState::Lingering { .. } => {}
+            }
+        }
+        let readable = match self.conn_state {
+            ConnState::Open => !self.eof && has_memory && !self.is_blocked(context),
+            // Only a read reveals that a watching client has disconnected.
+            ConnState::Closing => !self.eof && self.pipeline.watch().is_some(),
+            ConnState::Lingering { .. } => true,
+        };
+        // Stalled requests that can now be parsed need a writability event too, because there may be no unsent output
+        // to cause one.
+        let has_more = self.has_more || (stalled && !self.is_blocked(context));
+        let interest = (readable, has_more || !self.output.is_empty());
+        if interest != self.interest {
+            self.interest = interest;
+            let set = context.net.set_interest(self.token, interest.0, interest.1);
+            if set.is_err() {
+                return ConnAction::Close;
+            }
+        }
+        ConnAction::Keep
+    }
+
+    /// Sends the unsent output after the socket has become writable.
+    pub(crate) fn send_unsent(&mut self, context: &mut Context<'_>) -> ConnAction {
+        match self.output.send(context.net, self.token) {
+            Ok(sent_some) => self.sent_some |= sent_some,
+            Err(_) => return ConnAction::Close,
+        }
+        if self.output.is_empty() {
+            // The buffer is freed, because most clients never have unsent output again.
+            self.output = SendBuffer::default();
+        }
+        ConnAction::Keep
+    }
+
+    /// Reads and discards input after the connection has stopped accepting requests.
+    pub(crate) fn discard(&mut self, context: &mut Context<'_>, input: &mut [u8]) -> ConnAction {
+        let read = match context.net.read(self.token, input) {
+            Ok(read) => read,
+            Err(error) => return ConnAction::after_error(&error),
+        };
+        self.eof |= read == 0;
+        match &mut self.conn_state {
+            ConnState::Lingering { left } if read > 0 && read <= *left => {
+                *left -= read;
+                ConnAction::Keep
+            }
+            ConnState::Lingering { .. } => ConnAction::Close,
+            ConnState::Open | ConnState::Closing => ConnAction::Keep,
+        }
+    }
+}

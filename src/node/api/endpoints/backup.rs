@@ -1,0 +1,76 @@
+//! The responses of `/backup`. An archive is streamed in pieces, as fast as the client reads it. If a piece cannot be
+//! read, the connection is closed without the final chunk, so that the archive does not look complete.
+
+use super::scan::StreamProgress;
+use crate::http::response::{ContentType, Stream};
+use crate::http::status::Status;
+use crate::node::api::conn::context::Context;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
+use crate::node::shared::mailbox::RequestId;
+
+/// The state of the response to a backup request.
+pub(crate) struct BackupResponse {
+    request_id: RequestId,
+    /// The result or archive piece that has arrived and has not been sent yet.
+    pub report: Option<Box<BackupResult>>,
+    /// Set once the response head and the first piece have been written.
+    stream: Option<Stream>,
+}
+
+impl BackupResponse {
+    pub(in crate::node::api) fn new(request_id: RequestId) -> BackupResponse {
+        BackupResponse {
+            request_id,
+            report: None,
+            stream: None,
+        }
+    }
+
+    /// Appends the part of the response that is ready to the out buffer. It must be called only for the first request
+    /// in a connection's pipeline.
+    pub(in crate::node::api) fn write_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+    ) -> StreamProgress {
+        let Some(report) = self.report.take() else {
+            return StreamProgress::Waiting;
+        };
+        let (out, date, frame) = (&mut *context.out, &context.encoder.date, options.frame);
+        let (kind, body) = match *report {
+            Ok(BackupReply::Chunk(piece, rest)) => {
+                let start = || frame.start(out, date, Status::Ok, ContentType::Bytes, &[]);
+                let stream = *self.stream.get_or_insert_with(start);
+                stream.piece(out, &piece);
+                let Some(rest) = rest.filter(|_| !frame.head_only) else {
+                    stream.end(out);
+                    return StreamProgress::Done;
+                };
+                let requested = context
+                    .coordinator
+                    .start_backup_request(self.request_id, BackupRequest::DownloadMore(rest));
+                return requested.map_or(StreamProgress::Aborted, |()| StreamProgress::Waiting);
+            }
+            Ok(BackupReply::Created(one)) => {
+                (ContentType::Json, format!("{}\n", serde_json::json!(one)))
+            }
+            Ok(BackupReply::Listed(all)) => {
+                (ContentType::Json, format!("{}\n", serde_json::json!(all)))
+            }
+            Ok(BackupReply::Removed | BackupReply::Step) => {
+                (ContentType::Text, "Deleted".to_owned())
+            }
+            Err(_) if self.stream.is_some() => return StreamProgress::Aborted,
+            Err(error) => {
+                context
+                    .encoder
+                    .error(out, options, &ApiError::Backup(error));
+                return StreamProgress::Done;
+            }
+        };
+        frame.answer(out, date, Status::Ok, kind, &[], body.as_bytes());
+        StreamProgress::Done
+    }
+}

@@ -1,0 +1,85 @@
+//! Pure. `/mget`, the multi-get. Each key is read separately, and the response is written when the last read has
+//! finished.
+
+use crate::base::limits::MGET_BYTES_MAX;
+use crate::base::record::{OwnedEntry, Row};
+use crate::http::status::Status;
+use crate::node::api::response::encode::{Encoder, ResponseOptions};
+use crate::node::api::response::error::ApiError;
+use crate::node::api::response::row_format::RowFormat;
+use crate::node::coordinator::outcome::Outcome;
+
+/// The state of one multi-get.
+pub(crate) struct MultiGet {
+    /// The keys in byte order, without duplicates.
+    pub keys: Vec<Vec<u8>>,
+    format: RowFormat,
+    /// The entries read so far, at the indexes of their keys. One failed read fails the entire request, because
+    /// omitting a key from the response would mean that it has no value.
+    found: Result<Vec<Option<OwnedEntry>>, ApiError>,
+    /// The total length of the values in `found`.
+    pub bytes: usize,
+}
+
+impl MultiGet {
+    pub(in crate::node::api) fn new(keys: Vec<Vec<u8>>, format: RowFormat) -> MultiGet {
+        MultiGet {
+            found: Ok(vec![None; keys.len()]),
+            keys,
+            format,
+            bytes: 0,
+        }
+    }
+
+    pub(in crate::node::api) fn has_failed(&self) -> bool {
+        self.found.is_err()
+    }
+
+    /// Records the outcome of the read of the key at index `at`.
+    pub(in crate::node::api) fn record(&mut self, at: usize, outcome: Outcome) {
+        let Ok(found) = &mut self.found else {
+            return;
+        };
+        self.bytes += outcome.value_bytes();
+        let error = match outcome {
+            Outcome::Found(entry) if self.bytes <= MGET_BYTES_MAX => {
+                found[at] = entry;
+                return;
+            }
+            Outcome::Failed(failure) => failure.into(),
+            _ => ApiError::TooManyKeys,
+        };
+        (self.found, self.bytes) = (Err(error), 0);
+    }
+
+    /// Appends the response to `out`, after all reads have finished.
+    pub(in crate::node::api) fn encode(
+        &self,
+        encoder: &Encoder,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+    ) {
+        let found = match &self.found {
+            Ok(found) => found,
+            Err(error) => return encoder.error(out, options, error),
+        };
+        let (writer, mut body, mut rows) = (self.format.writer(), Vec::new(), 0);
+        for (key, entry) in self.keys.iter().zip(found) {
+            if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
+                && entry.is_live(encoder.now_ms)
+            {
+                (writer.row)(&mut body, Row { key, entry }, rows == 0);
+                rows += 1;
+            }
+        }
+        (writer.end)(&mut body, rows, false);
+        options.frame.answer(
+            out,
+            &encoder.date,
+            Status::Ok,
+            self.format.kind(),
+            &[],
+            &body,
+        );
+    }
+}

@@ -1,0 +1,10 @@
+//! The endpoints that have their own state or output format: scans, multi-get, watches, backups, metrics and OpenAPI.
+
+pub(super) mod backup;
+pub(super) mod metrics;
+pub(super) mod mget;
+pub(super) mod openapi;
+mod reverse_scan;
+pub(super) mod scan;
+pub(super) mod scan_cursor;
+pub(super) mod watch;

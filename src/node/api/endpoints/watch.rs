@@ -1,0 +1,361 @@
+//! The responses of `/watch`, as NDJSON or as server-sent events, and of long polls.
+//!
+//! A long poll watches its key only to learn when to read it. Its response is that of an ordinary read. If the watched
+//! replica has an older version than the client, either the replica is stale or the data was restored from a backup. A
+//! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
+
+use std::time::Duration;
+
+use super::scan::StreamProgress;
+use crate::base::changefeed::WatchedKeys;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::record::OwnedEntry;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::quorum::RequiredAcks;
+use crate::http::response::{ContentType, Stream};
+use crate::http::status::Status;
+use crate::node::api::auth::tokens::Right;
+use crate::node::api::conn::context::Context;
+use crate::node::api::response::encode::{ResponseOptions, Tag};
+use crate::node::api::response::error::ApiError;
+use crate::node::api::response::row_format::{put_deletion, put_line};
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+use crate::node::watch::resume_token::ResumeToken;
+use crate::node::watch::state_machine::WatchEvent;
+
+/// A decoded request for a watch stream or a long poll.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct WatchRequest {
+    pub keys: WatchedKeys,
+    /// The resume token. `None` means that only changes from now on are sent.
+    pub after: Option<ResumeToken>,
+    pub mode: WatchMode,
+    /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
+    /// been revoked.
+    pub authorization: Option<Box<[u8]>>,
+}
+
+/// How the changes of a watch are delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WatchMode {
+    /// A stream of NDJSON lines.
+    Lines,
+    /// A stream of server-sent events.
+    Events,
+    /// A long poll, which has a single response.
+    LongPoll(LongPoll),
+}
+
+/// The parameters of a long poll: how long to wait, and the consistency level and minimum version of its read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LongPoll {
+    pub wait: Duration,
+    pub level: ConsistencyLevel,
+    pub after: Version,
+}
+
+/// The state of the response to a watch or a long poll.
+pub(crate) struct WatchResponse {
+    /// The id of the watch in the coordinator.
+    pub id: u64,
+    request: WatchRequest,
+    request_id: RequestId,
+    /// Set once the response head has been written.
+    stream: Option<Stream>,
+    /// The deadline of a long poll.
+    deadline: Option<Instant>,
+    /// For a long poll: true once the watch has reported the key's current state.
+    has_key_state: bool,
+    /// For a long poll: the client's version, if the watched replica has an older one.
+    missing: Option<Version>,
+    /// For a long poll: the read that is in progress.
+    reading: Option<Read>,
+    /// For a long poll: the outcome of that read, once it has arrived.
+    pub outcome: Option<Outcome>,
+}
+
+/// A read that a long poll performs.
+#[derive(Clone, Copy)]
+enum Read {
+    /// A read whose result is the response. It must return at least this version.
+    Final(Version),
+    /// A read that asks the replicas for the client's version. Its result is the response only if it differs from what
+    /// the client has.
+    Search(Version),
+    /// A quorum read after a search that has found only older versions. Its result is treated like that of a search.
+    Quorum,
+}
+
+impl WatchResponse {
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        request_id: RequestId,
+        mut request: WatchRequest,
+    ) -> Result<WatchResponse, ApiError> {
+        let (level, deadline) = match request.mode {
+            WatchMode::LongPoll(poll) => (poll.level, Some(context.now + poll.wait)),
+            WatchMode::Lines | WatchMode::Events => (ConsistencyLevel::One, None),
+        };
+        context.coordinator.read_quorum(level)?;
+        let id = context.coordinator.start_watch(
+            request_id.token,
+            request.keys.clone(),
+            request.after.take(),
+            deadline,
+        );
+        Ok(WatchResponse {
+            id: id.ok_or(ApiError::TooManyWatches)?,
+            request,
+            request_id,
+            stream: None,
+            deadline,
+            has_key_state: false,
+            missing: None,
+            reading: None,
+            outcome: None,
+        })
+    }
+
+    /// Like [`ScanResponse::write_ready`](super::scan::ScanAnswer::take), for a watch. `client_closed` is true if the client has
+    /// closed its sending side.
+    pub(in crate::node::api) fn write_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        bytes_max: usize,
+        client_closed: bool,
+    ) -> StreamProgress {
+        let admitted = context
+            .policy
+            .tokens
+            .authorize(self.request.authorization.as_deref(), Right::Read);
+        let progress = match (admitted, self.request.mode) {
+            (Err(bad), _) => Err(bad.into()),
+            (_, WatchMode::LongPoll(poll)) => self.poll(context, options, poll, client_closed),
+            _ if context.stopping => Err(Failure::Closed.into()),
+            _ if client_closed || options.frame.head_only => {
+                self.ensure_started(context, options).end(context.out);
+                Ok(StreamProgress::Done)
+            }
+            _ => self.write_events(context, options, bytes_max),
+        };
+        let progress = progress.unwrap_or_else(|error| self.refuse(context, options, &error));
+        if progress == StreamProgress::Done {
+            context.coordinator.end_watch(self.id);
+        }
+        progress
+    }
+
+    /// Writes the response head if that has not happened yet, and returns the stream.
+    fn ensure_started(&mut self, context: &mut Context<'_>, options: ResponseOptions) -> Stream {
+        let kind = if self.is_sse() {
+            ContentType::Events
+        } else {
+            ContentType::JsonLines
+        };
+        // Without `X-Accel-Buffering`, nginx holds lines back until its buffer is full.
+        let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), ("X-Accel-Buffering", b"no")];
+        *self.stream.get_or_insert_with(|| {
+            options
+                .frame
+                .start(context.out, &context.encoder.date, Status::Ok, kind, &extra)
+        })
+    }
+
+    fn is_sse(&self) -> bool {
+        self.request.mode == WatchMode::Events
+    }
+
+    /// Ends the watch with an error, which is sent inside the stream if that has begun or consists of server-sent
+    /// events.
+    fn refuse(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        error: &ApiError,
+    ) -> StreamProgress {
+        // An `EventSource` never reconnects after a status other than 200.
+        if self.stream.is_none() && !self.is_sse() {
+            context.encoder.error(context.out, options, error);
+            return StreamProgress::Done;
+        }
+        let (problem, mut text) = (error.problem(), Vec::new());
+        let line = serde_json::json!({"error": problem.code, "message": problem.text});
+        self.put(&mut text, |out| out.extend(format!("{line}\n").bytes()));
+        let stream = self.ensure_started(context, options);
+        stream.piece(context.out, &text);
+        stream.end(context.out);
+        StreamProgress::Done
+    }
+
+    /// Writes the pending events of the watch to the out buffer, until it holds `bytes_max` bytes.
+    fn write_events(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        bytes_max: usize,
+    ) -> Result<StreamProgress, ApiError> {
+        while context.out.len() < bytes_max {
+            let text = match context.coordinator.next_watch_event(self.id) {
+                None => return Ok(StreamProgress::Waiting),
+                Some(WatchEvent::Failed(failure)) => {
+                    return Err(failure_to_error(context, failure));
+                }
+                // A client that has received only a part of the state cannot resume at its earlier position, so the
+                // token is reset.
+                Some(WatchEvent::Begin) => {
+                    self.token_line("\"state\":\"begin\",", &ResumeToken::default())
+                }
+                Some(WatchEvent::End(next)) => self.token_line("\"state\":\"end\",", &next),
+                Some(WatchEvent::Next(next)) => self.token_line("", &next),
+                Some(WatchEvent::Rows(rows, checked_at_ms)) => {
+                    let mut text = Vec::with_capacity(rows.byte_len() + 80 * rows.len());
+                    for row in rows.iter() {
+                        self.put(&mut text, |out| match row.entry.is_live(checked_at_ms) {
+                            true => put_line(out, row, true),
+                            false => put_deletion(out, row),
+                        });
+                    }
+                    text
+                }
+            };
+            self.ensure_started(context, options)
+                .piece(context.out, &text);
+        }
+        Ok(StreamProgress::OutputFull)
+    }
+
+    /// Returns a line with the JSON members `fields` and the resume token `next`.
+    fn token_line(&self, fields: &str, next: &ResumeToken) -> Vec<u8> {
+        let mut text = Vec::new();
+        if self.is_sse() {
+            text.extend(format!("id: {next}\n").bytes());
+        }
+        self.put(&mut text, |out| {
+            out.extend(format!("{{{fields}\"next\":\"{next}\"}}\n").bytes())
+        });
+        text
+    }
+
+    /// Appends one line, framed as a server-sent event if the client has asked for those.
+    fn put(&self, out: &mut Vec<u8>, line: impl FnOnce(&mut Vec<u8>)) {
+        if !self.is_sse() {
+            return line(out);
+        }
+        out.extend_from_slice(b"data: ");
+        line(out);
+        out.push(b'\n');
+    }
+
+    /// Advances a long poll, and writes its response once the key has changed or the wait is over.
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        poll: LongPoll,
+        client_closed: bool,
+    ) -> Result<StreamProgress, ApiError> {
+        let (encoder, known) = (context.encoder, options.if_none_match);
+        let is_over = client_closed || context.stopping || self.deadline <= Some(context.now);
+        loop {
+            self.reading = match (self.reading, self.outcome.take()) {
+                (Some(_), None) => return Ok(StreamProgress::Waiting),
+                (Some(read), Some(outcome)) if ends_poll(read, &outcome, known, encoder.now_ms) => {
+                    encoder.encode_outcome(context.out, options, &outcome);
+                    return Ok(StreamProgress::Done);
+                }
+                _ if is_over => Some(Read::Final(Version::ZERO)),
+                (Some(Read::Search(_)), Some(Outcome::Failed(Failure::Stale))) => {
+                    Some(Read::Quorum)
+                }
+                _ => self.next_read(context, known)?,
+            };
+            let Some(read) = self.reading else {
+                return Ok(StreamProgress::Waiting);
+            };
+            if matches!(read, Read::Final(_)) {
+                context.coordinator.end_watch(self.id);
+            }
+            let needed = context.coordinator.read_quorum(poll.level)?;
+            let required = match read {
+                // The read may go to a different replica than the watched one, so it demands the version that the watch
+                // has seen.
+                Read::Final(min_version) | Read::Search(min_version) => {
+                    (needed, poll.after.max(min_version))
+                }
+                Read::Quorum if needed.is_majority() => (needed, poll.after),
+                Read::Quorum => (RequiredAcks::majority(needed.of), poll.after),
+            };
+            let key = &self.request.keys.prefix;
+            let found = context
+                .coordinator
+                .get(key, required, self.request_id, |entry| {
+                    entry.map(|it| it.to_owned())
+                });
+            self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
+        }
+    }
+
+    /// Consumes the events of the watch, and returns the read that they call for. A failed search is repeated at the
+    /// next event, which is the heartbeat at the latest.
+    fn next_read(
+        &mut self,
+        context: &mut Context<'_>,
+        known: Option<Tag>,
+    ) -> Result<Option<Read>, ApiError> {
+        let mut has_events = false;
+        while let Some(event) = context.coordinator.next_watch_event(self.id) {
+            has_events = true;
+            let entry = match &event {
+                WatchEvent::Failed(failure) => return Err(failure_to_error(context, *failure)),
+                WatchEvent::Rows(rows, now_ms) => {
+                    rows.last().map(|row| row.entry.client_view(*now_ms).0)
+                }
+                WatchEvent::End(_) if !self.has_key_state => None,
+                WatchEvent::Begin => {
+                    self.has_key_state = false;
+                    continue;
+                }
+                WatchEvent::End(_) | WatchEvent::Next(_) => continue,
+            };
+            self.has_key_state = true;
+            let (version, is_live) = entry.map_or((Version::ZERO, false), |it| {
+                (it.version, it.value().is_some())
+            });
+            self.missing = None;
+            match known {
+                None if is_live => return Ok(Some(Read::Final(version))),
+                Some(Tag::Any) if !is_live => return Ok(Some(Read::Final(version))),
+                Some(Tag::Version(known)) if version < known => self.missing = Some(known),
+                Some(Tag::Version(known)) if !is_live || version > known => {
+                    return Ok(Some(Read::Final(version)));
+                }
+                _ => {}
+            }
+        }
+        Ok(self.missing.filter(|_| has_events).map(Read::Search))
+    }
+}
+
+/// Returns true if the outcome of a read ends the long poll of a client that has sent the tag `known`.
+fn ends_poll(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> bool {
+    match (read, outcome) {
+        (Read::Final(_), _) => true,
+        (_, Outcome::Found(found)) => {
+            let entry = found.as_ref().map(OwnedEntry::as_entry);
+            let visible = entry.map(|entry| entry.client_view(now_ms).0);
+            let live = visible.filter(|entry| entry.value().is_some());
+            live.map(|entry| Tag::Version(entry.version)) != known
+        }
+        _ => false,
+    }
+}
+
+/// Returns the error for a failed watch. If the node has stopped serving, that reason is reported instead of `failure`.
+fn failure_to_error(context: &Context<'_>, failure: Failure) -> ApiError {
+    let denied = context.coordinator.read_quorum(ConsistencyLevel::One).err();
+    denied.map_or(failure.into(), ApiError::from)
+}

@@ -1,0 +1,21 @@
+//! The client API: the HTTP server that turns the bytes of a socket into requests, and their outcomes into responses.
+//!
+//! ```text
+//!  socket ─▶ conn ─▶ request: check access (auth), find the route, validate the body ─▶ dispatch ─▶ coordinator
+//!     ▲                                                                                                 │
+//!     └─── responder ◀── response, endpoints: encode ◀── pipeline: restore the request order ◀──────────┘
+//! ```
+//!
+//! All of this runs within one iteration of the core's event loop, which provides the sockets, the coordinator and the
+//! buffers. There are no tasks and no timers here.
+//!
+//! Other modules decide where a key is stored and how many replicas must agree (the coordinator), and find out which
+//! sockets are ready (the event loop). A link from a peer begins as a connection here, and is transferred to the
+//! `replica` module after its HTTP upgrade.
+
+pub mod auth;
+pub(super) mod conn;
+mod endpoints;
+pub mod request;
+pub(crate) mod response;
+mod ui;

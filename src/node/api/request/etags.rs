@@ -1,0 +1,170 @@
+//! Pure. Parses the entity tags in `If-Match` and `If-None-Match` (RFC 9110 13.1). The tags of kvstore are versions in
+//! double quotes.
+
+use crate::base::condition::Condition;
+use crate::base::record::Entry;
+use crate::base::version::Version;
+use crate::http::fields;
+use crate::node::api::response::encode::{ResponseOptions, Tag};
+use crate::node::api::response::error::ApiError;
+
+pub(in crate::node::api) const IF_MATCH: &str = "If-Match";
+pub(in crate::node::api) const IF_NONE_MATCH: &str = "If-None-Match";
+
+/// No clock reaches this version, so a condition on it is always false. Zero would match a key that was never written.
+const NO_VERSION: Version = Version {
+    hlc: u64::MAX,
+    origin: u32::MAX,
+};
+
+/// What Caddy and Apache append to a tag when they compress a response.
+const CODING_SUFFIXES: [&[u8]; 4] = [b"-gzip", b"-br", b"-zstd", b"-deflate"];
+
+const MALFORMED: &str =
+    "If-Match of a write is * or a list of at least one ETag, each with its double quotes";
+const CHANGED_BY_PROXY: &str = "a proxy that compresses responses has probably changed this ETag (W/ or a suffix like -gzip), \
+     so it can never match; put X-KV-Version in double quotes to get one ETag that can, or pass it as if=";
+
+/// One element of a list of tags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Element {
+    Any,
+    Ours(Version),
+    /// A weak tag (`W/"…"`), with its version if it contains one.
+    Weak(Option<Version>),
+    /// A version with one of the [`CODING_SUFFIXES`].
+    Suffixed,
+    /// A well-formed tag that is not a version.
+    Foreign,
+    Empty,
+    Malformed,
+}
+
+impl Element {
+    fn parse(text: &[u8]) -> Element {
+        let weak = text.strip_prefix(b"W/");
+        let quoted = weak.unwrap_or(text).strip_prefix(b"\"");
+        let inner = quoted.and_then(|rest| rest.strip_suffix(b"\""));
+        match (text, inner.filter(|inner| !inner.contains(&b'"'))) {
+            (b"", _) => Element::Empty,
+            (b"*", _) => Element::Any,
+            (_, None) => Element::Malformed,
+            (_, Some(inner)) if weak.is_some() => Element::Weak(Version::parse(inner)),
+            (_, Some(inner)) if has_coding_suffix(inner) => Element::Suffixed,
+            (_, Some(inner)) => Version::parse(inner).map_or(Element::Foreign, Element::Ours),
+        }
+    }
+
+    /// Returns the version that this element matches in the header `name` of a read. Only `If-None-Match` accepts weak
+    /// tags.
+    fn version(self, name: &str) -> Option<Version> {
+        match self {
+            Element::Ours(version) => Some(version),
+            Element::Weak(version) if name == IF_NONE_MATCH => version,
+            _ => None,
+        }
+    }
+}
+
+fn has_coding_suffix(tag: &[u8]) -> bool {
+    let mut stripped = CODING_SUFFIXES
+        .iter()
+        .filter_map(|it| tag.strip_suffix(*it));
+    stripped.any(|version| Version::parse(version).is_some())
+}
+
+/// Returns the elements of all header lines with this name. Commas inside quotes do not separate elements, because a
+/// foreign tag may contain one.
+fn elements<'a>(fields: &'a [u8], name: &'a str) -> impl Iterator<Item = Element> + 'a {
+    let texts = fields::values(fields, name).flat_map(|list| {
+        let mut is_quoted = false;
+        list.split(move |&byte| {
+            is_quoted ^= byte == b'"';
+            byte == b',' && !is_quoted
+        })
+    });
+    texts.map(|text| Element::parse(text.trim_ascii()))
+}
+
+/// The highest tag in the header `name` of a read, if there is such a header. [`TagLists`] has the others.
+pub(in crate::node::api) fn highest(fields: &[u8], name: &str) -> Option<Tag> {
+    let tags = elements(fields, name).map(|element| match element {
+        Element::Any => Tag::Any,
+        _ => Tag::Version(element.version(name).unwrap_or(Version::ZERO)),
+    });
+    tags.max()
+}
+
+/// The versions in the conditional headers of a read. They are kept separately because [`ResponseOptions`] holds only one version
+/// from each header.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TagLists {
+    if_match: Vec<Version>,
+    if_none_match: Vec<Version>,
+}
+
+impl TagLists {
+    /// Returns `None` unless a header names several versions.
+    pub(super) fn of(fields: &[u8]) -> Option<Box<TagLists>> {
+        let versions = |name| elements(fields, name).filter_map(move |it| it.version(name));
+        let has_several = |name| versions(name).nth(1).is_some();
+        (has_several(IF_MATCH) || has_several(IF_NONE_MATCH)).then(|| {
+            Box::new(TagLists {
+                if_match: versions(IF_MATCH).collect(),
+                if_none_match: versions(IF_NONE_MATCH).collect(),
+            })
+        })
+    }
+
+    /// Makes each condition of `options` name the version that was found, if its list has that version.
+    pub(in crate::node::api) fn select(
+        &self,
+        options: ResponseOptions,
+        found: Option<Entry<'_>>,
+    ) -> ResponseOptions {
+        let found = found.map(|entry| entry.client_view(0).0.version);
+        let listed = |list: &[Version]| found.filter(|it| list.contains(it)).map(Tag::Version);
+        ResponseOptions {
+            if_match: listed(&self.if_match).or(options.if_match),
+            if_none_match: listed(&self.if_none_match).or(options.if_none_match),
+            ..options
+        }
+    }
+}
+
+/// The condition in the `If-Match` of a write, and all accepted versions if there are several.
+///
+/// A tag that a proxy has changed gets `400`, because after a `412` the client would read the same tag again and retry
+/// forever.
+pub(super) fn if_match_of_write(
+    fields: &[u8],
+) -> Result<Option<(Condition, Vec<Version>)>, ApiError> {
+    let mut list: Vec<Element> = elements(fields, IF_MATCH).collect();
+    if list.is_empty() {
+        return Ok(None);
+    }
+    list.retain(|element| *element != Element::Empty);
+    match list[..] {
+        [] => return Err(ApiError::BadCondition(MALFORMED)),
+        [Element::Any] => return Ok(Some((Condition::Present, Vec::new()))),
+        _ => {}
+    }
+    let mut versions = Vec::new();
+    for element in list {
+        match element {
+            Element::Ours(version) => versions.push(version),
+            Element::Foreign => {}
+            Element::Weak(_) | Element::Suffixed => {
+                return Err(ApiError::BadCondition(CHANGED_BY_PROXY));
+            }
+            Element::Any | Element::Empty | Element::Malformed => {
+                return Err(ApiError::BadCondition(MALFORMED));
+            }
+        }
+    }
+    let highest = versions.iter().max().copied().unwrap_or(NO_VERSION);
+    if versions.len() == 1 {
+        versions.clear();
+    }
+    Ok(Some((Condition::Is(highest), versions)))
+}

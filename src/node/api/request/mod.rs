@@ -1,0 +1,613 @@
+//! Pure. Decodes an HTTP request into an operation ([`Op`]), using the route table in `request::routes`.
+//!
+//! A request is validated completely before any part of it is executed. The checks run in this order: access (Host,
+//! Origin, token), path, method, parameters, body. The `Content-Type` of a request is ignored, because curl and hey
+//! send misleading ones.
+
+use std::borrow::Cow;
+use std::str::FromStr;
+
+use self::body::{BadBody, Item};
+use self::etags::TagLists;
+use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
+use self::write_options::WriteOptions;
+use super::auth::access_policy;
+use super::auth::access_policy::AccessPolicy;
+use super::auth::tokens::Right;
+use super::endpoints::watch::WatchRequest;
+use super::response::error::ApiError;
+use super::response::row_format::RowFormat;
+use super::ui;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::{
+    BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, PUT_BODY_BYTES_MAX,
+    VALUE_BYTES_MAX,
+};
+use crate::base::text;
+use crate::base::version::Version;
+use crate::cluster::change;
+use crate::cluster::change::ChangeError;
+use crate::http::parser::UNWANTED_BODY_BYTES_MAX;
+use crate::http::query;
+use crate::http::query::BadQuery;
+use crate::http::request::{Method, Request};
+use crate::node::coordinator::batch::{BatchItem, Content};
+use crate::node::shared::backup_files::{BackupName, BackupRequest};
+
+pub mod body;
+pub(super) mod etags;
+mod multi_row_query;
+pub(super) mod routes;
+mod watch_query;
+pub(crate) mod write_options;
+
+/// The operation that a request asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Op<'a> {
+    Get {
+        key: Cow<'a, [u8]>,
+        level: ConsistencyLevel,
+        /// The minimum version that the read must return (`X-KV-After`).
+        after: Version,
+        /// The versions in the conditional headers, if a header lists several.
+        tags: Option<Box<TagLists>>,
+    },
+    Put(Item<'a>, WriteOptions),
+    /// A write whose value may be any bytes.
+    PutBytes {
+        key: Cow<'a, [u8]>,
+        value: Cow<'a, [u8]>,
+        write_options: WriteOptions,
+    },
+    Delete {
+        key: Cow<'a, [u8]>,
+        write_options: WriteOptions,
+    },
+    Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
+    Scan {
+        from: Option<Cow<'a, [u8]>>,
+        to: Option<Cow<'a, [u8]>>,
+        rows_max: Option<u64>,
+        level: ConsistencyLevel,
+        row_format: RowFormat,
+        /// True to return the rows in descending key order. This requires a limit.
+        reverse: bool,
+    },
+    /// A multi-get. The keys are sorted in byte order, without duplicates.
+    MultiGet {
+        keys: Vec<Vec<u8>>,
+        level: ConsistencyLevel,
+        row_format: RowFormat,
+    },
+    /// A watch stream or a long poll.
+    Watch(Box<WatchRequest>),
+    Backup(Box<BackupRequest>),
+    /// The OpenAPI description of the API.
+    OpenApi,
+    /// A file of the status page.
+    Page(&'static ui::File),
+    /// A peer's request to upgrade the connection to a link.
+    Peer,
+    Metrics {
+        /// True for the Prometheus text format, and false for JSON.
+        prometheus: bool,
+    },
+    /// The list of members, with the status of each.
+    Cluster,
+    /// A membership change. `None` cancels the change in progress.
+    Reconfigure(Option<Box<change::ChangeRequest>>),
+    Health,
+    Ready,
+    /// `GET /`: the node's state in one word. If `endpoints` is true, the list of endpoints follows.
+    Root {
+        endpoints: bool,
+    },
+    /// `OPTIONS`: the allowed methods, and for a CORS preflight the header fields that the page wants to send.
+    Options {
+        allow: &'static str,
+        requested_headers: Cow<'a, [u8]>,
+    },
+}
+
+/// The maximum number of bytes of an unknown parameter's name that an error message shows.
+const PARAMETER_BYTES_SHOWN: usize = 64;
+
+/// The result of decoding a request head: a complete operation, or one that still needs its body.
+enum DecodedHead<'a> {
+    Complete(Op<'a>),
+    Put(WriteOptions),
+    PutBytes(Cow<'a, [u8]>, WriteOptions),
+    Batch(WriteOptions),
+    /// A deletion. If the key is `None`, it is in the body.
+    Delete(Option<Cow<'a, [u8]>>, WriteOptions),
+    Reconfigure,
+}
+
+/// A body length that is allowed after any head. [`body_limit`] never returns less.
+pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
+
+/// Returns the maximum body length that the parser may accept after this head, or `None` if [`decode`] will refuse the
+/// request regardless of its body.
+pub(crate) fn body_limit(
+    request: &Request<'_>,
+    policy: &AccessPolicy,
+    checks_host: bool,
+) -> Option<usize> {
+    match decode_head(request, policy, checks_host).ok()? {
+        DecodedHead::Complete(_) | DecodedHead::Delete(..) => Some(UNWANTED_BODY_BYTES_MAX),
+        DecodedHead::Reconfigure => Some(CHANGE_REQUEST_BYTES_MAX),
+        DecodedHead::Put(_) => Some(PUT_BODY_BYTES_MAX),
+        DecodedHead::PutBytes(..) => Some(VALUE_BYTES_MAX),
+        DecodedHead::Batch(_) => Some(BATCH_BODY_BYTES_MAX),
+    }
+}
+
+/// Validates a complete request and returns its operation. If `checks_host` is true, `Host` must name this node (see
+/// [`auth::access_policy::is_own_host`]).
+pub(crate) fn decode<'a>(
+    request: &Request<'a>,
+    policy: &AccessPolicy,
+    checks_host: bool,
+) -> Result<Op<'a>, ApiError> {
+    match decode_head(request, policy, checks_host)? {
+        DecodedHead::Complete(op) => Ok(op),
+        DecodedHead::Reconfigure => {
+            let request = serde_json::from_str(&text::decode(request.body).text);
+            let bad = |error| {
+                ApiError::Change(ChangeError::Bad(format!(
+                    "the body is not a valid membership change: {:.300}",
+                    format!("{error}")
+                )))
+            };
+            Ok(Op::Reconfigure(Some(request.map_err(bad)?)))
+        }
+        DecodedHead::Put(write_options) => {
+            let (key, content, body_options) = body::parse_put(request.body)?;
+            let write_options = write_options.merge(&body_options, request)?;
+            Ok(match content {
+                Content::Text(value) => Op::Put(Item { key, value }, write_options),
+                Content::Bytes(value) => Op::PutBytes {
+                    key: key_bytes(key),
+                    value: value.into(),
+                    write_options,
+                },
+                Content::Deleted => unreachable!("the body of a put has a value"),
+            })
+        }
+        DecodedHead::PutBytes(key, write_options) => Ok(Op::PutBytes {
+            key,
+            value: request.body.into(),
+            write_options: write_options.merge(&WriteOptions::default(), request)?,
+        }),
+        DecodedHead::Batch(write_options) => {
+            let (mut items, body_options) = body::parse_batch(request.body)?;
+            let write_options = write_options.merge(&body_options, request)?;
+            if let Some(expiry) = write_options.expiry {
+                for item in &mut items {
+                    item.expiry.get_or_insert(expiry);
+                }
+            }
+            Ok(Op::Batch(items, write_options.level))
+        }
+        DecodedHead::Delete(Some(key), write_options) => Ok(Op::Delete {
+            key,
+            write_options: write_options
+                .merge(&body::parse_delete_options(request.body)?, request)?,
+        }),
+        DecodedHead::Delete(None, _) if request.body.is_empty() => {
+            Err(ApiError::MissingKey(NO_KEY))
+        }
+        DecodedHead::Delete(None, write_options) => {
+            let (key, body_options) = body::parse_delete(request.body)?;
+            Ok(Op::Delete {
+                key: key_bytes(key),
+                write_options: write_options.merge(&body_options, request)?,
+            })
+        }
+    }
+}
+
+fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
+    Cow::Owned(key.into_owned().into_bytes())
+}
+
+/// Checks access, finds the route, and decodes everything that does not depend on the body.
+fn decode_head<'a>(
+    request: &Request<'a>,
+    policy: &AccessPolicy,
+    checks_host: bool,
+) -> Result<DecodedHead<'a>, ApiError> {
+    // Behind a proxy on the same host, `Host` is often the proxy's name for this node. A valid token therefore
+    // overrides the check, since a page that uses DNS rebinding cannot know one.
+    let is_own_host = |host| access_policy::is_own_host(host, &policy.host_names);
+    if checks_host && !is_own_host(request.host) && !policy.tokens.knows(request.authorization) {
+        return Err(ApiError::ForeignHost);
+    }
+    if request.is_cross_site() && !policy.allows_origin(request.origin) {
+        return Err(ApiError::CrossSite);
+    }
+    if request.path == b"*" {
+        return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
+    }
+    let route = ROUTES.iter().find(|route| route.matches(request.path));
+    if let Some(needed) = required_right(route, request.method) {
+        policy.tokens.authorize(request.authorization, needed)?;
+    }
+    query::check(request.query)?;
+    let route = route.ok_or(ApiError::UnknownPath)?;
+    if route.target == Target::Root && matches!(request.method, Method::Get | Method::Head) {
+        let tokens = &policy.tokens;
+        let endpoints = tokens.authorize(request.authorization, Right::Read).is_ok();
+        return Ok(DecodedHead::Complete(Op::Root { endpoints }));
+    }
+    decode_route(route, request)
+}
+
+/// Returns the values of the `known` query parameters. Any other parameter is refused, because a misspelt `consistency`
+/// would otherwise silently weaken the request's guarantee.
+fn parameters<'a, const N: usize>(
+    request: &Request<'a>,
+    known: &'static [&'static str; N],
+) -> Result<query::Values<'a, N>, ApiError> {
+    query::take(request.query, known).map_err(|bad| bad_query(bad, known))
+}
+
+fn bad_query(bad: BadQuery<'_>, known: &'static [&'static str]) -> ApiError {
+    match bad {
+        BadQuery::Percent => ApiError::Percent,
+        BadQuery::Repeated(name) => ApiError::Repeated(name),
+        BadQuery::Unknown(name) => {
+            let truncated = name.get(..PARAMETER_BYTES_SHOWN).unwrap_or(name);
+            let name = String::from_utf8_lossy(truncated).into_owned();
+            ApiError::Parameter { name, known }
+        }
+    }
+}
+
+/// Decodes the method and the parameters of a request that has passed the access checks.
+fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
+    if matches!(request.method, Method::Post | Method::Put | Method::Delete) {
+        check_write_headers(request)?;
+    }
+    let op = match (route.target, request.method) {
+        (_, Method::Options) => options(request, route.allow),
+        (Target::Get, Method::Get | Method::Head) => {
+            let [key, consistency, replicas] = parameters(request, &routes::GET_PARAMS)?;
+            get(
+                request,
+                key_from_query(key)?,
+                level(consistency, replicas)?,
+                None,
+            )?
+        }
+        (Target::Bytes, Method::Get | Method::Head) => {
+            let [consistency, replicas, wait] = parameters(request, &routes::KV_GET_PARAMS)?;
+            get(
+                request,
+                key_from_path(request.path)?,
+                level(consistency, replicas)?,
+                wait,
+            )?
+        }
+        (Target::Put, Method::Post | Method::Put) => {
+            return Ok(DecodedHead::Put(put_options(request)?));
+        }
+        (Target::Batch, Method::Post) => {
+            let [consistency, replicas, ttl, ends] = parameters(request, &routes::BATCH_PARAMS)?;
+            let options = [ttl.as_deref(), ends.as_deref(), None];
+            return WriteOptions::from_head(request, level(consistency, replicas)?, options)
+                .map(DecodedHead::Batch);
+        }
+        (Target::Bytes, Method::Put) => {
+            let key = key_from_path(request.path)?;
+            // A scan could not return any other key, because its response is JSON.
+            if std::str::from_utf8(&key).is_err() {
+                return Err(BadBody::new("a key must be UTF-8").into());
+            }
+            return Ok(DecodedHead::PutBytes(key, put_options(request)?));
+        }
+        (Target::Delete, Method::Post | Method::Delete) => {
+            let [key, others @ ..] = parameters(request, &routes::DELETE_PARAMS)?;
+            let key = key.map(|key| validate_key(key, NO_KEY)).transpose()?;
+            return delete(request, key, others);
+        }
+        (Target::Bytes, Method::Delete) => {
+            let key = Some(key_from_path(request.path)?);
+            return delete(
+                request,
+                key,
+                parameters(request, &routes::KV_DELETE_PARAMS)?,
+            );
+        }
+        (Target::Peer, Method::Get) => Op::Peer,
+        (Target::Scan, Method::Get | Method::Head) => multi_row_query::scan(request)?,
+        (Target::Watch, Method::Get | Method::Head) => watch_query::stream(request)?,
+        (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
+            prometheus: wants_prometheus(request)?,
+        },
+        (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
+        (Target::Cluster, Method::Post) => {
+            return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
+        }
+        (Target::Cluster, Method::Delete) => {
+            parameters(request, &[]).map(|[]| Op::Reconfigure(None))?
+        }
+        (Target::Health, Method::Get | Method::Head) => Op::Health,
+        (Target::Ready, Method::Get | Method::Head) => Op::Ready,
+        (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
+        (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
+            backup(request)?
+        }
+        (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
+        (Target::Page, Method::Get | Method::Head) => {
+            Op::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?)
+        }
+        _ => return Err(ApiError::Method { allow: route.allow }),
+    };
+    Ok(DecodedHead::Complete(op))
+}
+
+/// Refuses a write with header fields that would not be honoured: an unsupported condition, or a content encoding.
+fn check_write_headers(request: &Request<'_>) -> Result<(), ApiError> {
+    if request.is_conditional {
+        write_options::check_conditional_headers(request)?;
+    }
+    match request.is_encoded {
+        true => Err(ApiError::Encoded),
+        false => Ok(()),
+    }
+}
+
+const NO_KEY: &str = "missing query parameter: key";
+
+fn key_from_query(key: Option<Cow<'_, [u8]>>) -> Result<Cow<'_, [u8]>, ApiError> {
+    validate_key(key.unwrap_or_default(), NO_KEY)
+}
+
+fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
+    Op::Options {
+        allow,
+        requested_headers: access_policy::requested_headers(request.fields).into(),
+    }
+}
+
+/// Returns the key of a path below `/kv/`, which is the rest of the path including any slashes.
+fn key_from_path(path: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
+    let key = query::decode_path(&path[BYTES_PATH.len()..])?;
+    validate_key(key, "missing key: it must follow /kv/")
+}
+
+/// Checks the length of a key. `missing` is the error text for an empty key.
+fn validate_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a, [u8]>, ApiError> {
+    match key.len() {
+        0 => Err(ApiError::MissingKey(missing)),
+        bytes if bytes > KEY_BYTES_MAX => Err(ApiError::KeyTooLong { bytes }),
+        _ => Ok(key),
+    }
+}
+
+/// Returns true if the metrics are requested in the Prometheus format. `?format=` decides. Without it, that format is
+/// used if `Accept` names `text/plain` or OpenMetrics but not JSON. Wildcards do not count, so curl and browsers get
+/// JSON, as from the original Go program.
+fn wants_prometheus(request: &Request<'_>) -> Result<bool, ApiError> {
+    match query::get(request.query, "format")?.as_deref() {
+        None => {
+            let accept = &request.accept;
+            Ok(!accept.json && (accept.text_plain || accept.openmetrics))
+        }
+        Some(b"prometheus") => Ok(true),
+        Some(b"json") => Ok(false),
+        Some(_) => Err(ApiError::BadFormat("format is json or prometheus")),
+    }
+}
+
+/// Returns the write options in the head of a put, whose key and value are in the path or the body.
+fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
+    let [consistency, replicas, ttl, ends, condition] = parameters(request, &routes::PUT_PARAMS)?;
+    WriteOptions::from_head(
+        request,
+        level(consistency, replicas)?,
+        [ttl.as_deref(), ends.as_deref(), condition.as_deref()],
+    )
+}
+
+/// Decodes the head of a deletion. `key` is `None` if the key is in the body.
+fn delete<'a>(
+    request: &Request<'_>,
+    key: Option<Cow<'a, [u8]>>,
+    [consistency, replicas, condition]: query::Values<'_, 3>,
+) -> Result<DecodedHead<'a>, ApiError> {
+    let options = [None, None, condition.as_deref()];
+    let write_options = WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
+    Ok(DecodedHead::Delete(key, write_options))
+}
+
+/// Parses the consistency level from either `?consistency=one|quorum|all` or a number of replicas (`w` for writes, `r`
+/// for reads).
+fn level(
+    consistency: Option<Cow<'_, [u8]>>,
+    replicas: Option<Cow<'_, [u8]>>,
+) -> Result<ConsistencyLevel, ApiError> {
+    let level = match (consistency, replicas) {
+        (None, None) => Some(ConsistencyLevel::Default),
+        (Some(consistency), None) => ConsistencyLevel::parse(&consistency),
+        (None, Some(replicas)) => number(&replicas).map(ConsistencyLevel::Exactly),
+        (Some(_), Some(_)) => None,
+    };
+    level.ok_or(ApiError::BadLevel)
+}
+
+/// Parses a number that consists of digits only. Rust's parser alone would accept a sign.
+fn number<T: FromStr>(text: &[u8]) -> Option<T> {
+    let text = str::from_utf8(text).ok()?;
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| text.parse().ok())?
+}
+
+/// Decodes a read of one key, which is a long poll if it has `wait`.
+fn get<'a>(
+    request: &Request<'_>,
+    key: Cow<'a, [u8]>,
+    level: ConsistencyLevel,
+    wait: Option<Cow<'_, [u8]>>,
+) -> Result<Op<'a>, ApiError> {
+    let after = match request.after {
+        Some(text) => Version::parse(text).ok_or(ApiError::BadAfter)?,
+        None => Version::ZERO,
+    };
+    match wait {
+        None => Ok(Op::Get {
+            key,
+            level,
+            after,
+            tags: request
+                .is_conditional
+                .then(|| TagLists::of(request.fields))
+                .flatten(),
+        }),
+        Some(wait) => watch_query::poll(request, &key, (level, after), &wait),
+    }
+}
+
+fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let [given] = parameters(request, &routes::BACKUP_PARAMS)?;
+    let name = given.as_deref().and_then(BackupName::new);
+    let name = name.ok_or(ApiError::BadParameter(BackupName::RULE));
+    Ok(Op::Backup(Box::new(match request.method {
+        Method::Post => BackupRequest::Create(name?),
+        Method::Delete => BackupRequest::Remove(name?),
+        _ if given.is_none() => BackupRequest::List,
+        _ => BackupRequest::Download(name?),
+    })))
+}
+
+impl Op<'_> {
+    /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
+    pub(crate) fn into_owned(self) -> Op<'static> {
+        let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
+        let own_item = |item: Item<'_>| Item {
+            key: Cow::Owned(item.key.into_owned()),
+            value: Cow::Owned(item.value.into_owned()),
+        };
+        match self {
+            Op::Get {
+                key,
+                level,
+                after,
+                tags,
+            } => Op::Get {
+                key: own(key),
+                level,
+                after,
+                tags,
+            },
+            Op::Put(item, write_options) => Op::Put(own_item(item), write_options),
+            Op::PutBytes {
+                key,
+                value,
+                write_options,
+            } => Op::PutBytes {
+                key: own(key),
+                value: own(value),
+                write_options,
+            },
+            Op::Delete { key, write_options } => Op::Delete {
+                key: own(key),
+                write_options,
+            },
+            Op::Batch(items, level) => Op::Batch(
+                items.into_iter().map(BatchItem::into_owned).collect(),
+                level,
+            ),
+            Op::Scan {
+                from,
+                to,
+                rows_max,
+                level,
+                row_format,
+                reverse,
+            } => Op::Scan {
+                from: from.map(own),
+                to: to.map(own),
+                rows_max,
+                level,
+                row_format,
+                reverse,
+            },
+            Op::MultiGet {
+                keys,
+                level,
+                row_format,
+            } => Op::MultiGet {
+                keys,
+                level,
+                row_format,
+            },
+            Op::Watch(watch) => Op::Watch(watch),
+            Op::Backup(request) => Op::Backup(request),
+            Op::OpenApi => Op::OpenApi,
+            Op::Page(file) => Op::Page(file),
+            Op::Peer => Op::Peer,
+            Op::Metrics { prometheus } => Op::Metrics { prometheus },
+            Op::Cluster => Op::Cluster,
+            Op::Reconfigure(request) => Op::Reconfigure(request),
+            Op::Health => Op::Health,
+            Op::Ready => Op::Ready,
+            Op::Root { endpoints } => Op::Root { endpoints },
+            Op::Options {
+                allow,
+                requested_headers,
+            } => Op::Options {
+                allow,
+                requested_headers: own(requested_headers),
+            },
+        }
+    }
+
+    /// Returns the key and the write options if this is a write of one key.
+    pub(crate) fn single_write(&self) -> Option<(&[u8], &WriteOptions)> {
+        match self {
+            Op::Put(item, write_options) => Some((item.key.as_bytes(), write_options)),
+            Op::PutBytes {
+                key, write_options, ..
+            }
+            | Op::Delete { key, write_options } => Some((key, write_options)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the operation reads or writes keys.
+    pub(crate) fn accesses_keys(&self) -> bool {
+        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
+    }
+
+    /// Returns how the operation accesses stored data.
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Op::Get { .. } | Op::Metrics { .. } => Access::Read,
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
+            Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
+            Op::Health
+            | Op::Cluster
+            | Op::Reconfigure(_)
+            | Op::Ready
+            | Op::OpenApi
+            | Op::Page(_)
+            | Op::Peer
+            | Op::Root { .. }
+            | Op::Options { .. } => Access::None,
+        }
+    }
+}
+
+/// The kind of access to stored data. It determines which requests of one connection must not overtake each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Scan,
+    Write,
+    None,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! Pure. Decodes the queries of `/scan` and `/mget`, the reads that return many rows.
+
+use std::borrow::Cow;
+
+use super::routes::{MGET_PARAMS, SCAN_PARAMS};
+use super::{NO_KEY, Op, bad_query, level, number, parameters, validate_key};
+use crate::base::limits::MGET_KEYS_MAX;
+use crate::http::query;
+use crate::http::request::Request;
+use crate::node::api::endpoints::scan_cursor;
+use crate::node::api::response::error::ApiError;
+use crate::node::api::response::row_format::RowFormat;
+
+/// Decodes a request to `/scan`. `start` and `end` are both inclusive, and the range is intersected with `prefix`.
+/// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
+/// pages have not covered.
+pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
+    let [
+        start,
+        end,
+        prefix,
+        limit,
+        consistency,
+        replicas,
+        format,
+        keys,
+        count,
+        reverse,
+        cursor,
+    ] = parameters(request, &SCAN_PARAMS)?;
+    let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
+    let (mut from, mut to) = (present(start), present(end));
+    if let Some(prefix) = present(prefix) {
+        // This bound is above every key with the prefix, because keys are UTF-8, in which the byte 0xff never occurs.
+        let upper_bound: Cow<'_, [u8]> = [&prefix, &b"\xff"[..]].concat().into();
+        from = Some(from.into_iter().fold(prefix, Ord::max));
+        to = Some(to.into_iter().fold(upper_bound, Ord::min));
+    }
+    let rows_max = match limit {
+        None => None,
+        Some(limit) => Some(
+            number(&limit)
+                .filter(|rows| *rows > 0)
+                .ok_or(ApiError::BadLimit)?,
+        ),
+    };
+    let (keys, count, reverse) = (
+        parse_switch(keys)?,
+        parse_switch(count)?,
+        parse_switch(reverse)?,
+    );
+    if let Some(cursor) = present(cursor) {
+        let next = Cow::Owned(scan_cursor::decode(&cursor, reverse)?);
+        match reverse {
+            false => from = Some(from.into_iter().fold(next, Ord::max)),
+            true => to = Some(to.into_iter().fold(next, Ord::min)),
+        }
+    }
+    let row_format = match row_format(format, keys)? {
+        RowFormat::Object if count && !reverse => RowFormat::Count,
+        _ if count => {
+            return Err(ApiError::BadParameter(
+                "count cannot be combined with keys, reverse or format=ndjson",
+            ));
+        }
+        _ if reverse && rows_max.is_none() => {
+            return Err(ApiError::BadParameter("reverse needs a limit"));
+        }
+        row_format => row_format,
+    };
+    Ok(Op::Scan {
+        from,
+        to,
+        rows_max,
+        level: level(consistency, replicas)?,
+        row_format,
+        reverse,
+    })
+}
+
+/// Decodes a request to `/mget`.
+pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let taken = query::take_many(request.query, &MGET_PARAMS);
+    let (keys, [_, format, consistency, replicas]) =
+        taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
+    let keys = keys
+        .into_iter()
+        .map(|key| validate_key(key, NO_KEY).map(Cow::into_owned));
+    let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
+    keys.sort_unstable();
+    keys.dedup();
+    match keys.len() {
+        0 => Err(ApiError::MissingKey(NO_KEY)),
+        1..=MGET_KEYS_MAX if request.after.is_some() => Err(ApiError::BadParameter(
+            "X-KV-After is for a read of one key",
+        )),
+        1..=MGET_KEYS_MAX => Ok(Op::MultiGet {
+            keys,
+            level: level(consistency, replicas)?,
+            row_format: row_format(format, false)?,
+        }),
+        _ => Err(ApiError::TooManyKeys),
+    }
+}
+
+/// Returns the row format for the parameters `format` and `keys`.
+fn row_format(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<RowFormat, ApiError> {
+    match (format.as_deref(), keys) {
+        (None | Some(b"json"), false) => Ok(RowFormat::Object),
+        (None | Some(b"json"), true) => Ok(RowFormat::Keys),
+        (Some(b"ndjson"), false) => Ok(RowFormat::Lines),
+        (Some(b"ndjson"), true) => Ok(RowFormat::KeyLines),
+        _ => Err(ApiError::BadFormat("format is json or ndjson")),
+    }
+}
+
+/// Parses a boolean parameter. A name without a value means true. `True` and `False` are accepted because Python sends
+/// them.
+fn parse_switch(switch: Option<Cow<'_, [u8]>>) -> Result<bool, ApiError> {
+    match switch.as_deref() {
+        Some(b"" | b"1" | b"true" | b"True") => Ok(true),
+        None | Some(b"0" | b"false" | b"False") => Ok(false),
+        _ => Err(ApiError::BadParameter(
+            "keys, count and reverse are true or false; /mget reads a list of keys",
+        )),
+    }
+}

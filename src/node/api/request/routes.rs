@@ -1,0 +1,180 @@
+//! Pure. The route table: paths, methods, query parameters and required rights. Request decoding and the OpenAPI
+//! description are both derived from it.
+
+use crate::http::request::Method;
+use crate::node::api::auth::tokens::Right;
+use crate::wire::hello;
+
+/// The path prefix of the raw-bytes API, in which the rest of the path is the key and the body is the value.
+pub(in crate::node::api) const BYTES_PATH: &[u8] = b"/kv/";
+
+/// One entry of the route table.
+pub(in crate::node::api) struct Route {
+    /// The path. One that ends with a slash matches everything below it, except for `/` itself.
+    pub path: &'static [u8],
+    pub target: Target,
+    /// The allowed methods, as the value of an `Allow` field.
+    pub allow: &'static str,
+    /// The right that the client's token must grant, if tokens are configured. `None` means that no token is needed.
+    required_right: Option<Right>,
+}
+
+/// The endpoint that a route leads to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node::api) enum Target {
+    Put,
+    Get,
+    MultiGet,
+    Batch,
+    Scan,
+    Watch,
+    Delete,
+    Bytes,
+    Backup,
+    Metrics,
+    Cluster,
+    Health,
+    Ready,
+    OpenApi,
+    Page,
+    Peer,
+    Root,
+}
+
+const READS: &str = "GET, HEAD, OPTIONS";
+const READER: Option<Right> = Some(Right::Read);
+const WRITER: Option<Right> = Some(Right::Write);
+
+/// All routes, the most frequently used first.
+#[rustfmt::skip]
+pub(in crate::node::api) const ROUTES: &[Route] = &[
+    route(b"/get", Target::Get, READS, READER),
+    route(b"/put", Target::Put, "POST, PUT, OPTIONS", WRITER),
+    route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
+    route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
+    route(b"/scan", Target::Scan, READS, READER),
+    // Writes to this route, `/cluster` and `/backup` need a higher right; see the function `required_right`.
+    route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
+    route(b"/mget", Target::MultiGet, READS, READER),
+    route(b"/watch", Target::Watch, READS, READER),
+    route(b"/metrics", Target::Metrics, READS, READER),
+    route(b"/cluster", Target::Cluster, "GET, HEAD, POST, DELETE, OPTIONS", READER),
+    // Monitors and load balancers have no token.
+    route(b"/health", Target::Health, READS, None),
+    route(b"/ready", Target::Ready, READS, None),
+    // Peers authenticate in the handshake that begins with this request.
+    route(hello::PATH.as_bytes(), Target::Peer, "GET", None),
+    // Load balancers probe `/` by default. A client without a token sees only the node's state.
+    route(b"/", Target::Root, READS, None),
+    route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
+    route(b"/openapi.json", Target::OpenApi, READS, READER),
+    // A browser has no token until the status page has prompted for one.
+    route(b"/ui", Target::Page, READS, None),
+    route(b"/ui/", Target::Page, READS, None),
+    route(b"/favicon.ico", Target::Page, READS, None),
+];
+
+// The query parameters of each endpoint. `Route::parameters` maps routes and methods to these lists.
+pub(super) const GET_PARAMS: [&str; 3] = ["key", "consistency", "r"];
+pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
+pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
+pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
+pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
+pub(super) const DELETE_PARAMS: [&str; 4] = ["key", "consistency", "w", "if"];
+pub(super) const MGET_PARAMS: [&str; 4] = ["key", "format", "consistency", "r"];
+pub(super) const SCAN_PARAMS: [&str; 11] = [
+    "start",
+    "end",
+    "prefix",
+    "limit",
+    "consistency",
+    "r",
+    "format",
+    "keys",
+    "count",
+    "reverse",
+    "cursor",
+];
+pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
+pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
+
+/// Every method that some route allows, for the response to `OPTIONS *`.
+pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
+
+/// The list of endpoints that is shown for `/` and for an unknown path.
+pub(in crate::node::api) const ENDPOINTS: &str =
+    "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
+  GET  /get?key=k
+  GET  /mget?key=a&key=b
+  POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
+  GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a
+  GET  /watch?prefix=a
+  POST /delete?key=k
+  GET, PUT, DELETE /kv/k   (bytes)
+  GET, POST, DELETE /backup?name=n
+  GET  /openapi.json
+  GET  /ui              (status page)
+  GET  /metrics
+  GET, POST, DELETE /cluster
+  GET  /health
+  GET  /ready";
+
+const fn route(
+    path: &'static [u8],
+    target: Target,
+    allow: &'static str,
+    required_right: Option<Right>,
+) -> Route {
+    Route {
+        path,
+        target,
+        allow,
+        required_right,
+    }
+}
+
+impl Route {
+    pub(super) fn matches(&self, path: &[u8]) -> bool {
+        let is_prefix = self.path.len() > 1 && self.path.ends_with(b"/");
+        self.path == path || is_prefix && path.starts_with(self.path)
+    }
+
+    /// Returns the query parameters that this route accepts for `method`.
+    pub(in crate::node::api) fn parameters(&self, method: Method) -> &'static [&'static str] {
+        match (self.target, method) {
+            (Target::Get, _) => &GET_PARAMS,
+            (Target::Bytes, Method::Get) => &KV_GET_PARAMS,
+            (Target::Bytes, Method::Delete) => &KV_DELETE_PARAMS,
+            (Target::Put | Target::Bytes, _) => &PUT_PARAMS,
+            (Target::Batch, _) => &BATCH_PARAMS,
+            (Target::Delete, _) => &DELETE_PARAMS,
+            (Target::MultiGet, _) => &MGET_PARAMS,
+            (Target::Scan, _) => &SCAN_PARAMS,
+            (Target::Watch, _) => &WATCH_PARAMS,
+            (Target::Backup, _) => &BACKUP_PARAMS,
+            (Target::Metrics, _) => &["format"],
+            (
+                Target::Cluster
+                | Target::Health
+                | Target::Ready
+                | Target::OpenApi
+                | Target::Page
+                | Target::Peer
+                | Target::Root,
+                _,
+            ) => &[],
+        }
+    }
+}
+
+/// Returns the right that a request needs. Unknown paths need one too, so that unauthenticated clients cannot find out
+/// which paths exist. `OPTIONS` needs none, because a browser sends its preflight request without a token.
+pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method) -> Option<Right> {
+    match (route.map(|route| route.target), method) {
+        (_, Method::Options) => None,
+        (Some(Target::Bytes), Method::Put | Method::Delete)
+        | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
+        (Some(Target::Cluster), Method::Post | Method::Delete) => Some(Right::Admin),
+        _ => route.map_or(READER, |route| route.required_right),
+    }
+}

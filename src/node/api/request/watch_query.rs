@@ -1,0 +1,86 @@
+//! Pure. Decodes the queries of `/watch` and of long polls.
+
+use super::routes::WATCH_PARAMS;
+use super::{NO_KEY, Op, parameters, validate_key};
+use crate::base::changefeed::WatchedKeys;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX};
+use crate::base::units::parse_seconds;
+use crate::base::version::Version;
+use crate::http::fields;
+use crate::http::request::{Accept, Request};
+use crate::node::api::endpoints::watch::{LongPoll, WatchMode, WatchRequest};
+use crate::node::api::response::error::ApiError;
+use crate::node::watch::resume_token::ResumeToken;
+
+/// Decodes a request to `/watch`.
+pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let [prefix, key, after, state] = parameters(request, &WATCH_PARAMS)?;
+    let exact = key.is_some();
+    let prefix = match (prefix, key) {
+        (Some(_), Some(_)) => {
+            return Err(ApiError::BadParameter(
+                "watch takes key or prefix, not both",
+            ));
+        }
+        (Some(prefix), None) if prefix.len() > KEY_BYTES_MAX => {
+            return Err(ApiError::KeyTooLong {
+                bytes: prefix.len(),
+            });
+        }
+        (None, Some(key)) => validate_key(key, NO_KEY)?,
+        (prefix, None) => prefix.unwrap_or_default(),
+    };
+    let with_state = match state.as_deref() {
+        None | Some(b"yes" | b"true" | b"True" | b"1") => true,
+        Some(b"no" | b"false" | b"False" | b"0") => false,
+        Some(_) => return Err(ApiError::BadParameter("state is yes or no")),
+    };
+    // An `EventSource` reconnects with its original query, so `Last-Event-ID` is newer than `after` and takes
+    // precedence.
+    let pairs = fields::pairs(request.fields);
+    let last = pairs
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
+    let after = last
+        .map(|(_, id)| *id)
+        .or(after.as_deref())
+        .filter(|it| !it.is_empty());
+    Ok(Op::Watch(Box::new(WatchRequest {
+        keys: WatchedKeys {
+            prefix: prefix.into(),
+            exact,
+        },
+        after: after
+            .map(ResumeToken::parse)
+            .or(with_state.then(ResumeToken::default)),
+        mode: match Accept::names(request.fields, "text/event-stream") {
+            true => WatchMode::Events,
+            false => WatchMode::Lines,
+        },
+        authorization: request.authorization.map(Box::from),
+    })))
+}
+
+/// Decodes a long poll, which is a read of one key with the parameter `wait`.
+pub(super) fn poll(
+    request: &Request<'_>,
+    key: &[u8],
+    (level, after): (ConsistencyLevel, Version),
+    wait: &[u8],
+) -> Result<Op<'static>, ApiError> {
+    let wait = str::from_utf8(wait)
+        .ok()
+        .and_then(parse_seconds)
+        .filter(|wait| *wait <= POLL_WAIT_MAX);
+    let wait = wait.ok_or(ApiError::BadParameter("wait is at most 10 minutes: a whole number of seconds, or with a unit as in 500ms, 30s, 5m"))?;
+    Ok(Op::Watch(Box::new(WatchRequest {
+        keys: WatchedKeys {
+            prefix: key.into(),
+            exact: true,
+        },
+        after: Some(ResumeToken::default()),
+        mode: WatchMode::LongPoll(LongPoll { wait, level, after }),
+        authorization: request.authorization.map(Box::from),
+    })))
+}

@@ -1,0 +1,246 @@
+//! Pure. The options of a write: its consistency level, expiry, condition and idempotency key.
+//!
+//! The first three can be given in the query or in a JSON body, and below `/kv/` a condition can also be a header
+//! field. An option that is given in both the query and the body must have the same value in both.
+
+use std::time::Duration;
+
+use super::body::BadBody;
+use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
+use super::routes::BYTES_PATH;
+use crate::base::condition::Condition;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
+use crate::base::record::{OwnedEntry, State};
+use crate::base::row_meta::RowMeta;
+use crate::base::units::parse_seconds;
+use crate::base::version::Version;
+use crate::http::fields;
+use crate::http::request::Request;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::expiry::Expiry;
+
+pub(crate) const BAD_TTL: &str = "ttl is from 1 second to 10 years: a whole number of seconds, or with a unit as in 90s, 30m, 12h, 7d";
+pub(super) const BAD_EXPIRY_TIME: &str =
+    "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
+const EXPIRY_IN_SECONDS: &str =
+    "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
+const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
+pub(super) const BAD_IF: &str =
+    "if is absent, present, any, or a version in the form of X-KV-Version";
+pub(super) const IF_IN_BATCH: &str =
+    "a batch takes no condition; send each conditional write to /put or /delete";
+
+/// The options of one write request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WriteOptions {
+    pub level: ConsistencyLevel,
+    pub expiry: Option<Expiry>,
+    pub condition: Option<Condition>,
+    /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
+    pub any_of: Vec<Version>,
+    /// The hash of the `Idempotency-Key`.
+    pub idempotency_key: Option<u64>,
+}
+
+/// Parses a value of `ttl`. Returns `None` if it is malformed or out of range.
+pub(crate) fn parse_ttl(text: &[u8]) -> Option<Duration> {
+    let text = str::from_utf8(text).ok()?;
+    let ttl = match text.strip_suffix('d') {
+        Some(days) => Duration::from_secs(24 * 3600) * days.parse::<u16>().ok()?.into(),
+        None => parse_seconds(text)?,
+    };
+    (TTL_MIN..=TTL_MAX).contains(&ttl).then_some(ttl)
+}
+
+/// Parses a value of `ends`, the expiry time in milliseconds since 1970.
+pub(super) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
+    let digits = str::from_utf8(text).ok().filter(|it| !it.starts_with('+'));
+    digits?.parse().ok()
+}
+
+/// Returns the expiry that `ttl` or `ends` requests. An `ends` of 0 means no expiry, because many languages send 0 for
+/// an unset field.
+pub(super) fn expiry_of(
+    ttl: Option<Duration>,
+    expires_at_ms: Option<u64>,
+) -> Result<Option<Expiry>, &'static str> {
+    let expires_at_ms = expires_at_ms.filter(|expires_at_ms| *expires_at_ms != 0);
+    match (ttl, expires_at_ms) {
+        (Some(_), Some(_)) => Err(TTL_AND_EXPIRY_TIME),
+        _ => Ok(ttl.map(Expiry::After).or(expires_at_ms.map(Expiry::At))),
+    }
+}
+
+/// Refuses an `ends` that is too far ahead, or that would be a valid future time if it counted seconds.
+pub(in crate::node::api) fn check_expiry(
+    expiry: Option<Expiry>,
+    now_ms: u64,
+) -> Result<(), &'static str> {
+    let Some(Expiry::At(ends)) = expiry else {
+        return Ok(());
+    };
+    let latest_ms = now_ms + EXPIRY_AHEAD_MAX.as_millis() as u64;
+    if ends > latest_ms {
+        Err(BAD_EXPIRY_TIME)
+    } else if ends <= now_ms && (now_ms + 1..=latest_ms).contains(&(ends * 1000)) {
+        Err(EXPIRY_IN_SECONDS)
+    } else {
+        Ok(())
+    }
+}
+
+impl WriteOptions {
+    /// Parses the options in a request head. `ttl`, `ends` and `condition` are the raw values from its query.
+    pub(super) fn from_head(
+        request: &Request<'_>,
+        level: ConsistencyLevel,
+        [ttl, ends, condition]: [Option<&[u8]>; 3],
+    ) -> Result<WriteOptions, ApiError> {
+        let condition =
+            condition.map(|word| Condition::parse(word).ok_or(ApiError::BadCondition(BAD_IF)));
+        let (condition, any_of) = match request.is_conditional {
+            true => with_header_condition(request.fields, condition.transpose()?)?,
+            false => (condition.transpose()?, Vec::new()),
+        };
+        let ttl = ttl.map(|text| parse_ttl(text).ok_or(ApiError::BadParameter(BAD_TTL)));
+        let ends =
+            ends.map(|text| parse_expiry_time(text).ok_or(ApiError::BadParameter(BAD_EXPIRY_TIME)));
+        Ok(WriteOptions {
+            level,
+            expiry: expiry_of(ttl.transpose()?, ends.transpose()?)
+                .map_err(ApiError::BadParameter)?,
+            condition,
+            any_of,
+            idempotency_key: None,
+        })
+    }
+
+    /// Merges these options from the head with those from the body, and adds the idempotency key.
+    pub(super) fn merge(
+        self,
+        body: &WriteOptions,
+        request: &Request<'_>,
+    ) -> Result<WriteOptions, ApiError> {
+        let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
+        let condition = merge_option(self.condition, body.condition, "conditions")?;
+        if let (Some(Expiry::After(_)), Some(Expiry::At(_)))
+        | (Some(Expiry::At(_)), Some(Expiry::After(_))) = (self.expiry, body.expiry)
+        {
+            return Err(BadBody::new(TTL_AND_EXPIRY_TIME).into());
+        }
+        Ok(WriteOptions {
+            level: merge_option(explicit(self.level), explicit(body.level), "consistencies")?
+                .unwrap_or_default(),
+            expiry: merge_option(self.expiry, body.expiry, "times to live")?,
+            condition,
+            any_of: self.any_of,
+            idempotency_key: parse_idempotency_key(request.fields, condition.is_some())?,
+        })
+    }
+
+    /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
+    /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
+    /// for a retry. All releases must compute the same hash, because a retry may reach any member.
+    pub(in crate::node::api) fn entry(&self, state: State<'_>, now_ms: u64) -> OwnedEntry {
+        let mark = self
+            .idempotency_key
+            .zip(self.condition)
+            .map(|(idempotency_key, condition)| {
+                let value = match state {
+                    State::Live { value, .. } => KeyHash::of(value).token(),
+                    State::Deleted => 0,
+                };
+                let expiry = match self.expiry {
+                    None => "0".to_owned(),
+                    Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
+                    Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
+                };
+                KeyHash::of(format!("{idempotency_key} {condition} {expiry} {value}").as_bytes())
+                    .token()
+            });
+        let (meta, state) = match self.expiry {
+            Some(expiry) => expiry.apply(state, now_ms),
+            None => (RowMeta::default(), state),
+        };
+        RowMeta { mark, ..meta }.wrap(Version::ZERO, state)
+    }
+}
+
+/// Returns the option from the query or the body, or an error that names `what` if the two differ.
+fn merge_option<T: PartialEq>(
+    query: Option<T>,
+    body: Option<T>,
+    what: &str,
+) -> Result<Option<T>, BadBody> {
+    match (query, body) {
+        (Some(query), Some(body)) if query != body => Err(BadBody::new(format!(
+            "the query and the body ask for different {what}"
+        ))),
+        (query, body) => Ok(query.or(body)),
+    }
+}
+
+/// Refuses a write whose conditional header fields would not be honoured. It is called only for requests that have such
+/// fields.
+pub(super) fn check_conditional_headers(request: &Request<'_>) -> Result<(), ApiError> {
+    let has = |name| fields::values(request.fields, name).next().is_some();
+    // RFC 9110 13.1.4: `If-Unmodified-Since` is ignored if `If-Match` is present.
+    if has("Content-Range") || has("If-Unmodified-Since") && !has(IF_MATCH) {
+        return Err(ApiError::Conditional);
+    }
+    match request.path.starts_with(BYTES_PATH) {
+        true => Ok(()),
+        false => Err(ApiError::BadCondition(
+            "If-Match and If-None-Match hold only for writes below /kv/; /put and /delete take if=",
+        )),
+    }
+}
+
+/// Returns the single condition of a write, from its query or its header fields, and the value for [`WriteOptions::any_of`].
+fn with_header_condition(
+    fields: &[u8],
+    in_query: Option<Condition>,
+) -> Result<(Option<Condition>, Vec<Version>), ApiError> {
+    let (if_match, any_of) = etags::if_match_of_write(fields)?.unzip();
+    let mut conditions: Vec<Condition> = in_query.into_iter().chain(if_match).collect();
+    for value in fields::values(fields, IF_NONE_MATCH) {
+        if value != b"*" {
+            return Err(ApiError::BadCondition("If-None-Match of a write is *"));
+        }
+        conditions.push(Condition::Absent);
+    }
+    match conditions[..] {
+        [] | [_] => Ok((conditions.pop(), any_of.unwrap_or_default())),
+        _ => Err(ApiError::BadCondition(
+            "a write has one condition: if, If-Match or If-None-Match",
+        )),
+    }
+}
+
+/// Returns the hash of the `Idempotency-Key`. An invalid key is an error if the write has a condition, and is ignored
+/// otherwise.
+fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u64>, ApiError> {
+    let mut keys = fields::values(fields, "Idempotency-Key");
+    let Some(key) = keys.next() else {
+        return Ok(None);
+    };
+    let is_single = keys.next().is_none();
+    let is_valid = |key: &[u8]| {
+        let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
+        is_single && is_printable && (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
+    };
+    let quoted = key.strip_prefix(b"\"");
+    let unquoted = quoted
+        .and_then(|rest| rest.strip_suffix(b"\""))
+        .unwrap_or(key);
+    match has_condition {
+        false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).token())),
+        // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
+        true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).token())),
+        true => Err(ApiError::BadCondition(
+            "Idempotency-Key comes once, with 1 to 64 printable ASCII characters",
+        )),
+    }
+}

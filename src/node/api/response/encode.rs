@@ -1,0 +1,568 @@
+//! Pure. Encodes the responses of the client API: their bodies, header fields and media types.
+
+use std::rc::Rc;
+
+use super::error::ApiError;
+use super::json;
+use crate::base::record::{Entry, OwnedEntry, State};
+use crate::base::version::Version;
+use crate::http::date::Date;
+use crate::http::request::{Method, Request};
+use crate::http::response::{ContentType, Frame};
+use crate::http::status::Status;
+use crate::node::admin::node_status::{NodeStatus, StatusPurpose};
+use crate::node::api::auth::access_policy;
+use crate::node::api::endpoints::{metrics, openapi};
+use crate::node::api::request::{etags, routes};
+use crate::node::api::ui;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::mesh::Failure;
+
+/// The name of the field that carries the version of a value.
+const VERSION_FIELD: &str = "X-KV-Version";
+
+/// The properties of a request that determine its response. It is small, because it is kept while the request is in
+/// progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ResponseOptions {
+    pub frame: Frame,
+    /// True if errors are sent as JSON objects.
+    pub json: bool,
+    pub is_read: bool,
+    /// True if the response carries an `ETag`, which is the case below `/kv/`.
+    pub has_etag: bool,
+    /// The `If-Match` condition of a read (RFC 9110 13.1).
+    pub if_match: Option<Tag>,
+    /// The `If-None-Match` condition of a read.
+    pub if_none_match: Option<Tag>,
+}
+
+/// The entity tag that a condition of a read matches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tag {
+    /// This version. Zero stands for a tag that no value can have.
+    Version(Version),
+    /// `*`, which matches any value.
+    Any,
+}
+
+impl ResponseOptions {
+    /// The options for the last response of a connection whose request could not be read.
+    pub(crate) const CLOSE: ResponseOptions = ResponseOptions {
+        frame: Frame::CLOSE,
+        json: false,
+        is_read: false,
+        has_etag: false,
+        if_match: None,
+        if_none_match: None,
+    };
+
+    pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
+        let is_read = matches!(request.method, Method::Get | Method::Head);
+        let condition = |name| {
+            let asked = is_read && request.is_conditional;
+            asked
+                .then(|| etags::highest(request.fields, name))
+                .flatten()
+        };
+        ResponseOptions {
+            frame: Frame::of(request),
+            json: request.accept.json,
+            is_read,
+            has_etag: request.path.starts_with(routes::BYTES_PATH),
+            if_match: condition(etags::IF_MATCH),
+            if_none_match: condition(etags::IF_NONE_MATCH),
+        }
+    }
+}
+
+impl Tag {
+    fn matches(self, version: Version) -> bool {
+        self == Tag::Any || self == Tag::Version(version)
+    }
+}
+
+/// A version in double quotes, which is the form of an entity tag.
+struct ETag([u8; 27]);
+
+impl ETag {
+    fn of(version: Version) -> ETag {
+        let mut tag = [b'"'; 27];
+        tag[1..26].copy_from_slice(&format_version(version));
+        ETag(tag)
+    }
+
+    /// Returns the fields `X-KV-Version` and `ETag`. Only responses below `/kv/` include the second.
+    fn fields(&self) -> [(&'static str, &[u8]); 2] {
+        [(VERSION_FIELD, &self.0[1..26]), ("ETag", &self.0)]
+    }
+}
+
+/// Encodes responses and counts them in the metrics. Each core has one.
+pub(crate) struct Encoder {
+    pub date: Date,
+    /// The wall-clock time against which expiries are checked.
+    pub now_ms: u64,
+    pub counters: Rc<Counters>,
+}
+
+impl Encoder {
+    /// Appends the response for `outcome` to `out`.
+    pub(crate) fn encode_outcome(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        outcome: &Outcome,
+    ) {
+        match outcome {
+            Outcome::Found(entry) => {
+                self.found(out, options, entry.as_ref().map(OwnedEntry::as_entry));
+            }
+            Outcome::Written(written, version) => self.written(out, options, *written, *version),
+            Outcome::Failed(failure) => {
+                if !options.is_read && !matches!(failure, Failure::ConditionFailed(_)) {
+                    self.counters.count(Metric::WritesFailed);
+                }
+                self.error(out, options, &(*failure).into());
+            }
+            Outcome::PartialBatch(partly) => {
+                self.counters.count(Metric::WritesFailed);
+                let error = ApiError::PartialBatch((**partly).clone());
+                self.error(out, options, &error);
+            }
+            Outcome::Json(json) => options.frame.answer(
+                out,
+                &self.date,
+                Status::Ok,
+                ContentType::Json,
+                &[],
+                json.as_bytes(),
+            ),
+            Outcome::Changed(changed) => match &**changed {
+                Ok((is_decided, json)) => {
+                    let status = if *is_decided {
+                        Status::Accepted
+                    } else {
+                        Status::Ok
+                    };
+                    options.frame.answer(
+                        out,
+                        &self.date,
+                        status,
+                        ContentType::Json,
+                        &[],
+                        json.as_bytes(),
+                    );
+                }
+                Err(declined) => self.error(out, options, &ApiError::Change(declined.clone())),
+            },
+            Outcome::Backup(_) => unreachable!("a backup slot encodes its own response"),
+            Outcome::Status(StatusPurpose::Health, status) => self.health(out, options, status),
+            Outcome::Status(StatusPurpose::FrontPage { endpoints }, status) => {
+                self.root(out, options, status.state_name(), *endpoints);
+            }
+            Outcome::Status(purpose, status) => self.metrics(out, options, *purpose, status),
+        }
+    }
+
+    fn metrics(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        purpose: StatusPurpose,
+        status: &NodeStatus,
+    ) {
+        let mut body = Vec::with_capacity(1024);
+        let kind = match purpose {
+            StatusPurpose::Prometheus => {
+                metrics::write_exposition(&mut body, status);
+                ContentType::Metrics
+            }
+            StatusPurpose::Health | StatusPurpose::Metrics | StatusPurpose::FrontPage { .. } => {
+                metrics::write_json(&mut body, status);
+                ContentType::Json
+            }
+        };
+        // Without `Vary`, a cache could serve one format to a client that wants the other.
+        let extra: [(&str, &[u8]); 1] = [("Vary", b"Accept")];
+        let (frame, date) = (options.frame, &self.date);
+        frame.answer(out, date, Status::Ok, kind, &extra, &body);
+    }
+
+    /// Writes the response to a read: the value, or the plain `Not Found` of the original Go program.
+    pub(crate) fn found(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        entry: Option<Entry<'_>>,
+    ) {
+        let (entry, expires_at_ms) = entry.map(|entry| entry.client_view(self.now_ms)).unzip();
+        let live = entry.and_then(|entry| match entry.state {
+            State::Live { value, text } => Some((entry.version, value, text)),
+            State::Deleted => None,
+        });
+        let found = live.map(|(version, ..)| version);
+        if options
+            .if_match
+            .is_some_and(|tag| !found.is_some_and(|version| tag.matches(version)))
+        {
+            return self.error(out, options, &ApiError::Unmatched);
+        }
+        let Some((version, value, text)) = live else {
+            let (kind, body): (_, &[u8]) = if options.json {
+                (
+                    ContentType::Json,
+                    b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n",
+                )
+            } else {
+                (ContentType::Text, b"Not Found\n")
+            };
+            // A tombstone's version is returned too, so that the client can ask another node for that version or a
+            // later one.
+            let tombstone_version = entry
+                .map(|entry| entry.version)
+                .filter(|it| *it > Version::ZERO)
+                .map(format_version);
+            let extra = tombstone_version
+                .as_ref()
+                .map(|text| (VERSION_FIELD, &text[..]));
+            let (frame, extra) = (options.frame, extra.as_slice());
+            frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
+            return;
+        };
+        let kind = if text {
+            ContentType::Text
+        } else {
+            ContentType::Bytes
+        };
+        let tag = ETag::of(version);
+        let [version_field, quoted] = tag.fields();
+        let ttl_seconds = expires_at_ms
+            .flatten()
+            .map(|ms| (ms - self.now_ms).div_ceil(1000).to_string());
+        let extra = [
+            ("X-KV-TTL", ttl_seconds.as_deref().unwrap_or("").as_bytes()),
+            version_field,
+            quoted,
+        ];
+        let status = match options
+            .if_none_match
+            .is_some_and(|tag| tag.matches(version))
+        {
+            true => Status::NotModified,
+            false => Status::Ok,
+        };
+        let extra = &extra[usize::from(ttl_seconds.is_none())..2 + usize::from(options.has_etag)];
+        options
+            .frame
+            .answer(out, &self.date, status, kind, extra, value);
+    }
+
+    fn written(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        written: WriteKind,
+        version: Option<Version>,
+    ) {
+        let body: &[u8] = match written {
+            WriteKind::Put => b"OK",
+            WriteKind::Delete => b"Deleted",
+            WriteKind::Batch => b"Batch Processed",
+        };
+        let tag = version.map(ETag::of);
+        let extra = tag.as_ref().map(ETag::fields);
+        let extra = extra
+            .as_ref()
+            .map_or(&[][..], |both| &both[..1 + usize::from(options.has_etag)]);
+        let date = &self.date;
+        options
+            .frame
+            .answer(out, date, Status::Ok, ContentType::Text, extra, body);
+    }
+
+    /// Writes an error response, and counts it in the metrics.
+    pub(crate) fn error(&self, out: &mut Vec<u8>, options: ResponseOptions, error: &ApiError) {
+        let problem = error.problem();
+        self.count(problem.status);
+        let current = error.current_version().map(ETag::of);
+        let extra = current.iter().flat_map(ETag::fields);
+        let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
+        if let Some(allow) = error.allow() {
+            extra.push(("Allow", allow.as_bytes()));
+        }
+        if let Some(challenge) = error.challenge() {
+            extra.push(("WWW-Authenticate", challenge.as_bytes()));
+        }
+        if problem.status == Status::UnsupportedMediaType {
+            extra.push(("Accept-Encoding", b"identity"));
+        }
+        if options.is_read && matches!(error, ApiError::Store(_)) {
+            self.counters.count(Metric::ReadsFailed);
+        }
+        if error.is_overload() {
+            self.counters.count(Metric::RejectedOverload);
+            extra.push(("Retry-After", b"1"));
+        }
+        let (frame, date) = (options.frame, &self.date);
+        if !options.json {
+            frame.error(out, date, problem.status, &extra, &problem.text);
+            return;
+        }
+        let mut body = b"{\"error\":".to_vec();
+        json::put_text(&mut body, problem.code.as_bytes());
+        body.extend_from_slice(b",\"message\":");
+        json::put_text(&mut body, problem.text.as_bytes());
+        if let Some(outcome) = error.outcome() {
+            body.extend_from_slice(b",\"outcome\":");
+            json::put_text(&mut body, outcome.as_bytes());
+        }
+        if let Some(items) = error.failed_items() {
+            let indexes: Vec<String> = items.iter().map(u32::to_string).collect();
+            let list = format!(",\"failed_items\":[{}]", indexes.join(","));
+            body.extend_from_slice(list.as_bytes());
+        }
+        body.extend_from_slice(b"}\n");
+        frame.answer(out, date, problem.status, ContentType::Json, &extra, &body);
+    }
+
+    fn health(&self, out: &mut Vec<u8>, options: ResponseOptions, node: &NodeStatus) {
+        let status = node.state_name();
+        let version = env!("CARGO_PKG_VERSION");
+        let mut body = format!("{{\"status\":\"{status}\",\"version\":\"{version}\"").into_bytes();
+        if let Some(members) = &node.members {
+            let offset_ms = members.view.ahead_tenths * 100;
+            let offset = format!(",\"clock_offset_ms\":{offset_ms},\"peers\":[");
+            body.extend_from_slice(offset.as_bytes());
+            for (at, (node, name)) in members.names.iter().enumerate() {
+                let comma: &[u8] = if at == 0 { b"" } else { b"," };
+                body.extend_from_slice(comma);
+                body.extend_from_slice(b"{\"name\":");
+                json::put_text(&mut body, name.as_bytes());
+                let state = members.view.of(*node).as_str();
+                body.extend_from_slice(format!(",\"state\":\"{state}\"}}").as_bytes());
+            }
+            body.push(b']');
+        }
+        if let Some(warning) = node.purge_warning() {
+            let warning = serde_json::json!(warning);
+            body.extend_from_slice(format!(",\"purge_warning\":{warning}").as_bytes());
+        }
+        body.extend_from_slice(b"}\n");
+        let code = match status {
+            "not_member" | "mismatch" | "joining" | "clock_skew" | "disk_full" | "damaged" => {
+                Status::ServiceUnavailable
+            }
+            _ => Status::Ok,
+        };
+        self.count(code);
+        let (frame, date) = (options.frame, &self.date);
+        frame.answer(out, date, code, ContentType::Json, &[], &body);
+    }
+
+    /// Writes the response of `/ready`. `reasons` lists why this node should get no requests, and is empty if it is
+    /// ready.
+    pub(crate) fn ready(&self, out: &mut Vec<u8>, options: ResponseOptions, reasons: &[&str]) {
+        let (code, status) = match reasons {
+            [] => (Status::Ok, "ready"),
+            _ => (Status::ServiceUnavailable, "not_ready"),
+        };
+        let reasons: Vec<String> = reasons.iter().map(|why| format!("\"{why}\"")).collect();
+        let body = format!(
+            "{{\"status\":\"{status}\",\"reasons\":[{}]}}\n",
+            reasons.join(",")
+        );
+        self.count(code);
+        let (frame, date) = (options.frame, &self.date);
+        frame.answer(out, date, code, ContentType::Json, &[], body.as_bytes());
+    }
+
+    pub(crate) fn openapi(&self, out: &mut Vec<u8>, options: ResponseOptions) {
+        let (frame, body) = (options.frame, openapi::DESCRIPTION.as_bytes());
+        frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], body);
+    }
+
+    /// Writes the response to `OPTIONS`. `requested_headers` lists the header fields that a cross-origin page wants to send.
+    pub(crate) fn options(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        allow: &str,
+        requested_headers: &[u8],
+    ) {
+        let extra: [(&str, &[u8]); 4] = [
+            ("Allow", allow.as_bytes()),
+            // The remaining fields answer the CORS preflight request for an allowed origin. Allowing header fields that
+            // this server does not use is harmless.
+            ("Access-Control-Allow-Methods", allow.as_bytes()),
+            ("Access-Control-Allow-Headers", requested_headers),
+            ("Access-Control-Max-Age", b"600"),
+        ];
+        let is_listed = options
+            .frame
+            .cors
+            .is_some_and(access_policy::allows_reading);
+        let included = match is_listed {
+            true => &extra[..],
+            false => &extra[..1],
+        };
+        let (frame, date) = (options.frame, &self.date);
+        frame.answer(
+            out,
+            date,
+            Status::NoContent,
+            ContentType::Text,
+            included,
+            b"",
+        );
+    }
+
+    /// Writes the response to `GET /` for curl and load balancers, with a field that sends a browser on to the status
+    /// page. `word` is the node's state, and `endpoints` is true if the client may see the list of endpoints.
+    fn root(&self, out: &mut Vec<u8>, options: ResponseOptions, state: &str, endpoints: bool) {
+        let mut body = format!("kvstore {}: {state}\n", env!("CARGO_PKG_VERSION"));
+        if endpoints {
+            body.push('\n');
+            body.push_str(routes::ENDPOINTS);
+            body.push('\n');
+        }
+        let (frame, date, body) = (options.frame, &self.date, body.as_bytes());
+        frame.answer(
+            out,
+            date,
+            Status::Ok,
+            ContentType::Text,
+            &[ui::ROOT_REFRESH],
+            body,
+        );
+    }
+
+    fn count(&self, status: Status) {
+        match status.code() {
+            500.. => self.counters.count(Metric::Errors),
+            400.. => self.counters.count(Metric::BadRequests),
+            _ => {}
+        }
+    }
+}
+
+/// Formats a [`Version`] as its `Display` does. It is written by hand for speed, because every response on the hot path
+/// carries a version.
+pub(super) fn format_version(version: Version) -> [u8; 25] {
+    const HEX: &[u8; 16] = b"0123456789abcdef";
+    let mut text = [b'.'; 25];
+    for (digit, byte) in text[..16].iter_mut().enumerate() {
+        *byte = HEX[(version.hlc >> (60 - 4 * digit) & 15) as usize];
+    }
+    for (digit, byte) in text[17..].iter_mut().enumerate() {
+        *byte = HEX[(version.origin >> (28 - 4 * digit) & 15) as usize];
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoder() -> Encoder {
+        Encoder {
+            now_ms: 0,
+            date: Date::new(784_111_777_000),
+            counters: Rc::default(),
+        }
+    }
+
+    const OPTIONS: ResponseOptions = ResponseOptions {
+        frame: Frame {
+            keep_alive: true,
+            http10: false,
+            head_only: false,
+            cors: None,
+        },
+        json: false,
+        is_read: true,
+        has_etag: false,
+        if_match: None,
+        if_none_match: None,
+    };
+
+    fn text(outcome: &Outcome, options: ResponseOptions) -> String {
+        let mut out = Vec::new();
+        encoder().encode_outcome(&mut out, options, outcome);
+        String::from_utf8(out)
+            .expect("text")
+            .replace("Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n", "")
+    }
+
+    #[test]
+    fn format_version_matches_display() {
+        let version = Version {
+            hlc: 0x0123_4567_89ab_cdef,
+            origin: 0xfe,
+        };
+        assert_eq!(format_version(version), version.to_string().as_bytes());
+    }
+
+    #[test]
+    fn responses_match_the_original_program() {
+        let version = Version { hlc: 10, origin: 2 };
+        assert_eq!(
+            text(&Outcome::Written(WriteKind::Put, Some(version)), OPTIONS),
+            "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n\
+             X-KV-Version: 000000000000000a.00000002\r\nContent-Length: 2\r\n\r\nOK"
+        );
+        assert!(
+            text(&Outcome::Written(WriteKind::Delete, None), OPTIONS).ends_with("\r\n\r\nDeleted")
+        );
+        assert!(
+            text(&Outcome::Written(WriteKind::Batch, None), OPTIONS)
+                .ends_with("\r\n\r\nBatch Processed")
+        );
+        assert_eq!(
+            text(&Outcome::Found(None), OPTIONS),
+            "HTTP/1.1 404 Not Found\r\nContent-Type: text/plain; charset=utf-8\r\n\
+             Content-Length: 10\r\n\r\nNot Found\n"
+        );
+    }
+
+    #[test]
+    fn errors_have_a_text_and_a_json_form() {
+        let busy = Outcome::Failed(Failure::Busy);
+        let plain = text(&busy, OPTIONS);
+        assert!(plain.starts_with("HTTP/1.1 503 "), "{plain}");
+        assert!(plain.contains("\r\nRetry-After: 1\r\n"), "{plain}");
+        assert!(
+            plain.ends_with("overloaded; nothing was done, try again\n"),
+            "{plain}"
+        );
+        let mut out = Vec::new();
+        let options = ResponseOptions {
+            json: true,
+            ..OPTIONS
+        };
+        encoder().error(&mut out, options, &ApiError::UnknownPath);
+        let json = String::from_utf8(out).expect("text");
+        let body = json.split_once("\r\n\r\n").expect("a body").1;
+        let body: serde_json::Value = serde_json::from_str(body).expect("JSON");
+        assert_eq!(body["error"], "no_such_endpoint");
+    }
+
+    #[test]
+    fn binary_values_are_sent_as_octet_stream() {
+        let mut out = Vec::new();
+        let entry = Entry {
+            version: Version::ZERO,
+            state: State::Live {
+                value: b"\xff",
+                text: false,
+            },
+        };
+        encoder().found(&mut out, OPTIONS, Some(entry));
+        let head = String::from_utf8_lossy(&out);
+        assert!(
+            head.contains("Content-Type: application/octet-stream\r\n"),
+            "{head}"
+        );
+    }
+}

@@ -1,0 +1,511 @@
+//! Pure. The errors of the client API, and the single mapping from each error to its status, code and message.
+
+use std::borrow::Cow;
+
+use crate::base::limits::{BACKUPS_MAX, KEY_BYTES_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX};
+use crate::base::version::Version;
+use crate::cluster::change::ChangeError;
+use crate::http::query::BadPercent;
+use crate::http::status::{Reject, Status};
+use crate::node::api::auth::tokens::BadToken;
+use crate::node::api::request::body::BadBody;
+use crate::node::api::request::routes::ENDPOINTS;
+use crate::node::coordinator::outcome::{Denied, PartialBatch};
+use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
+use crate::node::shared::backup_files::BackupError;
+use crate::node::shared::mesh::{Failure, FreeSpace};
+
+const FOREIGN_HOST: &str = "this Host is not a name of this node; use localhost, an IP address or a name it was started with (-host-names)";
+
+const CROSS_SITE: &str =
+    "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
+
+const USE_TLS: &str = "this port speaks TLS: use https://";
+
+const TOO_MANY_WATCHES: &str =
+    "too many clients watch or wait here; ask another node, or watch a prefix instead of many keys";
+
+const LIMIT: &str = "limit must be a whole number above 0";
+
+const AFTER: &str = "X-KV-After must be a version in the form of X-KV-Version";
+
+const UNMATCHED: &str = "the key has no value of the version that If-Match names";
+
+const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
+                       Content-Encoding; nothing was stored; send it as it is";
+
+const CONDITIONAL: &str = "writes under If-Unmodified-Since or of a part (Content-Range) are not supported; nothing was done";
+
+/// The reason for an error response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ApiError {
+    UnknownPath,
+    Method {
+        allow: &'static str,
+    },
+    /// The key is missing. The text says where it was expected.
+    MissingKey(&'static str),
+    KeyTooLong {
+        bytes: usize,
+    },
+    /// A write has a condition that is not supported.
+    Conditional,
+    /// A write has a malformed condition. The text says what is allowed.
+    BadCondition(&'static str),
+    /// The value does not meet the `If-Match` condition of a read.
+    Unmatched,
+    /// The body is compressed or has another content encoding.
+    Encoded,
+    BadLimit,
+    /// The value of `format` is invalid. The text says what is allowed.
+    BadFormat(&'static str),
+    /// The value of another parameter is invalid. The text says what is allowed.
+    BadParameter(&'static str),
+    /// A multi-get exceeds its limit of keys or bytes.
+    TooManyKeys,
+    TooManyWatches,
+    Backup(BackupError),
+    Change(ChangeError),
+    /// The consistency level is malformed.
+    BadLevel,
+    /// An unknown parameter. It is refused rather than ignored, because it is usually a misspelling of a known one.
+    Parameter {
+        name: String,
+        known: &'static [&'static str],
+    },
+    /// A parameter that is given more than once.
+    Repeated(&'static str),
+    BadAfter,
+    /// The upgrade request of a connecting peer is rejected.
+    Peer(HandshakeRejection),
+    /// The coordinator has refused to start the request.
+    Denied(Denied),
+    /// The path or the query has invalid percent-encoding.
+    Percent,
+    /// The request could not be read to its end.
+    Unreadable(Reject),
+    /// The body is longer than the node's memory limit can ever allow.
+    BodyBeyondMemory {
+        bytes_max: usize,
+    },
+    Body(BadBody),
+    /// The request comes from a web page of another site.
+    CrossSite,
+    /// `Host` is not a name of this node.
+    ForeignHost,
+    /// TLS is required.
+    Unencrypted,
+    Token(BadToken),
+    Store(Failure),
+    /// Only some items of a batch were written.
+    PartialBatch(PartialBatch),
+}
+
+impl From<BadPercent> for ApiError {
+    fn from(_: BadPercent) -> ApiError {
+        ApiError::Percent
+    }
+}
+
+impl From<BadBody> for ApiError {
+    fn from(bad: BadBody) -> ApiError {
+        ApiError::Body(bad)
+    }
+}
+
+impl From<BadToken> for ApiError {
+    fn from(bad: BadToken) -> ApiError {
+        ApiError::Token(bad)
+    }
+}
+
+impl From<HandshakeRejection> for ApiError {
+    fn from(why: HandshakeRejection) -> ApiError {
+        ApiError::Peer(why)
+    }
+}
+
+impl From<Denied> for ApiError {
+    fn from(denied: Denied) -> ApiError {
+        ApiError::Denied(denied)
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(failure: Failure) -> ApiError {
+        ApiError::Store(failure)
+    }
+}
+
+/// The content of an error response.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Problem<'a> {
+    pub status: Status,
+    /// The error code for programs, which is the field `error` of the JSON form.
+    pub code: &'static str,
+    /// The message for people. It echoes at most the name of a parameter from the request.
+    pub text: Cow<'a, str>,
+}
+
+/// Returns the status, code and message for a failed read or write.
+fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str>) {
+    match failure {
+        Failure::NotApplied { alive, needed } => (
+            Status::ServiceUnavailable,
+            "unavailable",
+            format!("{alive} of the {needed} replicas needed can be reached; nothing was done; outcome: not_applied")
+                .into(),
+        ),
+        Failure::Uncertain { acks, needed } => (
+            Status::ServiceUnavailable,
+            "uncertain",
+            format!("{acks} of the {needed} replicas needed have confirmed; it may have been stored; outcome: unknown")
+                .into(),
+        ),
+        Failure::Unavailable { alive, needed } if alive < needed => (
+            Status::ServiceUnavailable,
+            "unavailable",
+            format!("too few replicas can be read: {alive} of the {needed} needed").into(),
+        ),
+        Failure::Unavailable { .. } => (
+            Status::ServiceUnavailable,
+            "unavailable",
+            "too few replicas can take the newest value, so a later read might not find it".into(),
+        ),
+        Failure::TimedOut { answered, needed } => (
+            Status::GatewayTimeout,
+            "timeout",
+            format!("{answered} of the {needed} replicas needed answered in time").into(),
+        ),
+        Failure::Full(free_space) => (
+            Status::InsufficientStorage,
+            "disk_full",
+            format!(
+                "{}; reads and deletions go on, nothing was done; delete something or make room, and writes work again",
+                describe_free_space(free_space)
+            )
+            .into(),
+        ),
+        Failure::Damaged(file) => (
+            Status::ServiceUnavailable,
+            "damaged",
+            format!("this part of the keys cannot be served, nothing was done: {file}").into(),
+        ),
+        other => {
+            let (status, code, text) = describe_fixed_failure(other);
+            (status, code, text.into())
+        }
+    }
+}
+
+fn describe_free_space(free_space: FreeSpace) -> Cow<'static, str> {
+    match free_space {
+        FreeSpace::Bytes(bytes) => format!(
+            "the disk has no room for writes: the {} MiB that are left are kept for deletions",
+            bytes >> 20
+        )
+        .into(),
+        FreeSpace::NoInodes => {
+            "the file system has room, but no inodes for new files (df -i)".into()
+        }
+        FreeSpace::Unknown => "the disk is full: what is left is kept for deletions".into(),
+    }
+}
+
+/// Returns the status, code and message for a failure whose message has no variable part.
+fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static str) {
+    let unavailable = Status::ServiceUnavailable;
+    match failure {
+        Failure::Stale => (
+            Status::GatewayTimeout,
+            "stale",
+            "no replica that can be read has the version asked for with X-KV-After",
+        ),
+        Failure::ConditionFailed(_) => (
+            Status::PreconditionFailed,
+            "unmatched",
+            "the condition is false; nothing was done",
+        ),
+        Failure::Contended | Failure::Preempted(_) => (
+            unavailable,
+            "contended",
+            "too many concurrent writes to this key; nothing was done, try again",
+        ),
+        Failure::Undecided => (
+            unavailable,
+            "unknown",
+            "outcome: unknown; a failure or a concurrent write interrupted consensus on this write; it may or may not be in effect",
+        ),
+        Failure::Busy => (
+            unavailable,
+            "overloaded",
+            "overloaded; nothing was done, try again",
+        ),
+        Failure::Closed => (
+            unavailable,
+            "stopping",
+            "the node is stopping; nothing was done",
+        ),
+        Failure::Unknown => (
+            unavailable,
+            "unknown",
+            "outcome: unknown; the log failed during this write; it may or may not have been stored",
+        ),
+        Failure::Unreadable => (
+            Status::InternalServerError,
+            "unreadable",
+            "stored data cannot be read; see the node's log",
+        ),
+        // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `describe_failure` handles
+        // them.
+        Failure::Lost
+        | Failure::Full(_)
+        | Failure::Damaged(_)
+        | Failure::NotApplied { .. }
+        | Failure::Uncertain { .. }
+        | Failure::Unavailable { .. }
+        | Failure::TimedOut { .. } => (
+            unavailable,
+            "unavailable",
+            "a replica was lost during the request; try again",
+        ),
+    }
+}
+
+/// Returns the `outcome` of a failed write: `unknown` if it may have been applied, and otherwise `not_applied`.
+fn outcome_of(failure: Failure) -> &'static str {
+    match failure {
+        Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided => "unknown",
+        _ => "not_applied",
+    }
+}
+
+const LEVELS: &str = "consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of \
+    replicas";
+
+/// Returns the status, code and message for a partly written batch. They are based on the failure of the first item
+/// that failed.
+fn describe_partial_batch(partly: &PartialBatch) -> (Status, &'static str, Cow<'static, str>) {
+    let (failed, items, failure) = (partly.failed.len(), partly.items, partly.failure);
+    let (status, code, text) = describe_failure(failure);
+    let text = format!("{failed} of {items} items failed (the others are stored): {text}");
+    (status, code, text.into())
+}
+
+fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
+    match denied {
+        Denied::Level {
+            replication_factor: copies,
+        } => {
+            let text =
+                format!("a key has {copies} copies here: w and r are numbers from 1 to {copies}");
+            (Status::BadRequest, "bad_consistency", text.into())
+        }
+        Denied::Minority { least } => {
+            let text = format!("a conditional write needs a majority: w is at least {least} here");
+            (Status::BadRequest, "bad_consistency", text.into())
+        }
+        Denied::NotServing { why, .. } => {
+            let text = why.why.as_str().into();
+            (Status::ServiceUnavailable, why.code, text)
+        }
+    }
+}
+
+fn describe_peer_rejection(why: &HandshakeRejection) -> (Status, &'static str, Cow<'_, str>) {
+    match why {
+        HandshakeRejection::Mismatch(why) => (Status::Forbidden, "not_a_peer", why.as_str().into()),
+        HandshakeRejection::TryLater(why) => (
+            Status::ServiceUnavailable,
+            "not_member",
+            why.as_str().into(),
+        ),
+        HandshakeRejection::WrongIdentity(why) => (
+            WRONG_IDENTITY_STATUS,
+            "other_directory",
+            why.as_str().into(),
+        ),
+    }
+}
+
+fn describe_reconfig_error(declined: &ChangeError) -> (Status, &'static str, Cow<'_, str>) {
+    match declined {
+        ChangeError::Bad(why) => (Status::BadRequest, "bad_order", why.into()),
+        ChangeError::Refused(why) => (Status::Conflict, "change_refused", why.into()),
+        ChangeError::NotYet(why) => (Status::Conflict, "change_later", why.into()),
+        ChangeError::NotApplied(why) => (Status::ServiceUnavailable, "unavailable", why.into()),
+        ChangeError::Unknown => (
+            Status::ServiceUnavailable,
+            "unknown",
+            "the outcome is not known yet: check it with kvstore cluster".into(),
+        ),
+    }
+}
+
+fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, str>) {
+    let text = match error {
+        BackupError::Exists => {
+            "a backup of this name exists; remove it, or take another name".into()
+        }
+        BackupError::NotFound => "there is no complete backup of this name".into(),
+        BackupError::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
+        BackupError::InUse => "a node has been started on this backup, so it is left alone".into(),
+        BackupError::Busy => "a backup is being made or removed; try again after that".into(),
+        BackupError::Full(why) | BackupError::Failed(why) => why.into(),
+    };
+    match error {
+        BackupError::NotFound => (Status::NotFound, "no_such_backup", text),
+        BackupError::Full(_) => (Status::InsufficientStorage, "disk_full", text),
+        BackupError::Failed(_) => (Status::ServiceUnavailable, "backup_failed", text),
+        _ => (Status::Conflict, "backup_conflict", text),
+    }
+}
+
+fn too_many_keys() -> Cow<'static, str> {
+    let mib = MGET_BYTES_MAX >> 20;
+    format!("one request reads up to {MGET_KEYS_MAX} keys and {mib} MiB; ask for fewer").into()
+}
+
+fn beyond_memory(bytes_max: usize) -> Cow<'static, str> {
+    format!("body too large: with its memory limit this node takes up to {bytes_max} bytes").into()
+}
+
+impl ApiError {
+    /// Returns the status, code and message of this error.
+    pub(crate) fn problem(&self) -> Problem<'_> {
+        let bad = Status::BadRequest;
+        let (status, code, text): (_, _, Cow<'_, str>) = match self {
+            ApiError::UnknownPath => {
+                let text = format!("no such endpoint; there are:\n{ENDPOINTS}");
+                (Status::NotFound, "no_such_endpoint", text.into())
+            }
+            ApiError::Method { allow } => (
+                Status::MethodNotAllowed,
+                "method_not_allowed",
+                format!("method not allowed; allowed: {allow}").into(),
+            ),
+            ApiError::MissingKey(text) => (bad, "missing_key", (*text).into()),
+            ApiError::KeyTooLong { bytes } => (
+                bad,
+                "key_too_long",
+                format!("key is too long: {bytes} bytes, at most {KEY_BYTES_MAX}").into(),
+            ),
+            ApiError::BadLimit => (bad, "bad_limit", LIMIT.into()),
+            ApiError::BadFormat(text) => (bad, "bad_format", (*text).into()),
+            ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
+            ApiError::TooManyKeys => (bad, "too_many_keys", too_many_keys()),
+            ApiError::TooManyWatches => (
+                Status::ServiceUnavailable,
+                "too_many_watches",
+                TOO_MANY_WATCHES.into(),
+            ),
+            ApiError::Backup(error) => describe_backup_error(error),
+            ApiError::Change(declined) => describe_reconfig_error(declined),
+            ApiError::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
+            ApiError::Conditional => (
+                Status::NotImplemented,
+                "conditional_write",
+                CONDITIONAL.into(),
+            ),
+            ApiError::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
+            ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
+            ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
+            ApiError::BodyBeyondMemory { bytes_max } => (
+                Status::ContentTooLarge,
+                "bad_body",
+                beyond_memory(*bytes_max),
+            ),
+            // The code appears only in the JSON form, which requires a valid head, so the error concerns the body.
+            ApiError::Unreadable(reject) => (reject.status, "bad_body", reject.text.into()),
+            ApiError::Body(bad) => (bad.status, "bad_body", bad.text.as_str().into()),
+            ApiError::Unencrypted => (Status::BadRequest, "tls_required", USE_TLS.into()),
+            ApiError::CrossSite => (Status::Forbidden, "cross_site", CROSS_SITE.into()),
+            ApiError::ForeignHost => (
+                Status::MisdirectedRequest,
+                "foreign_host",
+                FOREIGN_HOST.into(),
+            ),
+            ApiError::Token(bad) => bad.describe(),
+            ApiError::Store(failure) => describe_failure(*failure),
+            ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
+            ApiError::Denied(denied) => describe_denied(denied),
+            ApiError::Parameter { name, known } => {
+                let text = format!("unknown parameter {name}; known here: {}", known.join(", "));
+                (bad, "unknown_parameter", text.into())
+            }
+            ApiError::Repeated(name) => {
+                let text = format!("query parameter {name} is given more than once");
+                (bad, "repeated_parameter", text.into())
+            }
+            ApiError::BadAfter => (bad, "bad_version", AFTER.into()),
+            ApiError::Peer(why) => describe_peer_rejection(why),
+            ApiError::PartialBatch(partly) => describe_partial_batch(partly),
+        };
+        Problem { status, code, text }
+    }
+
+    /// Returns the value of the `WWW-Authenticate` field, if the response has one.
+    pub(crate) fn challenge(&self) -> Option<&'static str> {
+        match self {
+            ApiError::Token(bad) => bad.challenge(),
+            _ => None,
+        }
+    }
+
+    /// Returns the key's current version after a false condition, if the key has a version.
+    pub(crate) fn current_version(&self) -> Option<Version> {
+        match self {
+            ApiError::Store(Failure::ConditionFailed(version)) if *version > Version::ZERO => {
+                Some(*version)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the value of the `Allow` field of a 405 response.
+    pub(crate) fn allow(&self) -> Option<&'static str> {
+        match self {
+            ApiError::Method { allow } => Some(allow),
+            _ => None,
+        }
+    }
+
+    /// Returns the outcome of the write: `not_applied` or `unknown`. A read that fails in the store has `not_applied`
+    /// too. `None` means that the status is sufficient.
+    pub(crate) fn outcome(&self) -> Option<&'static str> {
+        match self {
+            ApiError::Store(failure) | ApiError::PartialBatch(PartialBatch { failure, .. }) => {
+                Some(outcome_of(*failure))
+            }
+            ApiError::Change(ChangeError::Unknown) => Some("unknown"),
+            ApiError::Change(ChangeError::NotApplied(_))
+            | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
+            _ => None,
+        }
+    }
+
+    /// The array positions of the failed items, if only part of a batch was written.
+    pub(crate) fn failed_items(&self) -> Option<&[u32]> {
+        match self {
+            ApiError::PartialBatch(partly) => Some(&partly.failed),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the client should retry soon, in which case the response has `Retry-After`.
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(
+            self,
+            ApiError::Store(Failure::Busy)
+                | ApiError::TooManyWatches
+                | ApiError::Unreadable(Reject {
+                    status: Status::ServiceUnavailable,
+                    ..
+                })
+                | ApiError::PartialBatch(PartialBatch {
+                    failure: Failure::Busy,
+                    ..
+                })
+        )
+    }
+}

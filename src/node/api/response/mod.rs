@@ -1,0 +1,6 @@
+//! The encoding of responses: status lines, header fields, errors, JSON strings and row formats.
+
+pub(in crate::node) mod encode;
+pub(super) mod error;
+pub(crate) mod json;
+pub(crate) mod row_format;

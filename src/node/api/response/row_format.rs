@@ -1,0 +1,130 @@
+//! Pure. The formats of responses that contain many rows.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::encode::format_version;
+use super::json;
+use crate::base::record::{Row, State};
+use crate::base::version::Version;
+use crate::http::response::ContentType;
+use crate::node::coordinator::scan::merge::RowWriter;
+
+/// The output format of a scan or a multi-get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RowFormat {
+    /// `{"a":"1","b":"2"}`
+    Object,
+    /// `["a","b"]`
+    Keys,
+    /// NDJSON: `{"key":"a","value":"1","version":".."}` for each row, with `base64` for a value that is not text. The
+    /// last line is `{"end":true,"rows":2}`, unless a limit has truncated the result.
+    Lines,
+    /// NDJSON like `Lines`, but without the values.
+    KeyLines,
+    /// `{"count":2}`
+    Count,
+}
+
+/// The maximum factor by which JSON escaping expands a value: one byte can become `\u0000`.
+const GROWTH: usize = 6;
+
+impl RowFormat {
+    pub(crate) fn writer(self) -> &'static RowWriter {
+        match self {
+            RowFormat::Object => &RowWriter {
+                row: put_member,
+                end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"{}\n" } else { b"}\n" }),
+                growth: GROWTH,
+            },
+            RowFormat::Keys => &RowWriter {
+                row: |out, row, first| {
+                    out.push(if first { b'[' } else { b',' });
+                    json::put_string(out, row.key);
+                },
+                end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"[]\n" } else { b"]\n" }),
+                growth: GROWTH,
+            },
+            RowFormat::Lines => &RowWriter {
+                row: |out, row, _| put_line(out, row, true),
+                end: put_last_line,
+                growth: GROWTH,
+            },
+            RowFormat::KeyLines => &RowWriter {
+                row: |out, row, _| put_line(out, row, false),
+                end: put_last_line,
+                growth: GROWTH,
+            },
+            RowFormat::Count => &RowWriter {
+                row: |_, _, _| {},
+                end: |out, rows, _| out.extend(format!("{{\"count\":{rows}}}\n").bytes()),
+                growth: 0,
+            },
+        }
+    }
+
+    pub(in crate::node::api) fn kind(self) -> ContentType {
+        match self {
+            RowFormat::Object | RowFormat::Keys | RowFormat::Count => ContentType::Json,
+            RowFormat::Lines | RowFormat::KeyLines => ContentType::JsonLines,
+        }
+    }
+}
+
+/// Appends a row as a member of a JSON object.
+fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
+    out.push(if first { b'{' } else { b',' });
+    json::put_string(out, row.key);
+    out.push(b':');
+    match row.entry.split_meta().1 {
+        State::Live { value, text: true } => json::put_text(out, value),
+        State::Live { value, text: false } => json::put_string(out, value),
+        // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.
+        State::Deleted => out.extend_from_slice(b"null"),
+    }
+}
+
+/// Appends a row as one NDJSON line. The version must be the last field, because `kvstore scan` cuts it off.
+pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
+    out.extend_from_slice(b"{\"key\":");
+    json::put_line_string(out, row.key);
+    // The code that selected the row has already checked its expiry.
+    let (entry, expires_at_ms) = row.entry.client_view(0);
+    match entry.state {
+        State::Live { value, text: true } if with_value => {
+            out.extend_from_slice(b",\"value\":");
+            json::put_line_text(out, value);
+        }
+        State::Live { value, text: false } if with_value => {
+            out.extend_from_slice(b",\"base64\":");
+            json::put_text(out, STANDARD.encode(value).as_bytes());
+        }
+        _ => {}
+    }
+    if let Some(expires_at_ms) = expires_at_ms {
+        out.extend(format!(",\"ends\":{expires_at_ms}").bytes());
+    }
+    out.extend_from_slice(b",\"version\":\"");
+    out.extend_from_slice(&format_version(entry.version));
+    out.extend_from_slice(b"\"}\n");
+}
+
+/// Appends the NDJSON line of a deleted or expired key. A purged tombstone has no version.
+pub(in crate::node::api) fn put_deletion(out: &mut Vec<u8>, row: Row<'_>) {
+    out.extend_from_slice(b"{\"key\":");
+    json::put_line_string(out, row.key);
+    out.extend_from_slice(b",\"deleted\":true");
+    let version = row.entry.client_view(0).0.version;
+    if version > Version::ZERO {
+        out.extend_from_slice(b",\"version\":");
+        json::put_text(out, &format_version(version));
+    }
+    out.extend_from_slice(b"}\n");
+}
+
+/// Appends the line that ends an NDJSON response, unless `is_truncated` says that a limit has truncated it.
+pub(crate) fn put_last_line(out: &mut Vec<u8>, rows: u64, is_truncated: bool) {
+    if !is_truncated {
+        out.extend(format!("{{\"end\":true,\"rows\":{rows}}}\n").bytes());
+    }
+}

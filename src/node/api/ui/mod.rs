@@ -1,0 +1,79 @@
+//! Pure. The static files of the status page, which are compiled into the program. They contain no data, so they need
+//! no token. The script gets everything that it shows from `GET /cluster`.
+//!
+//! All URLs in the files are relative, so the page also works behind a proxy that strips a path prefix.
+
+use crate::http::date::Date;
+use crate::http::response::{ContentType, Frame};
+use crate::http::status::Status;
+
+/// The Content Security Policy. The page may load and run only these files, may connect only to this node, and may not
+/// be framed.
+const POLICY: (&str, &[u8]) = (
+    "Content-Security-Policy",
+    b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; \
+      form-action 'none'; frame-ancestors 'none'",
+);
+
+/// The header field that sends a browser from `/` to the status page. Unlike a redirect, it keeps the status `200` that
+/// load balancers and monitors expect there. `Accept` cannot tell them from browsers, because some ask for `text/html`
+/// too.
+pub(super) const ROOT_REFRESH: (&str, &[u8]) = ("Refresh", b"0; url=ui");
+
+/// One static file, with its path, media type and one extra header field.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct File {
+    path: &'static str,
+    kind: ContentType,
+    field: (&'static str, &'static [u8]),
+    body: &'static str,
+}
+
+const ICON: &str = include_str!("icon.svg");
+
+const FILES: &[File] = &[
+    file("/ui", ContentType::Html, include_str!("page.html")),
+    file("/ui/page.js", ContentType::Script, include_str!("page.js")),
+    file("/ui/page.css", ContentType::Style, include_str!("page.css")),
+    file("/ui/icon.svg", ContentType::Svg, ICON),
+    // Browsers request this path whenever a response is not an HTML page, as at `/` and `/ui/`.
+    file("/favicon.ico", ContentType::Svg, ICON),
+    File {
+        field: ("Refresh", b"0; url=../ui"),
+        ..file("/ui/", ContentType::Text, "the status page is at /ui\n")
+    },
+];
+
+const fn file(path: &'static str, kind: ContentType, body: &'static str) -> File {
+    File {
+        path,
+        kind,
+        field: POLICY,
+        body,
+    }
+}
+
+impl File {
+    pub(super) fn at(path: &[u8]) -> Option<&'static File> {
+        FILES.iter().find(|file| file.path.as_bytes() == path)
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>, frame: Frame, date: &Date) {
+        let body = self.body.as_bytes();
+        frame.answer(out, date, Status::Ok, self.kind, &[self.field], body);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_is_small_and_never_parses_text_as_html() {
+        let all: String = FILES.iter().map(|file| file.body).collect();
+        assert!(all.len() <= 40 << 10, "{} bytes", all.len());
+        for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {
+            assert!(!all.contains(word), "{word}");
+        }
+    }
+}

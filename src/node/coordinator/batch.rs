@@ -1,0 +1,268 @@
+//! Executes `POST /batch`: divides the items into parts, writes each part as one atomic record, and answers once.
+//!
+//! On a standalone node, a part is the items of one shard. In a cluster, it is the items of one shard and one set of
+//! replicas, up to 4 MiB. A batch is not atomic across parts. If all parts are durable the client gets `200`, and
+//! otherwise the failed items and the reason. If a key occurs more than once, only its last item in the array is
+//! written.
+
+use std::borrow::Cow;
+
+use super::expiry::Expiry;
+use super::outcome::{Outcome, PartialBatch};
+use super::{Coordinator, Pending};
+use crate::base::hash::KeyHash;
+use crate::base::record::{Entry, Row, State};
+use crate::base::slices::Slice;
+use crate::base::version::Version;
+use crate::cluster::REPLICAS_MAX;
+use crate::cluster::quorum::RequiredAcks;
+use crate::node::shared::counters::WriteKind;
+use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
+use crate::node::shared::mesh::Failure;
+
+/// One item of a batch, within the limits for keys and values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BatchItem<'a> {
+    pub key: Cow<'a, str>,
+    pub content: Content<'a>,
+    pub expiry: Option<Expiry>,
+}
+
+/// The new content of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Content<'a> {
+    Text(Cow<'a, str>),
+    /// A value that is not UTF-8.
+    Bytes(Vec<u8>),
+    Deleted,
+}
+
+impl BatchItem<'_> {
+    pub(crate) fn into_owned(self) -> BatchItem<'static> {
+        BatchItem {
+            key: Cow::Owned(self.key.into_owned()),
+            expiry: self.expiry,
+            content: match self.content {
+                Content::Text(text) => Content::Text(Cow::Owned(text.into_owned())),
+                Content::Bytes(bytes) => Content::Bytes(bytes),
+                Content::Deleted => Content::Deleted,
+            },
+        }
+    }
+}
+
+impl Content<'_> {
+    fn state(&self) -> State<'_> {
+        match self {
+            Content::Text(text) => State::text(text),
+            Content::Bytes(value) => State::Live { value, text: false },
+            Content::Deleted => State::Deleted,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        match self.state() {
+            State::Live { value, .. } => value.len(),
+            State::Deleted => 0,
+        }
+    }
+}
+
+/// A batch with parts that have not been answered yet.
+pub(in crate::node) struct Batch {
+    request_id: RequestId,
+    parts_left: u32,
+    /// Array positions of the items to be written, sorted into parts.
+    items: Vec<u32>,
+    /// Array positions of the items that failed.
+    failed: Vec<u32>,
+    failure: Failure,
+}
+
+/// The key that groups items into one record. `piece` divides a large group further, so that each record fits into one
+/// frame between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PartKey {
+    shard: u16,
+    replicas: [u32; REPLICAS_MAX],
+    piece: u32,
+}
+
+/// The most bytes of keys and values in one record that goes to peers, unless a single row has more.
+const PART_BYTES_MAX: usize = 4 << 20;
+
+impl Coordinator {
+    /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later.
+    pub(crate) fn write_batch(
+        &mut self,
+        items: &[BatchItem<'_>],
+        needed: RequiredAcks,
+        request_id: RequestId,
+    ) {
+        let kept = self.group_into_parts(items);
+        let batch = self.pending.insert(Pending::Batch(Batch {
+            request_id,
+            // This function counts as one part, so that the batch cannot finish before the last part has been sent.
+            parts_left: 1,
+            items: kept.iter().map(|&(_, at)| at as u32).collect(),
+            failed: Vec::new(),
+            failure: Failure::Busy,
+        }));
+        let mut first = 0;
+        for part in kept.chunk_by(|a, b| a.0 == b.0) {
+            let count = part.len();
+            let range = ItemRange { first, count };
+            first += count;
+            if let Some(Pending::Batch(batch)) = self.pending.get_mut(batch) {
+                batch.parts_left += 1;
+            }
+            let rows = part.iter().map(|&(_, at)| Row {
+                key: items[at].key.as_bytes(),
+                entry: Entry {
+                    version: Version::ZERO,
+                    state: items[at].content.state(),
+                },
+            });
+            let mut rows: Vec<Row<'_>> = rows.collect();
+            let expiring = (0..).zip(part).filter_map(|(row, &(_, at))| {
+                let (expiry, state) = (items[at].expiry?, items[at].content.state());
+                let (meta, state) = expiry.apply(state, self.shards.now_ms());
+                Some((row, meta.wrap(Version::ZERO, state)))
+            });
+            let expiring: Vec<(usize, _)> = expiring.collect();
+            for (row, entry) in &expiring {
+                rows[*row].entry = entry.as_entry();
+            }
+            let reply_to = ReplyTo::BatchPart {
+                batch,
+                items: range,
+            };
+            let sent = self.route_write((part[0].0.shard, needed), &mut rows, reply_to);
+            if let Err(failure) = sent {
+                self.finish_batch_part(batch, range, Err(failure));
+            }
+        }
+        self.finish_batch_part(batch, ItemRange { first, count: 0 }, Ok(()));
+    }
+
+    /// Returns the array positions of the items to be written, sorted into parts, each with one shard and one set of
+    /// replicas. If a key occurs more than once, only its last item is kept.
+    fn group_into_parts(&self, items: &[BatchItem<'_>]) -> Vec<(PartKey, usize)> {
+        let shards = self.shards.owners.shards();
+        let part_of = |item: &BatchItem<'_>| {
+            let hash = KeyHash::of(item.key.as_bytes());
+            PartKey {
+                shard: hash.shard(shards),
+                replicas: self.replicas_of(hash),
+                piece: 0,
+            }
+        };
+        let mut order: Vec<(PartKey, &str, usize)> = items
+            .iter()
+            .enumerate()
+            .map(|(at, item)| (part_of(item), &*item.key, at))
+            .collect();
+        order.sort_unstable();
+        // Items with the same key are now neighbours, in the order of the array: the last one wins.
+        let is_last = |n: usize| order.get(n + 1).is_none_or(|next| next.1 != order[n].1);
+        let mut kept: Vec<(PartKey, usize)> = (0..order.len())
+            .filter(|n| is_last(*n))
+            .map(|n| (order[n].0, order[n].2))
+            .collect();
+        if self.cluster.is_some() {
+            split_large_parts(&mut kept, |at| {
+                items[at].key.len() + items[at].content.bytes()
+            });
+        }
+        kept
+    }
+
+    /// The replicas of a key as a sort key. On a standalone node, it is the same for all keys.
+    fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
+        let placement = |cluster: &super::ClusterState| {
+            cluster
+                .members
+                .placement
+                .replica_signature(Slice::of(hash.token()))
+        };
+        self.cluster.as_deref().map(placement).unwrap_or_default()
+    }
+
+    /// Records the outcome of one part, and answers the client after the last one.
+    pub(super) fn finish_batch_part(
+        &mut self,
+        ticket: u64,
+        range: ItemRange,
+        outcome: Result<(), Failure>,
+    ) {
+        let Some(Pending::Batch(batch)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        batch.parts_left -= 1;
+        if let Err(failure) = outcome {
+            // An unknown outcome outweighs a refusal: the client must not believe that nothing happened.
+            if batch.failed.is_empty() || failure.may_have_applied() {
+                batch.failure = failure;
+            }
+            let items = batch.items.iter().skip(range.first).take(range.count);
+            batch.failed.extend(items);
+        }
+        if batch.parts_left > 0 {
+            return;
+        }
+        let outcome = if batch.failed.is_empty() {
+            Outcome::Written(WriteKind::Batch, None)
+        } else if batch.failed.len() == batch.items.len() {
+            Outcome::Failed(batch.failure)
+        } else {
+            let mut failed = std::mem::take(&mut batch.failed);
+            failed.sort_unstable();
+            Outcome::PartialBatch(Box::new(PartialBatch {
+                failed,
+                items: batch.items.len(),
+                failure: batch.failure,
+            }))
+        };
+        let request_id = batch.request_id;
+        self.pending.remove(ticket);
+        self.outcomes.push((request_id, outcome));
+    }
+}
+
+/// Divides parts that are too large for one frame into pieces. `bytes_of` returns the size of the item at a position.
+fn split_large_parts(kept: &mut [(PartKey, usize)], bytes_of: impl Fn(usize) -> usize) {
+    for group in kept.chunk_by_mut(|(a, _), (b, _)| a == b) {
+        let (mut piece, mut bytes) = (0, 0);
+        for (part, at) in group {
+            let row = bytes_of(*at);
+            if bytes > 0 && bytes + row > PART_BYTES_MAX {
+                piece += 1;
+                bytes = 0;
+            }
+            bytes += row;
+            part.piece = piece;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A part that fits into one frame stays atomic, regardless of the size of the parts before it.
+    #[test]
+    fn only_an_oversized_part_is_split() {
+        const MIB: usize = 1 << 20;
+        let part = |shard| PartKey {
+            shard,
+            replicas: [0; REPLICAS_MAX],
+            piece: 0,
+        };
+        let sizes = [3 * MIB, MIB, MIB, 2 * MIB, 2 * MIB, PART_BYTES_MAX + 1, 1];
+        let shards = [0, 1, 1, 1, 1, 2, 2];
+        let mut kept: Vec<_> = shards.into_iter().map(part).zip(0..).collect();
+        split_large_parts(&mut kept, |at| sizes[at]);
+        let pieces: Vec<_> = kept.iter().map(|(part, _)| part.piece).collect();
+        assert_eq!(pieces, [0, 0, 0, 0, 1, 0, 1]);
+    }
+}

@@ -1,0 +1,29 @@
+//! Pure. The expiry of a value, as specified in the request that writes it.
+
+use std::time::Duration;
+
+use crate::base::record::State;
+use crate::base::row_meta::RowMeta;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// `ttl`: this long after the write.
+    After(Duration),
+    /// `ends`: at this time, in milliseconds since 1970.
+    At(u64),
+}
+
+impl Expiry {
+    /// The metadata and the state to store for a write at `now_ms`. A value that has already expired becomes a
+    /// deletion.
+    pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (RowMeta, State<'_>) {
+        let ttl = match self {
+            Expiry::After(ttl) => ttl,
+            Expiry::At(expires_at_ms) if expires_at_ms > now_ms => {
+                Duration::from_millis(expires_at_ms - now_ms)
+            }
+            Expiry::At(_) => return (RowMeta::default(), State::Deleted),
+        };
+        (RowMeta::with_ttl(Some(ttl), state, now_ms), state)
+    }
+}

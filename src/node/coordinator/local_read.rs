@@ -1,0 +1,105 @@
+//! Reads that the local replica answers alone, but not immediately, because the client is on another core or the row is
+//! on disk.
+
+use std::rc::Rc;
+
+use super::{Coordinator, Pending};
+use crate::base::hash::KeyHash;
+use crate::base::record::OwnedEntry;
+use crate::base::version::Version;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
+use crate::store::{Lookup, Store};
+
+/// A pending disk read that the local replica answers alone.
+pub(in crate::node) struct LocalRead {
+    client: ReplyTo,
+    key: Box<[u8]>,
+    hash: KeyHash,
+    after: Version,
+}
+
+impl Coordinator {
+    /// Answers a read from the local replica.
+    pub(super) fn read_local(
+        &mut self,
+        client: ReplyTo,
+        key: Box<[u8]>,
+        hash: KeyHash,
+        after: Version,
+    ) {
+        let shard = hash.shard(self.shards.owners.shards());
+        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
+            let failure = self.shards.not_open_failure(shard);
+            return self.reply(client, Reply::Got(Err(failure)));
+        };
+        let got = store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned()));
+        match got {
+            Ok(Lookup::Answer(entry)) => self.finish_local_read(client, entry, after),
+            Ok(Lookup::Disk(miss)) => {
+                self.read_local_from_disk(client, (store, miss.bytes()), key, (hash, after))
+            }
+            Err(error) => {
+                let failure = self.shards.logger.unreadable(&error);
+                self.read_from_other_replicas(client, &key, hash, failure);
+            }
+        }
+    }
+
+    /// Like [`Coordinator::read_local`], for a key that must be read from disk or must wait for memory.
+    pub(super) fn read_local_from_disk(
+        &mut self,
+        client: ReplyTo,
+        (store, bytes): (Rc<Store>, usize),
+        key: Box<[u8]>,
+        (hash, after): (KeyHash, Version),
+    ) {
+        let read = LocalRead {
+            client,
+            key: key.clone(),
+            hash,
+            after,
+        };
+        let ticket = self.pending.insert(Pending::LocalRead(Box::new(read)));
+        self.shards.read_later(
+            (store, bytes),
+            (key, hash),
+            PromiseCheck::Ignore,
+            ReplyTo::Request(ticket),
+        );
+    }
+
+    /// Handles the result of [`Coordinator::read_local_from_disk`].
+    pub(super) fn on_local_read(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
+        let Some(Pending::LocalRead(read)) = self.pending.remove(ticket) else {
+            return;
+        };
+        let LocalRead {
+            client,
+            key,
+            hash,
+            after,
+        } = *read;
+        match got {
+            Err(failure) => self.read_from_other_replicas(client, &key, hash, failure),
+            Ok(entry) => self.finish_local_read(client, entry, after),
+        }
+    }
+
+    fn finish_local_read(&mut self, client: ReplyTo, entry: Option<OwnedEntry>, after: Version) {
+        let version = entry.as_ref().map(|entry| entry.version);
+        self.shards.observe(version.unwrap_or(Version::ZERO));
+        let found = match is_stale(version, after) {
+            true => Err(Failure::Stale),
+            false => Ok(entry),
+        };
+        self.reply(client, Reply::Got(found));
+    }
+}
+
+/// True if the found version is older than `after`, which the client has already seen. This can happen on a standalone
+/// node that was restored from a backup. An absent key is not stale, because `after` may have been a deletion whose
+/// tombstone has been purged.
+pub(super) fn is_stale(found: Option<Version>, after: Version) -> bool {
+    found.is_some_and(|found| found < after)
+}

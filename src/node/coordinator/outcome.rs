@@ -1,0 +1,66 @@
+//! Pure. The outcomes of client requests, and the reasons for rejecting one before it starts. `node::api` encodes them
+//! as HTTP responses.
+
+use crate::base::record::OwnedEntry;
+use crate::base::version::Version;
+use crate::node::admin::node_status::{NodeStatus, StatusPurpose};
+use crate::node::peer::membership::serving_state::NotServing;
+use crate::node::shared::backup_files::BackupResult;
+use crate::node::shared::counters::WriteKind;
+use crate::node::shared::mesh::{ChangeResult, Failure};
+
+/// The outcome of a request that had to wait.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Found(Option<OwnedEntry>),
+    /// The write is durable. The version is given for a single write, but not for a batch.
+    Written(WriteKind, Option<Version>),
+    Failed(Failure),
+    /// Some parts of a batch are durable, others are not.
+    PartialBatch(Box<PartialBatch>),
+    Status(StatusPurpose, Box<NodeStatus>),
+    Backup(Box<BackupResult>),
+    Json(String),
+    Changed(Box<ChangeResult>),
+}
+
+/// A batch that was written in part.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PartialBatch {
+    /// Array positions of the failed items, in ascending order.
+    pub failed: Vec<u32>,
+    /// The number of items that were to be written, with each key counted once.
+    pub items: usize,
+    pub failure: Failure,
+}
+
+/// The reason for rejecting a request before it starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Denied {
+    /// The consistency level cannot be met with this replication factor.
+    Level { replication_factor: u16 },
+    /// A conditional write asked for fewer replicas than `least`, which is a majority.
+    Minority { least: u16 },
+    /// This node may not serve requests at present. `write` is true if the request was a write.
+    NotServing { why: NotServing, write: bool },
+}
+
+impl Outcome {
+    /// The length of the value in this outcome, or 0 if there is none.
+    pub(crate) fn value_bytes(&self) -> usize {
+        match self {
+            Outcome::Found(Some(entry)) => entry.as_entry().value().map_or(0, <[u8]>::len),
+            Outcome::Found(None)
+            | Outcome::Written(..)
+            | Outcome::Failed(_)
+            | Outcome::PartialBatch(_)
+            | Outcome::Backup(_)
+            | Outcome::Json(_)
+            | Outcome::Changed(_)
+            | Outcome::Status(..) => 0,
+        }
+    }
+}
+
+/// An outcome must stay small enough to wait in a slot.
+const _: () = assert!(size_of::<Outcome>() <= 64);

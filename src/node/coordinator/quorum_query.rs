@@ -1,0 +1,390 @@
+//! Quorum queries: sends one request to the replicas of a key, and continues when a majority has replied. [`QuorumTracker`]
+//! counts the replies.
+//!
+//! There are two kinds:
+//!
+//! - Before a write to a majority, `Order::Newest` finds the newest version, and the write gets a higher one. A later
+//!   write therefore wins regardless of the clocks. This query normally touches no disk, and is sent together with the
+//!   loop iteration's other messages for that member. It goes to a bare majority, and to the other replicas only if one
+//!   of those fails or is slow.
+//! - In a Paxos round, `Order::Promise` is the prepare phase. It goes to all replicas, and yields the newest of their
+//!   rows.
+//!
+//! If either query fails, no row has been written. Replies count only in the epoch in which they were requested.
+
+use std::rc::Rc;
+
+use super::write::WriteRequest;
+use super::{Coordinator, NO_TARGET, Pending};
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::record::OwnedEntry;
+use crate::base::slices::Slice;
+use crate::base::version::Version;
+use crate::cluster::placement::Placement;
+use crate::cluster::quorum::{ReplicaMask, RequiredAcks};
+use crate::cluster::quorum_tracker::{QuorumTracker, Vote};
+use crate::cluster::{PeerState, REPLICAS_MAX};
+use crate::node::peer::link::peers::NotSent;
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
+use crate::wire::message::{Message, RefusalReason};
+use crate::wire::paxos::PaxosMessage;
+
+/// A quorum query in flight.
+pub(in crate::node) struct QuorumQuery {
+    replies: QueryReplies,
+    purpose: QueryPurpose,
+}
+
+/// What the result of a quorum query is used for.
+enum QueryPurpose {
+    /// This write waits for its version.
+    Write(WriteRequest),
+    /// The prepare phase of a Paxos round, whose result goes to this address.
+    Prepare(ReplyTo),
+}
+
+/// The combined replies to a quorum query so far.
+struct QueryReplies {
+    /// The placement in effect when the query began.
+    placement: Rc<Placement>,
+    /// The replicas in the order in which they are queried, and their number.
+    replicas: ([NodeId; REPLICAS_MAX], usize),
+    tracker: QuorumTracker,
+    /// The replicas that have been queried, as a bit for each position.
+    queried: ReplicaMask,
+    /// The highest version reported.
+    version: Version,
+    /// The newest row returned with a promise.
+    row: Option<OwnedEntry>,
+    /// A replica's reason for refusing, if it is more informative than "unavailable".
+    refusal: Option<Failure>,
+}
+
+impl QueryReplies {
+    fn add(&mut self, node: NodeId, reply: Reply) {
+        let Some(position) = self.replicas.0[..self.replicas.1]
+            .iter()
+            .position(|it| *it == node)
+        else {
+            return;
+        };
+        let vote = match reply {
+            Reply::VersionBound(Ok(VersionBound {
+                version,
+                bootstrapping,
+            })) => {
+                self.version = self.version.max(version);
+                if bootstrapping {
+                    Vote::Partial
+                } else {
+                    Vote::Whole
+                }
+            }
+            Reply::Got(Ok(row)) => {
+                let rows = self.row.take().into_iter().chain(row);
+                self.row = rows.max_by(|a, b| a.as_entry().order(&b.as_entry()));
+                Vote::Whole
+            }
+            Reply::VersionBound(Err(failure)) | Reply::Got(Err(failure)) => {
+                if let Failure::Preempted(_)
+                | Failure::Busy
+                | Failure::Full(_)
+                | Failure::Damaged(_) = failure
+                {
+                    self.refusal = Some(failure);
+                }
+                Vote::Missing
+            }
+            _ => Vote::Missing,
+        };
+        self.tracker.add(position, vote);
+    }
+
+    /// True if the result is known. A preempted proposer retries at once, because the other replicas may never reply.
+    fn is_decided(&self) -> bool {
+        self.tracker.is_enough().is_some() || matches!(self.refusal, Some(Failure::Preempted(_)))
+    }
+}
+
+impl Coordinator {
+    /// The initial state of a query for this key, or `None` on a standalone node.
+    fn new_query(&self, hash: KeyHash) -> Option<QueryReplies> {
+        let (placement, me, mut targets) =
+            (self.placement()?, self.me(), [NO_TARGET; REPLICAS_MAX]);
+        let count = self.targets(hash, &mut targets).len();
+        // This order picks the same member for most keys, so that the queries of one loop iteration are sent together.
+        targets[..count].sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
+        let quorum = placement.quorum(
+            Slice::of(hash.token()),
+            &targets[..count],
+            RequiredAcks::majority(placement.replication_factor()),
+        );
+        Some(QueryReplies {
+            placement: placement,
+            replicas: (targets.map(|it| it.node), count),
+            tracker: QuorumTracker::new(quorum),
+            queried: 0,
+            version: Version::ZERO,
+            row: None,
+            refusal: None,
+        })
+    }
+
+    /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
+    pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
+        let Some(mut replies) = self.new_query(request.hash) else {
+            return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
+        };
+        let ticket = self.pending.reserve();
+        self.send_version_query((ticket, &mut replies), &request, false);
+        self.await_quorum(
+            ticket,
+            QuorumQuery {
+                replies,
+                purpose: QueryPurpose::Write(request),
+            },
+        );
+    }
+
+    /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
+    pub(super) fn send_prepare(
+        &mut self,
+        reply_to: ReplyTo,
+        key: &[u8],
+        (ballot, only_adds_data): (Version, bool),
+    ) {
+        let hash = KeyHash::of(key);
+        let Some(mut replies) = self.new_query(hash) else {
+            return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
+        };
+        let ticket = self.pending.reserve();
+        self.query_replicas(
+            (ticket, &mut replies),
+            hash,
+            PaxosMessage::Promise {
+                key,
+                ballot,
+                adds: only_adds_data,
+            },
+            true,
+        );
+        self.await_quorum(
+            ticket,
+            QuorumQuery {
+                replies,
+                purpose: QueryPurpose::Prepare(reply_to),
+            },
+        );
+    }
+
+    /// Sends the query to the replicas that were left out. The ticket must belong to a quorum query.
+    pub(super) fn widen_query(&mut self, ticket: u64) {
+        let Some(Pending::QuorumQuery(mut query)) = self.pending.take(ticket) else {
+            return;
+        };
+        if let QueryPurpose::Write(request) = &query.purpose {
+            self.send_version_query((ticket, &mut query.replies), request, true);
+        }
+        let is_decided = query.replies.is_decided();
+        self.pending.put_back(ticket, Pending::QuorumQuery(query));
+        if is_decided {
+            self.finish_query(ticket);
+        }
+    }
+
+    fn send_version_query(
+        &mut self,
+        query: (u64, &mut QueryReplies),
+        request: &WriteRequest,
+        all: bool,
+    ) {
+        let keys = request.rows.iter().map(|row| &row.key[..]).collect();
+        let horizon = self.shards.horizon();
+        self.query_replicas(
+            query,
+            request.hash,
+            PaxosMessage::Newest { horizon, keys },
+            all,
+        );
+    }
+
+    /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
+    /// not up, or a replica has failed or is bootstrapping.
+    fn query_replicas(
+        &mut self,
+        (ticket, replies): (u64, &mut QueryReplies),
+        hash: KeyHash,
+        query: PaxosMessage<'_>,
+        all: bool,
+    ) {
+        let (message, (nodes, count)) = (Message::Order(query), replies.replicas);
+        let peers = self.cluster.as_ref().map(|cluster| &cluster.members.peers);
+        let mut states = [PeerState::Up; REPLICAS_MAX];
+        for (state, node) in states.iter_mut().zip(&nodes[..count]) {
+            *state = peers.map_or(PeerState::Down, |peers| peers.state(*node));
+        }
+        let all = all || states != [PeerState::Up; REPLICAS_MAX];
+        for (at, node) in nodes.into_iter().enumerate().take(count) {
+            let is_needed = all
+                || !replies.tracker.are_all_complete()
+                || replies.tracker.needs(at, replies.queried);
+            if replies.queried >> at & 1 != 0 || !is_needed {
+                continue;
+            }
+            replies.queried |= 1 << at;
+            let reply = match states[at] {
+                PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
+                _ if self.is_me(node) => self.query_local_replica(ticket, &message),
+                _ => self.query_peer(node, (ticket, hash), &message),
+            };
+            reply.into_iter().for_each(|reply| replies.add(node, reply));
+        }
+    }
+
+    /// Queries the local replica. Returns the reply if it is known at once.
+    fn query_local_replica(&mut self, ticket: u64, message: &Message<'_>) -> Option<Reply> {
+        let (members, reply_to) = (&self.cluster.as_ref()?.members, ReplyTo::Request(ticket));
+        let is_bootstrapping = |key: &&[u8]| {
+            members.is_incomplete(Slice::of(KeyHash::of(key).token()), members.config.me)
+        };
+        match message {
+            Message::Order(PaxosMessage::Newest { horizon, keys }) => {
+                let bootstrapping = keys.iter().any(is_bootstrapping);
+                self.shards
+                    .newest_version(keys, *horizon, bootstrapping, reply_to)
+                    .map(Reply::VersionBound)
+            }
+            Message::Order(PaxosMessage::Promise {
+                key,
+                ballot,
+                adds: only_adds_data,
+            }) if !is_bootstrapping(key) => {
+                let made =
+                    self.shards
+                        .promise(Box::from(*key), (*ballot, *only_adds_data), reply_to);
+                made.err().map(|failure| Reply::Got(Err(failure)))
+            }
+            _ => Some(Reply::Got(Err(Failure::Closed))),
+        }
+    }
+
+    /// Queries a peer. Returns the reply if it is known at once.
+    fn query_peer(
+        &mut self,
+        node: NodeId,
+        (ticket, hash): (u64, KeyHash),
+        message: &Message<'_>,
+    ) -> Option<Reply> {
+        if self.is_legacy_peer(node)
+            && matches!(message, Message::Order(PaxosMessage::Newest { .. }))
+        {
+            // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
+            // alone.
+            return Some(Reply::VersionBound(Ok(VersionBound::default())));
+        }
+        let failure = match self
+            .send(
+                node,
+                Some(hash),
+                (ticket, RequestKind::QuorumQuery),
+                message,
+            )
+            .err()?
+        {
+            NotSent::Down => Failure::Closed,
+            NotSent::Busy => Failure::Busy,
+        };
+        Some(Reply::Got(Err(failure)))
+    }
+
+    fn await_quorum(&mut self, ticket: u64, query: QuorumQuery) {
+        let is_decided = query.replies.is_decided();
+        self.pending
+            .put_back(ticket, Pending::QuorumQuery(Box::new(query)));
+        match is_decided {
+            true => self.finish_query(ticket),
+            false => self.set_hedged_deadline(ticket),
+        }
+    }
+
+    /// Handles the reply of one replica. `node` is `None` for the local replica.
+    pub(super) fn on_query_reply(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
+        if let Some(node) = node.or(self.me())
+            && let Some(Pending::QuorumQuery(query)) = self.pending.get_mut(ticket)
+        {
+            query.replies.add(node, reply);
+            if query.replies.is_decided() {
+                self.finish_query(ticket);
+            } else if !query.replies.tracker.are_all_complete() {
+                self.widen_query(ticket);
+            }
+        }
+    }
+
+    fn restart_write(&mut self, request: WriteRequest) {
+        self.coordinate_write(
+            request.client,
+            (request.shard, request.needed),
+            request.rows,
+            request.epoch,
+        );
+    }
+
+    /// Finishes a quorum query with the replies received so far. The ticket must belong to a quorum query.
+    pub(super) fn finish_query(&mut self, ticket: u64) {
+        let Some(Pending::QuorumQuery(query)) = self.pending.remove(ticket) else {
+            return;
+        };
+        let QuorumQuery { replies, purpose } = *query;
+        let (alive, needed) = replies.tracker.complete_count();
+        let failure = replies
+            .refusal
+            .unwrap_or(Failure::NotApplied { alive, needed });
+        match (purpose, replies.tracker.is_enough() == Some(true)) {
+            (QueryPurpose::Write(request), true) if replies.placement.number != self.epoch() => {
+                self.restart_write(request)
+            }
+            (QueryPurpose::Write(request), true) => {
+                let version = self.shards.next_version_above(replies.version);
+                self.start_replication(request, version, self.me());
+            }
+            (QueryPurpose::Write(request), false)
+                if replies.tracker.any_is_bootstrapping() && self.has_just_started() =>
+            {
+                self.retry_later(|coordinator| coordinator.restart_write(request));
+            }
+            (QueryPurpose::Write(request), false) => {
+                self.reply(request.client, Reply::Written(Err(failure)))
+            }
+            (QueryPurpose::Prepare(reply_to), true) => {
+                self.reply(reply_to, Reply::Got(Ok(replies.row)))
+            }
+            (QueryPurpose::Prepare(reply_to), false) => {
+                self.reply(reply_to, Reply::Got(Err(failure)))
+            }
+        }
+    }
+}
+
+/// Converts a peer's response into the reply that a local shard would give.
+pub(super) fn reply_of(response: PeerResponse) -> Reply {
+    Reply::Got(match response {
+        PeerResponse::Bound {
+            version,
+            is_incomplete: bootstrapping,
+        } => {
+            return Reply::VersionBound(Ok(VersionBound {
+                version,
+                bootstrapping,
+            }));
+        }
+        PeerResponse::Got(row) => Ok(row),
+        PeerResponse::Preempted(by) => Err(Failure::Preempted(by)),
+        PeerResponse::Refused(RefusalReason::Busy) => Err(Failure::Busy),
+        PeerResponse::Refused(RefusalReason::Full) => Err(Failure::Full(FreeSpace::Unknown)),
+        _ => Err(Failure::Lost),
+    })
+}

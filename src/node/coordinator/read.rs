@@ -1,0 +1,576 @@
+//! Coordinates a read of one key, from the local replica or from R replicas, with read repair.
+//!
+//! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
+//! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which requests rows
+//! and digests from the replicas and repairs the stale ones.
+//!
+//! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
+//! through this node. If the local read hits a corrupt block, all other replicas are asked instead
+//! (`Coordinator::read_from_other_replicas`). If the whole shard is closed or wiped, the local replica is treated like a bootstrapping
+//! one.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use super::local_read::is_stale;
+use super::outcome::Denied;
+use super::{Coordinator, NO_TARGET, Pending};
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
+use crate::base::member::NodeId;
+use crate::base::record::{Entry, OwnedEntry, Row};
+use crate::base::slices::Slice;
+use crate::base::version::Version;
+use crate::cluster::placement::Placement;
+use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::read::Read;
+use crate::cluster::{REPLICAS_MAX, read};
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::counters::{Metric, WriteKind};
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::{CoreRequest, Failure, PromiseCheck, Reply};
+use crate::store::Lookup;
+use crate::wire::message::{Message, RefusalReason};
+use crate::wire::paxos::PaxosMessage;
+
+/// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
+/// checks them. The other reads ask one replica.
+const CHECK_ONE_IN: u32 = 16;
+
+/// A read over replicas that is in flight.
+pub(in crate::node) struct PendingRead {
+    state_machine: Read,
+    /// Holds the epoch watermark of the links back while the read is in flight.
+    _placement: Rc<Placement>,
+    client: ReplyTo,
+    key: Box<[u8]>,
+    hash: KeyHash,
+    needed: RequiredAcks,
+    /// True if the local shard is open and has not been wiped.
+    has_rows: bool,
+    /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
+    /// error.
+    local_unreadable: bool,
+    promise_check: PromiseCheck,
+    /// A ballot that a replica has promised above its row. The key's proposer must then answer the read.
+    preempted_by: Option<Version>,
+    /// True if a read repair was preempted. The promise may belong to another key, and the repair was stored anyway, so
+    /// the read is repeated to find out.
+    must_repeat: bool,
+    /// True if a replica has reported that it is bootstrapping.
+    saw_bootstrapping: bool,
+    /// The oldest version that the client accepts.
+    after: Version,
+    /// The number of times that the read has been restarted.
+    repeats: usize,
+    is_answered: bool,
+}
+
+/// The requirements of a read.
+struct ReadRequest {
+    /// The number of replicas that must answer.
+    needed: RequiredAcks,
+    /// An answer with an older version does not count.
+    after: Version,
+    /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
+    /// error.
+    local_unreadable: bool,
+    /// The number of times that the read has been restarted.
+    repeats: usize,
+}
+
+impl PendingRead {
+    pub(super) fn note_preempted(&mut self, by: Version, kind: RequestKind) {
+        self.must_repeat = kind == RequestKind::ReadRepair && self.repeats < REPLICAS_MAX;
+        self.preempted_by = Some(by);
+    }
+
+    /// Converts the local replica's result into an event for the state machine.
+    fn local_event(&mut self, me: NodeId, got: Result<Option<OwnedEntry>, Failure>) -> read::Event {
+        if let Err(Failure::Preempted(by)) = got {
+            self.preempted_by = Some(by);
+        }
+        got.map_or(read::Event::Failed(me), |entry| {
+            read::Event::Full(me, entry)
+        })
+    }
+}
+
+impl ReadRequest {
+    fn of_client(needed: RequiredAcks, after: Version) -> ReadRequest {
+        ReadRequest {
+            needed,
+            after,
+            local_unreadable: false,
+            repeats: 0,
+        }
+    }
+}
+
+impl Coordinator {
+    /// Returns R for a request that asks for `level`, or why the request is refused.
+    pub(crate) fn read_quorum(&self, level: ConsistencyLevel) -> Result<RequiredAcks, Denied> {
+        let Some(cluster) = &self.cluster else {
+            return self.required_replicas(level, 1);
+        };
+        let write = false;
+        let serves = cluster.members.may_serve(write);
+        serves.map_err(|why| Denied::NotServing { why, write })?;
+        self.required_replicas(level, cluster.members.quorums.1)
+    }
+
+    /// Fails if too many reads are pending, because each may return a value of the maximum length.
+    fn check_pending_reads(&self) -> Result<(), Failure> {
+        if self.pending_reads < READS_WAITING_MAX {
+            Ok(())
+        } else {
+            Err(Failure::Busy)
+        }
+    }
+
+    /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
+    /// the entry, or the read has failed. After `None`, the outcome is delivered to the request later.
+    pub(crate) fn get<R>(
+        &mut self,
+        key: &[u8],
+        (needed, after): (RequiredAcks, Version),
+        request_id: RequestId,
+        read: impl FnOnce(Option<Entry<'_>>) -> R,
+    ) -> Option<Result<R, Failure>> {
+        self.shards.counters.count(Metric::Reads);
+        let hash = KeyHash::of(key);
+        let shard = hash.shard(self.shards.owners.shards());
+        // `written` is unused for a read, so any value will do.
+        let written = WriteKind::Put;
+        let client = ReplyTo::Client {
+            request_id,
+            written,
+        };
+        let Some(store) = self.shards.local(shard).map(Rc::clone) else {
+            let started = self.get_without_local_store(client, (key, hash), (needed, after));
+            return started.err().map(Err);
+        };
+        let is_local_only = self.can_read_locally(hash, needed, after);
+        let shards = &mut self.shards;
+        let got = is_local_only.then(|| {
+            store.get(key, hash, |entry| {
+                let version = entry.map(|entry| entry.version);
+                shards.observe(version.unwrap_or(Version::ZERO));
+                let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
+                match is_stale(version, after) {
+                    true => Ok(Err(Failure::Stale)),
+                    false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => {
+                        Err(value.len())
+                    }
+                    false => Ok(Ok(read(entry))),
+                }
+            })
+        });
+        let got = match got {
+            Some(Ok(Lookup::Answer(Ok(answer)))) => return Some(answer),
+            // The value is in memory, but the response must wait for the memory budget.
+            Some(Ok(Lookup::Answer(Err(bytes)))) => Some(Ok(bytes)),
+            Some(Ok(Lookup::Disk(miss))) => Some(Ok(miss.bytes())),
+            Some(Err(error)) => Some(Err(error)),
+            None => None,
+        };
+        if let Err(failure) = self.check_pending_reads() {
+            return Some(Err(failure));
+        }
+        self.pending_reads += 1;
+        match got {
+            Some(Ok(bytes)) => {
+                self.read_local_from_disk(client, (store, bytes), key.into(), (hash, after));
+            }
+            Some(Err(error)) => {
+                let failure = self.shards.logger.unreadable(&error);
+                self.read_from_other_replicas(client, key, hash, failure);
+            }
+            None => self.start_read(client, key, hash, ReadRequest::of_client(needed, after)),
+        }
+        None
+    }
+
+    /// Starts a read whose shard is closed or belongs to another core.
+    fn get_without_local_store(
+        &mut self,
+        client: ReplyTo,
+        (key, hash): (&[u8], KeyHash),
+        (needed, after): (RequiredAcks, Version),
+    ) -> Result<(), Failure> {
+        let shard = hash.shard(self.shards.owners.shards());
+        if self.cluster.is_some() && self.shards.owns(shard) {
+            self.check_pending_reads()?;
+            self.pending_reads += 1;
+            self.start_read(client, key, hash, ReadRequest::of_client(needed, after));
+            return Ok(());
+        }
+        let core = self.shards.remote_owner(shard)?;
+        self.check_pending_reads()?;
+        self.pending_reads += 1;
+        let core_request = CoreRequest::Get {
+            key: key.into(),
+            hash,
+            needed,
+            after,
+        };
+        self.shards.send_request(core, client, core_request);
+        Ok(())
+    }
+
+    /// Coordinates a read of one of this core's keys for a client of another core.
+    pub(super) fn coordinate_read(
+        &mut self,
+        reply_to: ReplyTo,
+        key: Box<[u8]>,
+        hash: KeyHash,
+        (needed, after): (RequiredAcks, Version),
+    ) {
+        if self.can_read_locally(hash, needed, after) {
+            self.read_local(reply_to, key, hash, after);
+        } else {
+            self.start_read(reply_to, &key, hash, ReadRequest::of_client(needed, after));
+        }
+    }
+
+    /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
+    fn can_read_locally(&mut self, hash: KeyHash, needed: RequiredAcks, after: Version) -> bool {
+        let Some(cluster) = &mut self.cluster else {
+            return true;
+        };
+        let members = &cluster.members;
+        let (slice, me) = (Slice::of(hash.token()), members.config.me);
+        let shard = hash.shard(self.shards.owners.shards());
+        needed.scaled(members.replication_factor()) == 1
+            && after == Version::ZERO
+            && members.placement.is_replica_in_each(slice, me) == [true; 2]
+            && !members.is_incomplete(slice, me)
+            && self.shards.has_rows(shard)
+            // With N = 1, the only replica is a majority, so the read must respect promises.
+            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
+            && cluster.rng.u32(..CHECK_ONE_IN) > 0
+    }
+
+    /// Reads from all other replicas, because the local replica cannot be read.
+    pub(super) fn read_from_other_replicas(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        hash: KeyHash,
+        failure: Failure,
+    ) {
+        let others = self.replication_factor() - 1;
+        if others == 0 {
+            return self.reply(client, Reply::Got(Err(failure)));
+        }
+        let read_request = ReadRequest {
+            needed: RequiredAcks {
+                count: others,
+                of: others + 1,
+            },
+            after: Version::ZERO,
+            local_unreadable: true,
+            repeats: 0,
+        };
+        self.start_read(client, key, hash, read_request);
+    }
+
+    /// Reads one of this core's keys from a majority.
+    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: KeyHash) {
+        let read_request = ReadRequest::of_client(
+            RequiredAcks::majority(self.replication_factor()),
+            Version::ZERO,
+        );
+        self.start_read(reply_to, key, hash, read_request);
+    }
+
+    /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
+    fn start_read(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        hash: KeyHash,
+        read_request: ReadRequest,
+    ) {
+        let ReadRequest { needed, after, .. } = read_request;
+        self.shards.observe(after);
+        let Some(cluster) = &mut self.cluster else {
+            return self.reply(client, Reply::Got(Err(Failure::Closed)));
+        };
+        let members = &cluster.members;
+        let mut targets = [NO_TARGET; REPLICAS_MAX];
+        let (slice, placement) = (Slice::of(hash.token()), Rc::clone(&members.placement));
+        let (count, bootstrapping) = members.read_targets(slice, &mut targets);
+        let quorum = placement.quorum(slice, &targets[..count], needed);
+        let me = members.config.me;
+        let has_local_replica = targets[..count]
+            .first()
+            .is_some_and(|has_local_replica| has_local_replica.node == me);
+        let has_rows = self
+            .shards
+            .has_rows(hash.shard(self.shards.owners.shards()));
+        let bootstrapping = bootstrapping || has_local_replica && !has_rows;
+        // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
+        // all replicas.
+        let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
+        let mut actions = Vec::with_capacity(REPLICAS_MAX);
+        let plan = read::ReadPlan {
+            targets: &targets[..count],
+            needed: needed.count,
+            copies: needed.of,
+            after,
+            own: has_local_replica.then_some(me),
+            partial: bootstrapping,
+            check_all: quorum.is_one() && (is_sampled || cluster.rng.u32(..CHECK_ONE_IN) == 0),
+        };
+        let state_machine = Read::with_quorum(&plan, quorum, &mut actions);
+
+        let ticket = self.pending.reserve();
+        self.set_hedged_deadline(ticket);
+        let pending = Box::new(PendingRead {
+            state_machine,
+            _placement: placement,
+            client,
+            key: key.into(),
+            hash,
+            needed,
+            has_rows,
+            local_unreadable: read_request.local_unreadable,
+            promise_check: self.promise_check_for(needed),
+            preempted_by: None,
+            must_repeat: false,
+            saw_bootstrapping: false,
+            after,
+            repeats: read_request.repeats,
+            is_answered: false,
+        });
+        self.run_read_actions(ticket, pending, actions);
+    }
+
+    /// Handles a peer's response to a request of a read.
+    pub(super) fn on_peer_read(
+        &mut self,
+        ticket: u64,
+        (node, kind): (NodeId, RequestKind),
+        response: PeerResponse,
+    ) {
+        if let (PeerResponse::Refused(RefusalReason::Partial), Some(Pending::Read(pending))) =
+            (&response, self.pending.get_mut(ticket))
+        {
+            pending.saw_bootstrapping = true;
+        }
+        self.on_read_event(ticket, event_of(node, kind, response));
+    }
+
+    fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
+        let read_request = ReadRequest {
+            local_unreadable: pending.local_unreadable,
+            repeats,
+            ..ReadRequest::of_client(pending.needed, pending.after)
+        };
+        self.start_read(pending.client, &pending.key, pending.hash, read_request);
+    }
+
+    /// Passes an event to the state machine of a read, and executes the resulting actions.
+    pub(super) fn on_read_event(&mut self, ticket: u64, event: read::Event) {
+        let is_read = matches!(self.pending.get_mut(ticket), Some(Pending::Read(_)));
+        let Some(Pending::Read(mut pending)) = is_read.then(|| self.pending.take(ticket)).flatten()
+        else {
+            return;
+        };
+        let mut actions = Vec::new();
+        self.apply_read_event(&mut pending, event, &mut actions);
+        self.run_read_actions(ticket, pending, actions);
+    }
+
+    /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
+    fn run_read_actions(
+        &mut self,
+        ticket: u64,
+        mut pending: Box<PendingRead>,
+        first: Vec<read::Action>,
+    ) {
+        let mut actions = VecDeque::from(first);
+        let mut events = Vec::new();
+        loop {
+            if let Some(by) = pending.preempted_by.filter(|_| !pending.is_answered) {
+                self.pending.free(ticket);
+                return self.on_read_preempted(*pending, by);
+            }
+            let Some(action) = actions.pop_front() else {
+                break;
+            };
+            match action {
+                read::Action::Full(node) | read::Action::Digest(node) if self.is_me(node) => {
+                    let got = self.shards.fetch(
+                        &pending.key,
+                        pending.hash,
+                        pending.promise_check,
+                        ReplyTo::Request(ticket),
+                    );
+                    events.extend(got.map(|got| pending.local_event(node, got)));
+                }
+                read::Action::Full(node) => events.extend(self.read_from_peer(
+                    node,
+                    (ticket, RequestKind::FullRow),
+                    &pending,
+                )),
+                read::Action::Digest(node) => events.extend(self.read_from_peer(
+                    node,
+                    (ticket, RequestKind::Digest),
+                    &pending,
+                )),
+                read::Action::Repair(node) => {
+                    events.extend(self.send_read_repair(node, ticket, &pending))
+                }
+                read::Action::Answer(read::Outcome::Unavailable { .. })
+                    if pending.saw_bootstrapping && self.has_just_started() =>
+                {
+                    self.pending.free(ticket);
+                    return self
+                        .retry_later(move |coordinator| coordinator.restart_read(&pending, 0));
+                }
+                read::Action::Answer(outcome) => {
+                    pending.is_answered = true;
+                    let mut found = client_result(outcome, pending.state_machine.newest());
+                    if pending.local_unreadable && !matches!(found, Ok(Some(_))) {
+                        found = Err(Failure::Unreadable);
+                    }
+                    if let Ok(Some(entry)) = &found {
+                        self.shards.observe(entry.version);
+                    }
+                    let shard = pending.hash.shard(self.shards.owners.shards());
+                    let found = found.map_err(|why| self.add_failure_detail(why, shard));
+                    self.reply(pending.client, Reply::Got(found));
+                }
+                read::Action::Finished => return self.pending.free(ticket),
+            }
+            if actions.is_empty() {
+                let mut next = Vec::new();
+                for event in events.drain(..) {
+                    self.apply_read_event(&mut pending, event, &mut next);
+                }
+                actions.extend(next);
+            }
+        }
+        self.pending.put_back(ticket, Pending::Read(pending));
+    }
+
+    /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.
+    fn on_read_preempted(&mut self, pending: PendingRead, by: Version) {
+        let client = pending.client;
+        match client {
+            _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
+            ReplyTo::Cas(_) => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
+            _ => self.start_cas(client, self.read_only_cas(pending.key)),
+        }
+    }
+
+    fn apply_read_event(
+        &self,
+        pending: &mut PendingRead,
+        event: read::Event,
+        actions: &mut Vec<read::Action>,
+    ) {
+        if let read::Event::Failed(node) = event {
+            pending.local_unreadable |=
+                pending.needed.count == 1 && pending.has_rows && self.is_me(node);
+        }
+        pending.state_machine.on(event, actions);
+    }
+
+    /// Requests a row or digest from a peer. Returns an event if the request fails at once.
+    fn read_from_peer(
+        &mut self,
+        node: NodeId,
+        request: (u64, RequestKind),
+        pending: &PendingRead,
+    ) -> Option<read::Event> {
+        let (key, digest_only) = (&pending.key[..], request.1 == RequestKind::Digest);
+        let message =
+            match pending.promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
+                true => Message::Read { key, digest_only },
+                false => Message::Order(PaxosMessage::Look { key, digest_only }),
+            };
+        let sent = self.send(node, Some(pending.hash), request, &message);
+        sent.is_err().then_some(read::Event::Failed(node))
+    }
+
+    /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
+    fn send_read_repair(
+        &mut self,
+        node: NodeId,
+        ticket: u64,
+        pending: &PendingRead,
+    ) -> Option<read::Event> {
+        let Some(newest) = pending.state_machine.newest() else {
+            return Some(read::Event::RepairFailed(node));
+        };
+        let entry = newest.as_entry();
+        let key = &pending.key[..];
+        let sent = if self.is_me(node) {
+            let shard = pending.hash.shard(self.shards.owners.shards());
+            let reply_to = ReplyTo::ReadRepair(ticket);
+            let row = Row { key, entry };
+            self.shards
+                .apply(shard, &[row], pending.promise_check, reply_to)
+                .is_ok()
+        } else {
+            let message = self.write_message(node, vec![Row { key, entry }], pending.promise_check);
+            let request = (ticket, RequestKind::ReadRepair);
+            self.send(node, Some(pending.hash), request, &message)
+                .is_ok()
+        };
+        (!sent).then_some(read::Event::RepairFailed(node))
+    }
+
+    /// Handles the local replica's row, which the state machine has requested.
+    pub(super) fn on_local_row(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
+        if let Some(me) = self.me()
+            && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
+        {
+            let event = pending.local_event(me, got);
+            self.on_read_event(ticket, event);
+        }
+    }
+
+    /// Handles the result of a read repair of the local replica.
+    pub(super) fn on_local_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
+        let Some(me) = self.me() else {
+            return;
+        };
+        if let Err(Failure::Preempted(by)) = outcome {
+            self.note_preempted(ticket, (me, by), RequestKind::ReadRepair);
+        }
+        let event = match outcome.is_ok() {
+            true => read::Event::Repaired(me),
+            false => read::Event::RepairFailed(me),
+        };
+        self.on_read_event(ticket, event);
+    }
+}
+
+/// Converts a peer's response into an event for the state machine.
+fn event_of(node: NodeId, kind: RequestKind, response: PeerResponse) -> read::Event {
+    match (kind, response) {
+        (RequestKind::FullRow, PeerResponse::Got(entry)) => read::Event::Full(node, entry),
+        (RequestKind::Digest, PeerResponse::Digest(digest)) => read::Event::Digest(node, digest),
+        (RequestKind::ReadRepair, PeerResponse::Written) => read::Event::Repaired(node),
+        (RequestKind::ReadRepair, _) => read::Event::RepairFailed(node),
+        _ => read::Event::Failed(node),
+    }
+}
+
+/// Converts the state machine's outcome into the result for the client.
+fn client_result(
+    outcome: read::Outcome,
+    newest: Option<&OwnedEntry>,
+) -> Result<Option<OwnedEntry>, Failure> {
+    match outcome {
+        read::Outcome::Found => Ok(newest.cloned()),
+        read::Outcome::Unavailable { alive, needed } => Err(Failure::Unavailable { alive, needed }),
+        read::Outcome::TimedOut { answered, needed } => Err(Failure::TimedOut { answered, needed }),
+        read::Outcome::Stale => Err(Failure::Stale),
+    }
+}

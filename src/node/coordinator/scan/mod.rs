@@ -1,0 +1,349 @@
+//! Coordinates a range scan: requests pages as rows are sent to the client, and returns the response in chunks.
+//!
+//! A response of at most `SCAN_BUFFER_BYTES` is returned as a single [`ScanChunk::Last`]. A longer one is returned as a
+//! series of [`ScanChunk::Part`], as fast as the client reads them, followed by [`ScanChunk::Last`].
+//!
+//! Backpressure: rows are encoded only when the client can take them, and pages are requested only as rows are
+//! consumed. A client that does not read stops the scan, with at most two pages per source in memory.
+//!
+//! A scan with a limit is always returned in one piece. It ends at the limit or at about `SCAN_BUFFER_BYTES`, whichever
+//! comes first, and names the key after which the rest begins.
+
+pub(in crate::node) mod merge;
+pub(in crate::node) mod replicas;
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use self::merge::{RowWriter, ScanMerge, ScanProgress, ScanSource};
+use self::replicas::ScanReplicas;
+use super::{Coordinator, Pending};
+use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
+use crate::base::member::NodeId;
+use crate::cluster::merge::InvalidPage;
+use crate::cluster::quorum::RequiredAcks;
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::Failure;
+use crate::store::{Page, ScanRange};
+use crate::wire::message as wire;
+use crate::wire::message::{Message, RefusalReason};
+
+/// A scan in progress for one client.
+pub(in crate::node) struct PendingScan {
+    pub(super) request_id: RequestId,
+    /// True if the client has set a limit on the number of rows.
+    limited: bool,
+    pub(super) scan: ScanMerge,
+    /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
+    /// more are written.
+    body: Vec<u8>,
+    taken: bool,
+    progress: ScanProgress,
+    /// True once part of the response has been handed to the connection.
+    is_streaming: bool,
+    pub(super) failure: Option<Failure>,
+    /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
+    accounted_bytes: usize,
+    pub(super) replicas: ScanReplicas,
+}
+
+/// The next output of a scan for its client.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ScanChunk<'a> {
+    /// Pages have been requested. The connection is added to [`Coordinator::writable`] when they arrive.
+    Waiting,
+    /// Rows, with more to follow.
+    Part(&'a [u8]),
+    /// The last rows, or all of them. `after` is set if a limit ended the response, and more rows may follow that key.
+    Last {
+        rows: &'a [u8],
+        after: Option<&'a [u8]>,
+    },
+    /// The scan has failed, and the rest of the response will not come.
+    Failed(Failure),
+}
+
+impl PendingScan {
+    /// True if there is output or a failure for the connection to take.
+    fn has_output(&self) -> bool {
+        self.failure.is_some()
+            || match self.progress {
+                ScanProgress::Done { .. } | ScanProgress::Full => true,
+                ScanProgress::Blocked => self.is_streaming && !self.body.is_empty(),
+            }
+    }
+
+    /// Updates this scan's share of `sum`, the bytes that all scans hold.
+    fn update_memory(&mut self, sum: &Cell<usize>) {
+        let held = self.scan.held_bytes() + self.body.len();
+        sum.set(sum.get() - self.accounted_bytes + held);
+        self.accounted_bytes = held;
+    }
+}
+
+impl Coordinator {
+    /// Starts a scan, and returns the ticket with which [`Coordinator::next_scan_chunk`] fetches the response.
+    pub(crate) fn start_scan(
+        &mut self,
+        request_id: RequestId,
+        [from, to]: [Option<Cow<'_, [u8]>>; 2],
+        rows_max: Option<u64>,
+        needed: RequiredAcks,
+        writer: &'static RowWriter,
+    ) -> Result<u64, Failure> {
+        if self.scans >= SCANS_PER_CORE_MAX {
+            return Err(Failure::Busy);
+        }
+        let owned = |end: Cow<'_, [u8]>| end.into_owned().into_boxed_slice();
+        let sources = self.choose_scan_sources(needed)?;
+        let mut scan = ScanMerge::new(from.map(owned), to.map(owned), rows_max, sources, writer);
+        scan.now_ms = self.shards.now_ms();
+        let ticket = self.pending.insert(Pending::Scan(Box::new(PendingScan {
+            request_id,
+            limited: rows_max.is_some(),
+            scan,
+            body: Vec::new(),
+            taken: false,
+            progress: ScanProgress::Blocked,
+            is_streaming: false,
+            failure: None,
+            accounted_bytes: 0,
+            replicas: ScanReplicas::new(needed, self.epoch()),
+        })));
+        self.scans += 1;
+        self.advance_scan(ticket, SCAN_BUFFER_BYTES);
+        Ok(ticket)
+    }
+
+    /// Frees a scan that has finished or lost its connection. Pages that arrive later are dropped.
+    pub(crate) fn end_scan(&mut self, ticket: u64) {
+        if let Some(Pending::Scan(pending)) = self.pending.remove(ticket) {
+            self.scans -= 1;
+            let scans = &self.shards.memory.scans;
+            scans.update(|bytes| bytes - pending.accounted_bytes);
+        }
+    }
+
+    /// Encodes rows while the body has space, and requests the pages that are needed next. A scan that would push the
+    /// memory of all scans over the limit fails before it encodes anything.
+    fn advance_scan(&mut self, ticket: u64, bytes_max: usize) {
+        self.replan_scan_if_outdated(ticket);
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        if std::mem::take(&mut pending.taken) {
+            pending.body.clear();
+        }
+        let before = pending.accounted_bytes;
+        let bytes = &self.shards.memory.scans;
+        pending.update_memory(bytes);
+        let writes = pending.body.len() < bytes_max
+            && !matches!(pending.progress, ScanProgress::Done { .. });
+        let more = match writes {
+            true => pending.scan.write_bytes_max(bytes_max),
+            false => 0,
+        };
+        let is_only_scan = bytes.get() == pending.accounted_bytes;
+        let grows = pending.accounted_bytes + more > before;
+        if grows && !is_only_scan && bytes.get() + more > self.shards.memory.scan_bytes_max() {
+            pending.failure = Some(Failure::Busy);
+            return;
+        }
+        if writes {
+            // Reserving about the size of the buffered rows takes one allocation instead of a dozen doublings.
+            pending
+                .body
+                .reserve(pending.scan.held_bytes().min(bytes_max));
+            pending.progress = pending.scan.write(&mut pending.body, bytes_max);
+            pending.update_memory(bytes);
+        }
+        // A page request that fails replaces its source, which can make further pages necessary.
+        while let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket)
+            && pending.failure.is_none()
+            && let Some((at, range, rows_max)) = pending.scan.next_page_request()
+        {
+            if let Some(source) = pending.scan.source(at).cloned() {
+                self.request_page(ticket, at, &source, range, rows_max);
+            }
+        }
+    }
+
+    fn request_page(
+        &mut self,
+        ticket: u64,
+        at: usize,
+        source: &ScanSource,
+        range: ScanRange,
+        rows_max: usize,
+    ) {
+        let shard = source.shard;
+        if let Some(node) = source.node {
+            // The member was resharded while the client did not read, so its shard numbers now mean other keys.
+            let members = self.cluster.as_ref().map(|cluster| &cluster.members);
+            if members.is_some_and(|members| members.peers.shards(node) != source.shards) {
+                return self.replan_scan(ticket, None);
+            }
+            return self.request_peer_page(ticket, at, (node, shard), &range, rows_max);
+        }
+        let reply_to = ReplyTo::ScanPage {
+            scan: ticket,
+            source: at,
+        };
+        self.shards.scan(shard, range, rows_max, reply_to);
+    }
+
+    fn request_peer_page(
+        &mut self,
+        ticket: u64,
+        at: usize,
+        (node, shard): (NodeId, u16),
+        range: &ScanRange,
+        rows_max: usize,
+    ) {
+        let now = self.now();
+        let message = page_request(shard, range, rows_max);
+        let Some(cluster) = &mut self.cluster else {
+            return;
+        };
+        let request = (ticket, RequestKind::Page(at));
+        let members = &mut cluster.members;
+        let sent = members.peers.send(node, None, request, &message);
+        let deadline = now + members.config.timeout;
+        if sent.is_err() {
+            return self.replace_scan_replica(ticket, node, Failure::Lost);
+        }
+        cluster.deadlines.push_back((deadline, ticket));
+        if let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) {
+            pending.replicas.on_requested(at, node, deadline);
+        }
+    }
+
+    /// Handles a peer's response to a page request. If the peer has no page to give, other replicas continue in its
+    /// place.
+    pub(super) fn on_peer_page(
+        &mut self,
+        ticket: u64,
+        (node, at): (NodeId, usize),
+        response: PeerResponse,
+    ) {
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        if !pending.replicas.on_response(at) {
+            return;
+        }
+        let added = match (response, &mut self.cluster) {
+            (PeerResponse::Page { rows, resume }, _) => {
+                let added = pending.scan.add(at, rows, resume);
+                added.map_err(|InvalidPage| Failure::Lost)
+            }
+            (
+                PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial),
+                Some(cluster),
+            ) => {
+                cluster.members.peers.avoid_in_scans(node);
+                Err(pending
+                    .replicas
+                    .unavailable_failure(cluster.members.replication_factor()))
+            }
+            (PeerResponse::Refused(RefusalReason::Busy), _) => Err(Failure::Busy),
+            _ => Err(Failure::Lost),
+        };
+        if let Err(failure) = added {
+            self.replace_scan_replica(ticket, node, failure);
+        }
+        self.continue_scan(ticket);
+    }
+
+    /// Replaces the peers that have not sent their pages in time.
+    pub(super) fn on_scan_overdue(&mut self, ticket: u64) {
+        let now = self.now();
+        while let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket)
+            && let Some(node) = pending.replicas.overdue(now)
+        {
+            self.replace_scan_replica(ticket, node, Failure::Lost);
+            self.continue_scan(ticket);
+        }
+    }
+
+    /// Handles a page from a local shard. If the shard is corrupt, other replicas continue in its place.
+    pub(super) fn on_local_page(&mut self, ticket: u64, at: usize, page: Result<Page, Failure>) {
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        if pending.scan.has_ended(at) {
+            return;
+        }
+        let added = page.and_then(|page| {
+            let added = pending.scan.add(at, page.rows, page.resume);
+            added.map_err(|InvalidPage| Failure::Lost)
+        });
+        match (added, &mut self.cluster) {
+            (Ok(()), _) => {}
+            (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {
+                let me = cluster.members.config.me;
+                cluster.members.peers.avoid_in_scans(me);
+                self.replace_scan_replica(ticket, me, why);
+            }
+            (Err(failure), _) => {
+                pending.failure.get_or_insert(failure);
+            }
+        }
+        self.continue_scan(ticket);
+    }
+
+    /// Encodes the rows that are available, and wakes the connection if there is output for it.
+    fn continue_scan(&mut self, ticket: u64) {
+        if let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket)
+            && pending.failure.is_none()
+        {
+            self.advance_scan(ticket, SCAN_BUFFER_BYTES);
+        }
+        if let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket)
+            && pending.has_output()
+        {
+            self.writable.push(pending.request_id.token);
+        }
+    }
+
+    /// Returns the part of the response that is ready. Call this only for a connection's first unanswered request.
+    /// After the last chunk or a failure, the caller must end the scan.
+    pub(crate) fn next_scan_chunk(&mut self, ticket: u64) -> ScanChunk<'_> {
+        if matches!(self.pending.get(ticket), Some(Pending::Scan(pending)) if pending.taken) {
+            self.advance_scan(ticket, SCAN_PAGE_BYTES);
+        }
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return ScanChunk::Failed(Failure::Lost);
+        };
+        if let Some(failure) = pending.failure {
+            return ScanChunk::Failed(failure);
+        }
+        if pending.progress == ScanProgress::Full && pending.limited {
+            pending.scan.truncate();
+            pending.progress = pending.scan.write(&mut pending.body, usize::MAX);
+        }
+        if !pending.has_output() {
+            return ScanChunk::Waiting;
+        }
+        if let ScanProgress::Done { truncated: cut } = pending.progress {
+            return ScanChunk::Last {
+                rows: &pending.body,
+                after: cut.then(|| pending.scan.last_key()),
+            };
+        }
+        (pending.taken, pending.is_streaming) = (true, true);
+        ScanChunk::Part(&pending.body)
+    }
+}
+
+pub(in crate::node) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
+    Message::Scan(wire::Scan {
+        shard,
+        rows_max: rows_max as u32,
+        from: range.from.as_deref(),
+        after: range.after.as_deref(),
+        to: range.to.as_deref(),
+        slices: range.slices.clone(),
+    })
+}

@@ -1,0 +1,240 @@
+//! Chooses the replicas that serve a scan: R replicas of each slice at the start, and replacements for those that fail.
+//!
+//! Suppose that replica B has returned its rows up to key g, and then loses its link, refuses, or sends no page within
+//! `NETWORK_TIMEOUT`. Another replica continues with B's slices after g. B's rows up to g still count, so R replicas
+//! have answered for every key, and the client notices nothing. The scan fails if no replica that is up can take over.
+//!
+//! A member that failed after some key is not asked again from that key. It may be asked once the scan has moved
+//! further, because it may have been restarted and its replacement may be the next to stop.
+//!
+//! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, and also
+//! when one fails during a joint epoch.
+
+use super::merge::{ScanSource, ScanSources};
+use crate::base::member::NodeId;
+use crate::base::slices::Slices;
+use crate::base::time::Instant;
+use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::scan_plan;
+use crate::node::coordinator::{Coordinator, Pending};
+use crate::node::peer::membership::Membership;
+use crate::node::shared::mesh::Failure;
+
+/// The peers that take part in one scan.
+pub(in crate::node::coordinator) struct ScanReplicas {
+    needed: RequiredAcks,
+    /// The epoch in which the replicas were chosen.
+    epoch: u64,
+    outstanding: Vec<PageRequest>,
+    /// The members that have failed, each with the key after which it could not continue.
+    failed: Vec<(NodeId, Option<Box<[u8]>>)>,
+}
+
+/// A page request to a peer that has not been answered.
+struct PageRequest {
+    source: usize,
+    node: NodeId,
+    deadline: Instant,
+}
+
+impl ScanReplicas {
+    pub(super) fn new(needed: RequiredAcks, epoch: u64) -> ScanReplicas {
+        ScanReplicas {
+            needed,
+            epoch,
+            outstanding: Vec::new(),
+            failed: Vec::new(),
+        }
+    }
+
+    /// Records that a page has been requested.
+    pub(super) fn on_requested(&mut self, source: usize, node: NodeId, deadline: Instant) {
+        self.outstanding.push(PageRequest {
+            source,
+            node,
+            deadline,
+        });
+    }
+
+    /// Records that a page has arrived. Returns false if the page is no longer expected.
+    pub(super) fn on_response(&mut self, source: usize) -> bool {
+        let at = self
+            .outstanding
+            .iter()
+            .position(|request| request.source == source);
+        at.map(|at| self.outstanding.swap_remove(at)).is_some()
+    }
+
+    /// Returns a peer that has missed a deadline, if any.
+    pub(super) fn overdue(&self, now: Instant) -> Option<NodeId> {
+        let late = self
+            .outstanding
+            .iter()
+            .find(|request| request.deadline <= now);
+        late.map(|request| request.node)
+    }
+
+    /// The failure to report if no replica can replace a failed one.
+    pub(super) fn unavailable_failure(&self, replication_factor: u16) -> Failure {
+        let needed = self.needed.scaled(replication_factor);
+        Failure::Unavailable {
+            alive: needed - 1,
+            needed,
+        }
+    }
+
+    fn mark_failed(&mut self, node: NodeId, after: Option<Box<[u8]>>) {
+        self.outstanding.retain(|request| request.node != node);
+        self.failed.retain(|(lost, _)| *lost != node);
+        self.failed.push((node, after));
+    }
+
+    /// True if this peer has already failed at or after this position.
+    fn has_failed(&self, node: NodeId, after: Option<&[u8]>) -> bool {
+        let mut lost = self.failed.iter();
+        lost.any(|(lost, from)| *lost == node && after <= from.as_deref())
+    }
+}
+
+impl Coordinator {
+    /// Chooses which nodes read which slices, so that each key is read from `needed` replicas.
+    pub(super) fn choose_scan_sources(
+        &mut self,
+        needed: RequiredAcks,
+    ) -> Result<ScanSources, Failure> {
+        let local_shards = self.shards.owners.shards();
+        match &mut self.cluster {
+            Some(cluster) => choose_sources(&mut cluster.members, local_shards, needed, |_| false),
+            None => Ok(ScanSources::standalone(local_shards)),
+        }
+    }
+
+    /// Chooses all replicas again if they were chosen in an earlier epoch.
+    pub(super) fn replan_scan_if_outdated(&mut self, ticket: u64) {
+        if matches!(self.pending.get(ticket), Some(Pending::Scan(pending)) if pending.replicas.epoch != self.epoch())
+        {
+            self.replan_scan(ticket, None);
+        }
+    }
+
+    /// Chooses all replicas of a scan again. `failed` names a replica that has just failed, and how. It is excluded,
+    /// together with those that failed earlier in the same epoch.
+    pub(super) fn replan_scan(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
+        let (local_shards, epoch) = (self.shards.owners.shards(), self.epoch());
+        let (Some(Pending::Scan(pending)), Some(cluster)) =
+            (self.pending.get_mut(ticket), &mut self.cluster)
+        else {
+            return;
+        };
+        let replicas = &mut pending.replicas;
+        if std::mem::replace(&mut replicas.epoch, epoch) != epoch {
+            replicas.failed.clear();
+        } else {
+            replicas.failed.extend(lost.map(|(node, _)| (node, None)));
+        }
+        replicas.outstanding.clear();
+        let is_excluded = |node| replicas.failed.iter().any(|(lost, _)| *lost == node);
+        match choose_sources(
+            &mut cluster.members,
+            local_shards,
+            replicas.needed,
+            is_excluded,
+        ) {
+            Ok(sources) => pending.scan.replace_sources(sources),
+            Err(failure) => {
+                pending
+                    .failure
+                    .get_or_insert(lost.map_or(failure, |(_, failure)| failure));
+                self.writable.push(pending.request_id.token);
+            }
+        }
+    }
+
+    /// Continues the scan on other replicas in place of `node`, which may be this node. If too few remain, the scan
+    /// fails with `failure`.
+    pub(super) fn replace_scan_replica(&mut self, ticket: u64, node: NodeId, failure: Failure) {
+        let local_shards = self.shards.owners.shards();
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        let Some(cluster) = &self.cluster else {
+            pending.failure.get_or_insert(failure);
+            return;
+        };
+        if cluster.members.placement.next.is_some()
+            || cluster.members.placement.number != pending.replicas.epoch
+        {
+            return self.replan_scan(ticket, Some((node, failure)));
+        }
+        let me = cluster.members.config.me;
+        let Some(remainder) = pending.scan.abandon_node((node != me).then_some(node)) else {
+            return;
+        };
+        let (members, after) = (&cluster.members, remainder.after.as_deref());
+        pending.replicas.mark_failed(node, remainder.after.clone());
+        let replicas = members.peers.scan_candidates().enumerate();
+        let replicas = replicas.map(|(at, (state, missing))| {
+            let node = NodeId(at as u16);
+            if pending.replicas.has_failed(node, after) {
+                return (state, Slices::ALL);
+            }
+            let mut excluded = pending.scan.slices_read_from((node != me).then_some(node));
+            excluded.union(missing.unwrap_or(&Slices::NONE));
+            (state, excluded)
+        });
+        let replicas: Vec<_> = replicas.collect();
+        match members.scan_planners[0].plan_replacements(&remainder.slices, &replicas) {
+            Ok(plan) => {
+                let sources = sources_of_plan(members, local_shards, &plan);
+                pending.scan.add_sources(sources, after);
+            }
+            Err(_) => {
+                pending.failure.get_or_insert(failure);
+                self.writable.push(pending.request_id.token);
+            }
+        }
+    }
+}
+
+fn choose_sources(
+    members: &mut Membership,
+    local_shards: u16,
+    needed: RequiredAcks,
+    is_excluded: impl Fn(NodeId) -> bool + Clone,
+) -> Result<ScanSources, Failure> {
+    let plan = members
+        .plan_scan(needed, is_excluded)
+        .map_err(|gap| Failure::Unavailable {
+            alive: gap.alive as u16,
+            needed: gap.needed as u16,
+        })?;
+    Ok(ScanSources {
+        source_count: sources_of_plan(members, local_shards, &plan),
+        replicas_per_key: needed.scaled(members.replication_factor())
+            + u16::from(members.placement.next.is_some()),
+    })
+}
+
+/// Expands a scan plan into one source for each shard of each node.
+pub(in crate::node) fn sources_of_plan(
+    members: &Membership,
+    local_shards: u16,
+    plan: &[scan_plan::NodeSlices],
+) -> Vec<ScanSource> {
+    let of_part = |part: &scan_plan::NodeSlices| {
+        let is_local = part.node == members.config.me;
+        let shards = match is_local {
+            true => local_shards,
+            false => members.peers.shards(part.node),
+        };
+        let node = (!is_local).then_some(part.node);
+        let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
+        (0..shards).map(move |shard| ScanSource {
+            node,
+            shard,
+            shards,
+            slices: slices.clone(),
+        })
+    };
+    plan.iter().flat_map(of_part).collect()
+}

@@ -1,0 +1,136 @@
+//! The coordinator's timers: request deadlines, hedged requests, delayed retries and the timeouts of status requests.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::{Coordinator, Pending};
+use crate::base::time::Instant;
+use crate::cluster::{read, write};
+use crate::node::peer::link::state::PeerResponse;
+use crate::node::shared::mailbox::ReplyTo;
+
+/// The time after which an unanswered read or quorum query is also sent to further replicas.
+const HEDGE_AFTER: Duration = Duration::from_millis(20);
+/// The delay before a request is retried that failed only because this node has just started.
+const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+impl Coordinator {
+    /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
+    /// heard from this node yet.
+    pub(super) fn has_just_started(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.members.peers.has_just_started())
+    }
+
+    /// Calls `begin` after `STARTUP_RETRY_DELAY`, to restart a request.
+    pub(super) fn retry_later(&mut self, begin: impl FnOnce(&mut Coordinator) + 'static) {
+        let ticket = self.pending.insert(Pending::Delayed(Box::new(begin)));
+        self.shards
+            .wake_after(STARTUP_RETRY_DELAY, ReplyTo::Request(ticket));
+    }
+
+    pub(super) fn run_delayed(&mut self, ticket: u64) {
+        if let Some(Pending::Delayed(begin)) = self.pending.remove(ticket) {
+            begin(self);
+        }
+    }
+
+    /// The next time at which a deadline, hedged request, anti-entropy step, connection attempt or ping is due.
+    pub(crate) fn wake_at(&mut self) -> Option<Instant> {
+        let status = self.status_deadlines.front().map(|(at, _)| *at);
+        let local = [
+            status,
+            self.watches.tick_at,
+            self.shards.subscribers_due_at(),
+        ];
+        let local = local.into_iter().flatten().min();
+        let Some(cluster) = &mut self.cluster else {
+            return local;
+        };
+        // Most requests are finished long before their deadline.
+        for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
+            while queue
+                .front()
+                .is_some_and(|(_, ticket)| self.pending.get(*ticket).is_none())
+            {
+                queue.pop_front();
+            }
+        }
+        let front = |queue: &VecDeque<(Instant, u64)>| queue.front().map(|(at, _)| *at);
+        [
+            local,
+            front(&cluster.deadlines),
+            front(&cluster.hedges),
+            Some(cluster.repair.wake_at()),
+            cluster.reconfig.wake_at(),
+            Some(cluster.members.peers.wake_at()),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Handles all timers that are due.
+    pub(crate) fn poll_timers(&mut self) {
+        let now = self.now();
+        self.expire_status_requests(now);
+        self.poll_watches(now);
+        self.shards.poll_subscribers(now);
+        while let Some(ticket) = self
+            .cluster
+            .as_mut()
+            .and_then(|cluster| pop_due(&mut cluster.hedges, now))
+        {
+            match self.pending.get(ticket) {
+                Some(Pending::QuorumQuery(_)) => self.widen_query(ticket),
+                _ => self.on_read_event(ticket, read::Event::Hedge),
+            }
+        }
+        while let Some(ticket) = self
+            .cluster
+            .as_mut()
+            .and_then(|cluster| pop_due(&mut cluster.deadlines, now))
+        {
+            match self.pending.get(ticket) {
+                Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
+                Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
+                Some(Pending::QuorumQuery(_)) => self.finish_query(ticket),
+                Some(Pending::ForwardedCas(_)) => {
+                    self.on_forwarded_response(ticket, PeerResponse::Lost)
+                }
+                _ => self.on_scan_overdue(ticket),
+            }
+        }
+    }
+
+    /// Like [`Coordinator::set_deadline`], and also schedules a hedged request after `HEDGE_AFTER`.
+    pub(super) fn set_hedged_deadline(&mut self, ticket: u64) {
+        let now = self.now();
+        if let Some(cluster) = &mut self.cluster {
+            cluster
+                .deadlines
+                .push_back((now + cluster.members.config.timeout, ticket));
+            cluster.hedges.push_back((now + HEDGE_AFTER, ticket));
+        }
+    }
+
+    /// Sets the deadline of the request with this ticket to `NETWORK_TIMEOUT` from now.
+    pub(super) fn set_deadline(&mut self, ticket: u64) {
+        let now = self.now();
+        if let Some(cluster) = &mut self.cluster {
+            cluster
+                .deadlines
+                .push_back((now + cluster.members.config.timeout, ticket));
+        }
+    }
+}
+
+/// Removes and returns the first ticket of the queue if it is due.
+pub(in crate::node) fn pop_due(queue: &mut VecDeque<(Instant, u64)>, now: Instant) -> Option<u64> {
+    let &(at, ticket) = queue.front()?;
+    (at <= now).then(|| {
+        queue.pop_front();
+        ticket
+    })
+}

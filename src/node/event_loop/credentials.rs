@@ -1,0 +1,37 @@
+//! The part of the event loop that applies reloaded tokens and certificates.
+
+use super::EventLoop;
+use crate::node::api::auth::tokens::Tokens;
+use crate::node::shared::counters::Metric;
+use crate::rt::reload::Latest;
+use crate::rt::tls::Tls;
+
+/// The settings that a node reloads while it is running.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    pub tokens: Tokens,
+    pub tls: Option<Tls>,
+    /// True if one of the files is unusable at present, so that its previous content is still in effect.
+    pub is_stale: bool,
+}
+
+impl EventLoop<'_> {
+    /// Applies new credentials, if there are any. Called in each iteration before requests are read.
+    pub(super) fn reload_credentials(&mut self) {
+        let Some(new) = self.credentials.as_mut().and_then(Latest::changed) else {
+            return;
+        };
+        self.access_policy.tokens = new.tokens;
+        // The counters of all cores are summed, so only core 0 sets these gauges.
+        if self.rt.core() == 0 {
+            self.counters.set(
+                Metric::CertificateExpiry,
+                new.tls.as_ref().map_or(0, Tls::expiry),
+            );
+            self.counters.set(Metric::ReloadFailed, new.is_stale.into());
+        }
+        if let Some(tls) = new.tls {
+            self.net.renew(tls);
+        }
+    }
+}

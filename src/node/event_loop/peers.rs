@@ -1,0 +1,358 @@
+//! The part of the event loop that deals with other members: inbound links, outbound links and the timers of the
+//! cluster.
+//!
+//! A peer connects like a client. After the handshake, its connection is transferred to the core that it asked for,
+//! which serves it as an inbound link. Replies and requests to peers are sent at the end of each iteration, with one
+//! write per link.
+
+use std::time::Duration;
+
+use super::EventLoop;
+use crate::node::coordinator::ClusterState;
+use crate::node::reconfig::{CoreParts, Reconfig};
+use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext};
+use crate::node::replica::requests;
+use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
+use crate::rt::net::Token;
+
+/// An inbound link on which nothing has arrived for this long, not even a heartbeat, is closed.
+const INBOUND_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a node that is shutting down waits for a peer to disconnect after the graceful close of its link.
+const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl EventLoop<'_> {
+    /// Passes a readiness event to the socket's owner: a client connection, an inbound link, a membership RPC or an
+    /// outbound link.
+    pub(super) fn on_ready(&mut self, token: Token, readable: bool, writable: bool) {
+        if self.conns.contains_key(&token) || self.coordinator.cluster.is_none() {
+            return self.serve_connection(token, |conn, context, input| {
+                conn.on_ready(context, input, readable, writable)
+            });
+        }
+        if self.inbound_links.contains_key(&token) {
+            self.serve_peer(token, readable);
+        } else if let Some(cluster) = &mut self.coordinator.cluster
+            && !cluster
+                .reconfig
+                .on_ready(&mut self.net, &cluster.members, token, &mut self.input)
+        {
+            let (peers, ready) = (&mut cluster.members.peers, (readable, writable));
+            peers.on_ready(&mut self.net, token, &mut self.input, ready);
+        }
+    }
+
+    fn serve_peer(&mut self, token: Token, readable: bool) {
+        self.with_inbound_link(token, |link, context, input| {
+            link.on_ready(context, input, readable)
+        });
+    }
+
+    /// Starts to serve a peer's connection as an inbound link.
+    pub(super) fn adopt_inbound_link(&mut self, token: Token, peer: InboundPeer) {
+        let Some(cluster) = &self.coordinator.cluster else {
+            return self.net.close(token);
+        };
+        let secret = cluster.members.config.secret.as_ref();
+        let link = InboundLink::new(token, peer, secret, self.now, self.rt.memory_pool().size());
+        self.inbound_links.insert(token, link);
+        self.with_inbound_link(token, |link, context, _| link.begin(context));
+    }
+
+    /// Runs `serve` on one inbound link, passes on the requests that it has queued, and removes the link if it has
+    /// ended.
+    fn with_inbound_link(
+        &mut self,
+        token: Token,
+        serve: impl FnOnce(&mut InboundLink, &mut LinkContext<'_>, &mut [u8]) -> Result<(), LinkClosed>,
+    ) {
+        let (link, cluster) = (
+            self.inbound_links.get_mut(&token),
+            &self.coordinator.cluster,
+        );
+        let Some((link, cluster)) = link.zip(cluster.as_ref()) else {
+            return;
+        };
+        let (mut cas_requests, mut status_requests, mut epoch_rpcs) =
+            (Vec::new(), Vec::new(), Vec::new());
+        let mut context = LinkContext {
+            epoch_rpcs: &mut epoch_rpcs,
+            min_epoch: cluster.reconfig.lowest_epoch(),
+            cas_requests: &mut cas_requests,
+            status_requests: &mut status_requests,
+            net: &mut self.net,
+            shards: &mut self.coordinator.shards,
+            members: &cluster.members,
+            is_stopping: self.refuses_peers,
+        };
+        let result = serve(link, &mut context, &mut self.input);
+        for (request_id, rpc) in epoch_rpcs {
+            cluster
+                .reconfig
+                .answer_rpc(&self.coordinator.shards, ReplyTo::Peer(request_id), rpc);
+        }
+        if let Err(reason) = result {
+            self.close_inbound_link(token, &reason);
+        }
+        for request_id in status_requests {
+            self.coordinator.send_status_to_peer(request_id);
+        }
+        for (request_id, cas) in cas_requests {
+            self.coordinator.start_cas(ReplyTo::Peer(request_id), cas);
+        }
+    }
+
+    fn close_inbound_link(&mut self, token: Token, reason: &LinkClosed) {
+        self.net.close(token);
+        if let Some(link) = self.inbound_links.remove(&token)
+            && let LinkClosed::ProtocolError(why) = reason
+        {
+            let line = format!("link of peer {}: {why}", link.name());
+            let logger = &self.coordinator.shards.logger;
+            logger.warn_once_a_minute(&line, &line);
+        }
+    }
+
+    /// Sends the queued replies and requests to other members, with one write per link.
+    pub(super) fn send_to_peers(&mut self) {
+        let mut replies = std::mem::take(&mut self.coordinator.peer_replies);
+        let mut touched: Vec<Token> = Vec::new();
+        for (request_id, digest, reply) in replies.drain(..) {
+            if let Some(link) = self.inbound_links.get_mut(&request_id.token) {
+                requests::with_message(&reply, digest, |message| {
+                    link.reply(request_id.id, message)
+                });
+                touched.push(request_id.token);
+            }
+        }
+        self.coordinator.peer_replies = replies;
+        touched.sort_unstable();
+        touched.dedup();
+        for token in touched {
+            let sent = self
+                .inbound_links
+                .get_mut(&token)
+                .map(|link| link.flush(&mut self.net));
+            if let Some(Err(reason)) = sent {
+                self.close_inbound_link(token, &reason);
+            }
+        }
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            let peers = &mut cluster.members.peers;
+            peers.flush(&mut self.net);
+            let memory = &self.coordinator.shards.memory;
+            // The size counts twice, because the rows are also kept until all replicas have answered. But a hung member
+            // must not use up the memory that clients need, so at most a quarter of the budget for requests is counted.
+            let cores = self.coordinator.shards.owners.cores();
+            let most = self.rt.memory_pool().size() as usize / 4 / cores;
+            memory
+                .peer_requests
+                .set(most.min(2 * peers.in_flight_bytes()));
+        }
+    }
+
+    /// Closes the inbound links gracefully. Returns true once all peers have disconnected, or have had time to.
+    pub(super) fn close_links_gracefully(&mut self) -> bool {
+        let until = *self
+            .peer_wait_until
+            .get_or_insert(self.now + GRACEFUL_CLOSE_TIMEOUT);
+        self.inbound_links.retain(|token, link| {
+            let stays = link.close_gracefully(&mut self.net).is_ok();
+            if !stays {
+                self.net.close(*token);
+            }
+            stays
+        });
+        self.inbound_links.is_empty() || self.now >= until
+    }
+
+    /// Closes all inbound and outbound links. Data that has already been sent still arrives.
+    pub(super) fn close_links(&mut self) {
+        for token in std::mem::take(&mut self.inbound_links).into_keys() {
+            self.net.close(token);
+        }
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            cluster.members.peers.close(&mut self.net);
+        }
+    }
+
+    /// Handles the timers for request deadlines, repair, heartbeats and hints, and closes inbound links that have gone
+    /// silent.
+    pub(super) fn poll_peers(&mut self) {
+        self.coordinator.poll_timers();
+        let shards = &self.coordinator.shards;
+        let Some(cluster) = &mut self.coordinator.cluster else {
+            return;
+        };
+        let ClusterState {
+            members, repair, ..
+        } = &mut **cluster;
+        repair.poll_anti_entropy(shards, members);
+        repair.poll_range_repair(shards, members);
+        repair.poll_shard_rebuild(shards, members);
+        let is_due = members.peers.wake_at() <= self.now;
+        if is_due {
+            members.peers.tick(&mut self.net);
+        }
+        if is_due || cluster.reconfig.wake_at().is_some_and(|at| at <= self.now) {
+            self.poll_reconfig();
+        }
+        if !is_due {
+            return;
+        }
+        self.coordinator.sweep_promises();
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+            repair.poll_purging(&mut self.coordinator.shards, members);
+        }
+        self.share_view();
+        self.poll_handoffs();
+        let silent = |link: &InboundLink| self.now.since(link.last_frame_at) > INBOUND_IDLE_TIMEOUT;
+        let gone = self.inbound_links.iter().filter(|(_, link)| silent(link));
+        let gone: Vec<Token> = gone.map(|(token, _)| *token).collect();
+        for token in gone {
+            self.close_inbound_link(token, &LinkClosed::Disconnected);
+        }
+    }
+
+    /// Runs `work` on this core's state for membership changes. Returns `None` on a standalone node.
+    fn with_reconfig<R>(
+        &mut self,
+        work: impl FnOnce(&mut Reconfig, &mut CoreParts<'_>) -> R,
+    ) -> Option<R> {
+        let ClusterState {
+            members,
+            repair,
+            reconfig,
+            ..
+        } = &mut **self.coordinator.cluster.as_mut()?;
+        Some(work(
+            reconfig,
+            &mut CoreParts {
+                net: &mut self.net,
+                shards: &mut self.coordinator.shards,
+                members,
+                healing: repair,
+            },
+        ))
+    }
+
+    /// Executes the requests of the membership tasks. Returns true if there were any.
+    pub(super) fn run_loop_requests(&mut self) -> bool {
+        self.with_reconfig(Reconfig::run_loop_requests)
+            .unwrap_or(false)
+    }
+
+    /// Handles another core's message about the members.
+    pub(super) fn on_membership_message(&mut self, from: usize, kind: MsgKind) {
+        self.with_reconfig(|reconfig, parts| match kind {
+            MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
+            MsgKind::Rollback(rollback) => parts.members.peers.set_rollback_state(rollback),
+            MsgKind::Purge(message) => {
+                parts
+                    .healing
+                    .on_purge_message(parts.members, from, *message)
+            }
+            MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
+            MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
+            _ => {}
+        });
+    }
+
+    /// Advances a membership change, using the epoch watermarks of the inbound links.
+    fn poll_reconfig(&mut self) {
+        let Some(cluster) = &self.coordinator.cluster else {
+            return;
+        };
+        let (member_list, min_epoch) = (
+            &cluster.members.peers.member_table,
+            cluster.reconfig.lowest_epoch(),
+        );
+        let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
+        let oldest_inbound_epoch = links()
+            .map(|(_, link)| link.epochs.0)
+            .min()
+            .unwrap_or(u64::MAX);
+        let ahead = links().filter(|(_, link)| link.epochs.1 > member_list.epoch.number);
+        let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
+        // A former member that has not learned of its removal reconnects after its link is closed, and is then told.
+        let has_left = |link: &InboundLink| {
+            member_list
+                .own_member()
+                .and(member_list.epoch.member(link.name()))
+                .is_none()
+        };
+        let is_over = |link: &InboundLink| {
+            min_epoch == member_list.epoch.number && link.epochs.1 <= min_epoch && has_left(link)
+        };
+        let gone: Vec<Token> = links()
+            .filter(|(_, link)| is_over(link))
+            .map(|(token, _)| *token)
+            .collect();
+        gone.into_iter()
+            .for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
+        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead))
+            == Some(true)
+        {
+            self.coordinator.reset_watch_sources();
+            self.share_view();
+        }
+    }
+
+    fn poll_handoffs(&mut self) {
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            repair.poll_handoffs(&self.coordinator.shards, members);
+        }
+    }
+
+    /// How many of the other members this core has heard from since the start, or knows to be unreachable.
+    pub(super) fn probe_peers(&mut self) -> Connectivity {
+        let now = self.rt.now();
+        let cluster = self.coordinator.cluster.as_mut();
+        cluster.map_or(Connectivity::All, |cluster| {
+            cluster.members.peers.probe_peers(now)
+        })
+    }
+
+    /// Sends this core's view of the cluster to the other cores, if it has changed.
+    pub(super) fn share_view(&mut self) {
+        if let Some(cluster) = &mut self.coordinator.cluster {
+            let has_dirty_slices = cluster.repair.dirty_slice_targets(&cluster.members);
+            let links = self.inbound_links.values();
+            let linked_cores =
+                links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
+            let port = &mut self.coordinator.shards.port;
+            cluster
+                .members
+                .share_view(has_dirty_slices, linked_cores, port);
+        }
+    }
+
+    /// Persists the dirty slices that must be sent to other members. Returns true once all of them are on disk.
+    pub(super) fn save_dirty_slices(&mut self) -> bool {
+        self.coordinator.cluster.as_mut().is_none_or(|cluster| {
+            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            repair.save_all_dirty_slices(&self.coordinator.shards, members)
+        })
+    }
+
+    /// Transfers a connection that turned out to be a peer's to the core that is to serve it.
+    pub(super) fn transfer_connection(&mut self, token: Token, peer: Option<(usize, InboundPeer)>) {
+        match peer {
+            Some((core, peer)) if core == self.rt.core() => self.adopt_inbound_link(token, peer),
+            Some((core, peer)) => match self.net.detach(token) {
+                Ok(connection) => {
+                    let transfer = ConnectionTransfer { connection, peer };
+                    self.coordinator
+                        .shards
+                        .port
+                        .send(core, Msg(MsgKind::ConnectionTransfer(transfer)));
+                }
+                Err(_) => self.net.close(token),
+            },
+            None => self.net.close(token),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The graceful shutdown of a core, in these phases:
+//!
+//! 1. For `SHUTDOWN_DRAIN_PERIOD`, every response says that it is the last on its connection. This phase is skipped if there are
+//!    no connections.
+//! 2. Closing: no connection is accepted, and idle ones are closed.
+//! 3. Drained: the core has no clients and no pending requests, and sends no more requests to other cores.
+//! 4. Once all cores are drained, the core closes its inbound links gracefully. Otherwise peers could not tell a
+//!    shutdown from a crash, and a write that they have just forwarded to this node would have the outcome `unknown`.
+//!
+//! `SHUTDOWN_GRACE` limits all phases together.
+
+use super::EventLoop;
+use super::start::broadcast_drained;
+use crate::base::limits::{CONNECTIONS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD, SHUTDOWN_GRACE};
+use crate::node::api::conn::context::ConnAction;
+use crate::rt::net::Token;
+
+impl EventLoop<'_> {
+    /// Advances the shutdown by one step. Returns true if anything happened.
+    pub(super) fn advance_shutdown(&mut self) -> bool {
+        let now = self.now;
+        let Some(force_close_at) = self.force_close_at else {
+            self.accept_until = now + SHUTDOWN_DRAIN_PERIOD;
+            self.force_close_at = Some(now + SHUTDOWN_GRACE);
+            // Wake the requests that wait for the other members to be reached.
+            self.coordinator.writable.extend(self.conns.keys());
+            return true;
+        };
+        if !self.closing {
+            if now < self.accept_until && !self.conns.is_empty() {
+                return false;
+            }
+            self.stop_accepting();
+            return true;
+        }
+        if self.drained {
+            return false;
+        }
+        if now >= force_close_at {
+            let tokens: Vec<Token> = self.conns.keys().copied().collect();
+            for token in tokens {
+                self.serve_connection(token, |_, _, _| ConnAction::Close);
+            }
+        }
+        // Requests from peers would otherwise keep this core busy for as long as the cluster is in use.
+        self.refuses_peers = self.conns.is_empty();
+        if now < force_close_at && (!self.conns.is_empty() || self.coordinator.is_busy()) {
+            return false;
+        }
+        self.drained = true;
+        self.cores_drained += 1;
+        broadcast_drained(&mut self.coordinator.shards);
+        true
+    }
+
+    /// Accepts no more connections, and closes those that are idle.
+    fn stop_accepting(&mut self) {
+        self.closing = true;
+        // Clients whose connection the kernel has already completed are served like all the others.
+        while self.conns.len() < CONNECTIONS_PER_CORE_MAX
+            && let Ok(Some((token, client))) = self.net.accept()
+        {
+            self.on_accepted(token, client.ip());
+        }
+        self.net.stop_listening();
+        let tokens: Vec<Token> = self.conns.keys().copied().collect();
+        for token in tokens {
+            self.serve_connection(token, |conn, context, input| conn.on_stop(context, input));
+        }
+    }
+
+    /// True if this core may exit: no core has clients any more, and the requests that this core coordinates for them
+    /// are settled with the other members. `SHUTDOWN_GRACE` limits the wait for this.
+    pub(super) fn is_finished(&mut self) -> bool {
+        let all_drained = self.cores_drained >= self.coordinator.shards.owners.cores();
+        let is_overdue = self
+            .force_close_at
+            .is_some_and(|force_close_at| self.now >= force_close_at);
+        let is_idle = all_drained && !self.coordinator.is_busy();
+        self.drained
+            && (is_overdue || is_idle && self.save_dirty_slices() && self.close_links_gracefully())
+    }
+}

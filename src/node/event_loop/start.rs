@@ -1,0 +1,362 @@
+//! Startup: opens the shards of a core, and makes all cores start together.
+//!
+//! No core accepts a connection before every core has opened its shards. Otherwise a request could be forwarded to a
+//! core that is still recovering.
+//!
+//! 1. Each core opens its shards, and sends `MsgKind::Opened` to core 0.
+//! 2. Core 0 sends `MsgKind::Listen`. Each core binds its sockets, starts its event loop and sends `MsgKind::Connectivity`.
+//! 3. Core 0 announces the node.
+//!
+//! At shutdown, each core tells the others that it will send them no more requests.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::base::member::NodeId;
+use crate::base::version::Version;
+use crate::node::NodeError;
+use crate::node::coordinator::{ClusterState, Coordinator};
+use crate::node::peer::clock::clock_bound;
+use crate::node::peer::membership::epoch_file::EpochFile;
+use crate::node::peer::membership::members_file::MembersFile;
+use crate::node::peer::purge_file;
+use crate::node::peer::purging::PurgeController;
+use crate::node::repair::handoff::ShardHints;
+use crate::node::repair::hint_log::HintLog;
+use crate::node::shards::Shards;
+use crate::node::shared::backup_files::{BackupLabel, LABEL};
+use crate::node::shared::mesh::{Msg, MsgKind, Started, broadcast};
+use crate::rt::Rt;
+use crate::rt::mesh::Port;
+use crate::store::compaction::in_flight::InFlight;
+use crate::store::format::initial_current;
+use crate::store::options::Options;
+use crate::store::shared::Shared;
+use crate::store::{OpenError, Opened, Store};
+
+/// The delay before a shard that was found corrupt is opened a second time.
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
+/// The number of shards that one core opens concurrently. Opening a small shard is mostly waiting for a series of
+/// syncs.
+const OPENING_SHARDS_MAX: usize = 8;
+/// With less free space per shard, shards open one by one: a shard that frees space for its own start must not lose
+/// that space to another shard.
+const OPENING_FREE_BYTES_MIN: u64 = 32 << 20;
+
+/// The outcome of opening a shard; the inner error says how the shard is damaged.
+type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
+
+/// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
+/// version at which all clocks of this node begin.
+pub(in crate::node) async fn load_cluster_state(
+    rt: &Rt,
+    coordinator: &mut Coordinator,
+) -> Result<Version, NodeError> {
+    let Some(cluster) = &mut coordinator.cluster else {
+        return Ok(Version::ZERO);
+    };
+    // Purge nothing until core 0 reports which tombstones all replicas have.
+    coordinator.shards.shared.limit_purging(0);
+    let members = &mut cluster.members;
+    let clock = clock_bound::read(rt, &members.dir).await?;
+    let clock_floor = Version::at_ms(clock.bound_ms);
+    members.peers.rollback_state = clock.rollback_state;
+    coordinator.shards.clock.observe(clock_floor);
+    let stored_members = MembersFile::open(rt, &members.dir).await?;
+    if !members.config.changes.reforms {
+        stored_members.check_backup(&members.config.topology)?;
+    }
+    let epoch_file = members.restore(stored_members, EpochFile::open(rt, &members.dir).await?);
+    cluster
+        .reconfig
+        .begin(&mut coordinator.shards, members, epoch_file);
+    Ok(clock_floor)
+}
+
+/// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
+/// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
+pub(in crate::node) async fn persist_startup_state(
+    coordinator: &mut Coordinator,
+) -> Result<(), NodeError> {
+    let Some(cluster) = &mut coordinator.cluster else {
+        return Ok(());
+    };
+    let failed = |why| NodeError::File {
+        why,
+        kind: Some(std::io::ErrorKind::Other),
+    };
+    // The previous process may have replaced a file and ended before it synced the directory. If this process sent the
+    // content of such a file to peers, a power loss would make the directory look rolled back.
+    let (rt, dir) = (&coordinator.shards.rt, &cluster.members.dir);
+    rt.sync_dir(dir).await.map_err(|error| NodeError::File {
+        why: format!("{} cannot be synced: {error}", dir.display()),
+        kind: Some(error.kind()),
+    })?;
+    if cluster.members.config.changes.reforms {
+        cluster.members.write_members_file().await.map_err(failed)?;
+    }
+    cluster.reconfig.record_start().await.map_err(failed)
+}
+
+/// Loads the persisted state of tombstone purging. Runs on core 0, once all shards are open.
+pub(in crate::node) async fn load_purge_state(
+    rt: &Rt,
+    coordinator: &mut Coordinator,
+    summary: &StartupSummary,
+) -> Result<(), NodeError> {
+    let Some(cluster) = &mut coordinator.cluster else {
+        return Ok(());
+    };
+    let (members, found) = (&mut cluster.members, &summary.started);
+    let stored = purge_file::read(rt, &members.dir).await?;
+    let are_all_open = summary.open == usize::from(coordinator.shards.owners.shards());
+    let has_rows = found.tables + found.wal_entries > 0 || !are_all_open;
+    let label = rt.read_file(&members.dir.join(LABEL)).await.ok();
+    let label = label.and_then(|bytes| BackupLabel::decode(&bytes).ok());
+    let backup_ms = label.map_or(0, |label| label.began_ms);
+    let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms));
+    let port = &mut coordinator.shards.port;
+    let purging = PurgeController::start(members, stored, age_ms, port).await;
+    cluster.repair.purging = Some(Box::new(purging));
+    Ok(())
+}
+
+/// Opens the shards of this core. A corrupt shard stays closed.
+pub(in crate::node) async fn open_shards(
+    rt: &Rt,
+    coordinator: &mut Coordinator,
+    options: &Options,
+    clock_floor: Version,
+) -> Result<Started, NodeError> {
+    let mut started = Started::default();
+    let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
+    let has_other_replicas = coordinator.has_other_replicas();
+    let shards = &mut coordinator.shards;
+    for (shard_options, opening) in openings {
+        let shard = shard_options.shard;
+        let has_rows = match opening? {
+            Ok((store, opened)) => {
+                if opened.torn_tail {
+                    shards.logger.warn(&format!(
+                        "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
+                    ));
+                }
+                started.tables += opened.tables;
+                started.wal_entries += opened.wal_entries;
+                shards.add_store(store, opened.max_version, clock_floor);
+                opened.max_version > Version::ZERO
+            }
+            Err(why) => {
+                let remedy = match has_other_replicas {
+                    true => {
+                        "other replicas answer for it, and rebuild it once all report that they are intact"
+                    }
+                    false => "stop the node and run kvstore check",
+                };
+                shards.logger.warn(&format!(
+                    "shard {shard} is closed and the others are served, because a file is damaged: {why}; {remedy}"
+                ));
+                shards.add_failed(why, shard_options);
+                true
+            }
+        };
+        if let Some(cluster) = &mut coordinator.cluster {
+            open_hints(shards, cluster, options, (shard, has_rows)).await?;
+        }
+    }
+    started.newest = shards.clock.current();
+    Ok(started)
+}
+
+/// Opens the stores of this core, several at a time, and adds the time that took to `started`. The outcomes are in the
+/// order of the shards, and end with the first batch that has an error other than damage.
+async fn open_in_batches(
+    rt: &Rt,
+    shards: &Shards,
+    options: &Options,
+    started: &mut Started,
+) -> Vec<(Options, OpenResult)> {
+    let needed = OPENING_FREE_BYTES_MIN * u64::from(shards.owners.shards());
+    let batch_size = match rt.space(&options.dir) {
+        Some(space) if space.free_bytes < needed => 1,
+        _ => OPENING_SHARDS_MAX,
+    };
+    let numbers: Vec<u16> = shards.owners.shards_of(rt.core()).collect();
+    let mut openings: Vec<(Options, OpenResult)> = Vec::new();
+    for batch in numbers.chunks(batch_size) {
+        let begin = |&shard: &u16| {
+            let shard_options = Options {
+                shard,
+                ..options.clone()
+            };
+            let (task_rt, shared) = (rt.clone(), Rc::clone(&shards.shared));
+            InFlight::start(rt, async move {
+                let opening = open(&task_rt, &shard_options, &shared).await;
+                (shard_options, opening)
+            })
+        };
+        let (mut tables_time, mut wal_time) = (Duration::ZERO, Duration::ZERO);
+        for task in batch.iter().map(begin).collect::<Vec<_>>() {
+            let (shard_options, opening) = task.join().await;
+            if let Ok(Ok((_, opened))) = &opening {
+                tables_time = tables_time.max(opened.tables_time);
+                wal_time = wal_time.max(opened.wal_time);
+            }
+            openings.push((shard_options, opening));
+        }
+        started.tables_time += tables_time;
+        started.wal_time += wal_time;
+        if openings.iter().any(|(_, opening)| opening.is_err()) {
+            break;
+        }
+    }
+    openings
+}
+
+/// Opens one shard.
+async fn open(rt: &Rt, options: &Options, shared: &Rc<Shared>) -> OpenResult {
+    let opened = match Store::open(rt, options.clone(), shared).await {
+        // Try again, because the corruption may have come from faulty memory or a cable rather than from the file.
+        Err(OpenError(_, None)) => {
+            rt.sleep(REOPEN_DELAY).await;
+            Store::open(rt, options.clone(), shared).await
+        }
+        opened => opened,
+    };
+    match opened {
+        Err(OpenError(why, None)) if has_initial_file(rt, options).await => Ok(Err(why)),
+        Err(error) => Err(cannot_open(options.shard, error)),
+        Ok(opened) => Ok(Ok(opened)),
+    }
+}
+
+/// Opens the log of the hints that this shard holds for other members. `has_rows` is true if the shard has any rows.
+async fn open_hints(
+    shards: &Shards,
+    cluster: &mut ClusterState,
+    options: &Options,
+    (shard, has_rows): (u16, bool),
+) -> Result<(), NodeError> {
+    let members = &cluster.members;
+    let names = members.peers.member_table.names();
+    let (dir, node) = (&options.dir, options.node_uuid);
+    let log = shards.logger.warnings();
+    let opened = HintLog::open(&shards.rt, dir, shard, node, names, log).await;
+    let (hints, mut pending) = opened.map_err(|error| cannot_open(shard, error))?;
+    hints.divide_disk(shards.owners.shards());
+    for (at, pending) in pending.iter_mut().enumerate() {
+        let node = NodeId(at as u16);
+        let mut slices = members.slices_to_send_in_full(node, has_rows);
+        if pending.lost && node != members.config.me {
+            slices.union(&members.shared_slices(node));
+        }
+        if slices.is_empty() && !pending.lost {
+            continue;
+        }
+        // The dirty slices are saved before any member is contacted. Once a member's new data directory is known,
+        // nothing else records that it started empty.
+        pending.dirty.union(&slices);
+        let saved = hints.save_dirty(node, &pending.dirty).await;
+        saved.map_err(|_| NodeError::Open {
+            shard,
+            why: "cannot record on disk what another member lacks".to_owned(),
+            kind: None,
+        })?;
+    }
+    let mut hints = ShardHints::new(hints, &pending, shards.owners.shards());
+    hints.retain_shared_slices(members);
+    cluster.repair.hints.push(hints);
+    Ok(())
+}
+
+/// True if a shard has the file that was created with the data directory. If that is missing, the cause is a wrong
+/// mount rather than corruption.
+async fn has_initial_file(rt: &Rt, options: &Options) -> bool {
+    let current = options.dir.join(initial_current(options.shard).0);
+    rt.read_file(&current).await.is_ok()
+}
+
+/// The error for a node that does not start because all its shards are corrupt and no other replica has its rows.
+pub(in crate::node) fn no_open_shard_error(shards: &Shards) -> NodeError {
+    let why = shards.closed().next().map(|(_, failed)| failed.why);
+    let why = why.unwrap_or("there is no shard").to_owned();
+    cannot_open(shards.first(), OpenError(why, None))
+}
+
+fn cannot_open(shard: u16, error: OpenError) -> NodeError {
+    NodeError::Open {
+        shard,
+        why: error.0,
+        kind: error.1,
+    }
+}
+
+/// What a core knows once all cores have opened their shards.
+pub(crate) struct StartupSummary {
+    /// The sum over all cores; meaningful on core 0 only.
+    pub started: Started,
+    /// The number of open shards, summed in the same way.
+    pub open: usize,
+    /// Messages that arrived early from cores that are already serving.
+    pub early: Vec<(usize, Msg)>,
+}
+
+/// Waits until all cores have opened their shards. Core 0 waits for a report from each of the others, and its caller
+/// must then send `MsgKind::Listen`. The other cores wait for that message. Returns `None` if the node is told to stop.
+pub(crate) async fn wait_for_all_cores(
+    rt: &Rt,
+    port: &mut Port<Msg>,
+    local: Started,
+    mut open: usize,
+) -> Option<StartupSummary> {
+    let mut started = local;
+    let mut early = Vec::new();
+    let mut missing = if rt.core() == 0 { port.cores() - 1 } else { 1 };
+    if rt.core() != 0 {
+        port.send(0, Msg(MsgKind::Opened(local, open)));
+        port.ship();
+    }
+    while missing > 0 {
+        let mut arrived = Vec::new();
+        port.receive(&mut arrived);
+        for (from, message) in arrived {
+            match message.0 {
+                MsgKind::Opened(theirs, more) => {
+                    started.merge(&theirs);
+                    open += more;
+                    missing -= 1;
+                }
+                MsgKind::Listen => missing -= 1,
+                other => early.push((from, Msg(other))),
+            }
+        }
+        if rt.stop().is_raised() {
+            return None;
+        }
+        if missing > 0 {
+            poll_fn(|cx| {
+                let stopped = rt.stop().poll_raised(cx).is_ready();
+                let arrived = port.poll_arrived(cx).is_ready();
+                if stopped || arrived {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            })
+            .await;
+        }
+    }
+    Some(StartupSummary {
+        started,
+        open,
+        early,
+    })
+}
+
+/// Tells the other cores that this one will send them no more requests.
+pub(in crate::node) fn broadcast_drained(shards: &mut Shards) {
+    let reached = shards.clock.current();
+    broadcast(&shards.rt, &mut shards.port, || MsgKind::Drained(reached));
+}

@@ -1,0 +1,292 @@
+//! Opens outbound links to other members: connects, performs the handshake, and files the link under the peer's core.
+//!
+//! The handshake is an HTTP upgrade, and has three possible results:
+//!
+//! - Status 101, with matching settings and a valid proof of the secret: the link is open.
+//! - Status 503: the failure is transient, and the link reconnects soon.
+//! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
+
+use std::io;
+use std::time::Duration;
+
+use super::accept::WRONG_IDENTITY_STATUS;
+use super::peers::Peers;
+use super::state::{Link, LinkId, LinkState, describe_refusal};
+use crate::base::limits::HEAD_BYTES_MAX;
+use crate::base::time::Instant;
+use crate::cluster::failure_detector;
+use crate::http::client::{ParsedResponse, ResponseParser};
+use crate::http::fields;
+use crate::http::request::Method;
+use crate::http::status::Status;
+use crate::node::peer::log_messages::LogLine;
+use crate::node::shared::send_buffer::SendBuffer;
+use crate::rt::net::{Net, Token};
+use crate::rt::tls::is_tls_failure;
+use crate::wire::epochs::{
+    epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation,
+};
+use crate::wire::frame;
+use crate::wire::hello::{
+    HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced, protocol_version,
+    put_initiator_core, put_protocol_version,
+};
+use crate::wire::message::Message;
+
+/// How often the address cache is checked for a peer whose name has not been resolved yet.
+const UNRESOLVED_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The delay before reconnecting to a peer after a mismatch. Attempts continue because an operator may correct the
+/// settings.
+const MISMATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl Peers {
+    /// Starts to connect a link, and queues the handshake request.
+    pub(super) fn connect(&mut self, net: &mut Net, link_id: LinkId, now: Instant) {
+        let failures = self.link(link_id).failures as usize;
+        let Some(address) = self
+            .config
+            .addresses
+            .nth(self.peers[link_id.node.index()].address, failures)
+        else {
+            // The resolver thread logs the missing address.
+            self.link(link_id).state = LinkState::Idle(Some(now + UNRESOLVED_RETRY_DELAY));
+            return;
+        };
+        let name = self.member_table.name(link_id.node);
+        let token = match net.dial(address, name) {
+            Ok(token) => token,
+            Err(error) => return self.schedule_reconnect(link_id, now, &error.to_string()),
+        };
+        if let Err(error) = net.set_interest(token, true, true) {
+            net.close(token);
+            return self.schedule_reconnect(link_id, now, &error.to_string());
+        }
+        let nonce = self.rt.entropy();
+        let core = if self.peers[link_id.node.index()].shards == 0 {
+            self.rt.core() as u16
+        } else {
+            link_id.core
+        };
+        let hello = self.hello(name, core, nonce);
+        let mut head = hello.request_head(&address.to_string());
+        put_initiator_core(&mut head, self.rt.core() as u16);
+        put_protocol_version(&mut head);
+        put_epoch(&mut head, self.member_table.epoch.number);
+        put_seen_generation(&mut head, self.generation_of(name));
+        put_purged(&mut head, self.purge.stored.purged_ms);
+        let link = self.link(link_id);
+        link.state = LinkState::Handshaking {
+            token,
+            since: now,
+            nonce,
+        };
+        link.out = SendBuffer::new(head);
+        link.input = Vec::new();
+        link.blocked = true;
+        self.by_token.insert(token, link_id);
+    }
+
+    /// Handles a handshake that the peer has rejected with this HTTP status and body.
+    fn on_handshake_rejected(&mut self, net: &mut Net, link_id: LinkId, status: u16, body: &[u8]) {
+        let why = describe_refusal(status, body);
+        if self.member_table.epoch.number > 0 || status != Status::Forbidden.code() {
+            self.epoch_mismatch
+                .push(self.member_table.name(link_id.node).to_owned());
+        }
+        if status == Status::ServiceUnavailable.code() {
+            // The peer has too many connections at the moment, and has not validated this node.
+            return self.drop_link(net, link_id, &why);
+        }
+        let peer = &mut self.peers[link_id.node.index()];
+        peer.has_other_member_list = why.contains(TOPOLOGY_MISMATCH_PREFIX);
+        peer.has_confirmed_list = body
+            .trim_ascii_end()
+            .ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
+        peer.rejects_our_identity |= status == WRONG_IDENTITY_STATUS.code();
+        self.on_mismatch(net, link_id, &why);
+    }
+
+    /// Processes the handshake response in `bytes`. If the handshake has succeeded, returns the length of the response
+    /// and the link's new id. Returns `None` if the response is incomplete or the link was closed.
+    pub(super) fn on_handshake_response(
+        &mut self,
+        net: &mut Net,
+        link_id: LinkId,
+        bytes: &[u8],
+    ) -> Option<(usize, LinkId)> {
+        let LinkState::Handshaking { token, nonce, .. } = self.link(link_id).state else {
+            return None;
+        };
+        let mut answers = ResponseParser::new(HEAD_BYTES_MAX);
+        let (head, consumed) = match answers.next(bytes, Method::Get) {
+            ParsedResponse::Answer { answer, consumed } => (answer, consumed),
+            // A rejection without a content length is taken as complete with what has arrived.
+            ParsedResponse::NeedMore { consumed } => (answers.closed()?, consumed),
+            ParsedResponse::Interim { .. } | ParsedResponse::Bad { .. } => {
+                self.on_mismatch(net, link_id, "it speaks something else");
+                return None;
+            }
+        };
+        if head.status != 101 {
+            self.on_handshake_rejected(net, link_id, head.status, head.body);
+            return None;
+        }
+        let answer = match HelloResponse::read(fields::pairs(head.fields())) {
+            Ok(answer) => answer,
+            Err(bad) => {
+                self.on_mismatch(net, link_id, &format!("bad answer to the handshake: {bad}"));
+                return None;
+            }
+        };
+        let name = self.member_table.name(link_id.node).to_owned();
+        let mine = self.hello(&name, answer.hello.core, nonce);
+        let accepted = answer.accept(&mine, self.config.secret_for(net.binding(token)).as_ref());
+        let peer_epoch = epoch(fields::pairs(head.fields()));
+        if accepted.is_ok() && peer_epoch != self.member_table.epoch.number {
+            self.newest_epoch_seen = self.newest_epoch_seen.max(peer_epoch);
+            self.epoch_mismatch.push(name.clone());
+        }
+        let accepted = accepted.map_err(|refusal| refusal.to_string());
+        let node = answer.hello.node;
+        match accepted.and_then(|proof| {
+            self.validate_and_learn(&name, node, peer_epoch)
+                .map(|()| proof)
+        }) {
+            Ok(_) if self.detect_rollback(&name, head.fields()) => {
+                self.drop_link(
+                    net,
+                    link_id,
+                    "this node may run on an old copy of its directory",
+                );
+                None
+            }
+            Ok(proof) => {
+                self.read_optional_fields(link_id, head.fields());
+                let (cores, shards) = (answer.cores, answer.shards);
+                let link_id =
+                    self.mark_open(net, link_id, token, (cores, answer.hello.core, shards));
+                if let Some(mac) = proof {
+                    frame::put(self.link(link_id).out.tail(), 0, &Message::Proof { mac });
+                    self.to_flush.push(token);
+                }
+                self.send_watermark(link_id);
+                // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall
+                // clock. Clients may be waiting for that.
+                self.ping(link_id);
+                Some((consumed, link_id))
+            }
+            Err(why) => {
+                self.on_mismatch(net, link_id, &why);
+                None
+            }
+        }
+    }
+
+    /// Returns true if the handshake response of an authenticated peer shows that this node's data directory was rolled
+    /// back. In that case the node stops serving.
+    fn detect_rollback(&mut self, name: &str, fields: &[u8]) -> bool {
+        let purged_ms = purged(fields::pairs(fields));
+        let is_rolled_back = self.is_behind_generation(seen_generation(fields::pairs(fields)));
+        let is_outdated = self.may_lack_purged_tombstones(purged_ms);
+        if is_rolled_back {
+            self.declare_rollback(name);
+        }
+        if is_outdated {
+            self.declare_outdated(name, purged_ms);
+        }
+        is_rolled_back || is_outdated
+    }
+
+    /// Processes the handshake fields that only newer versions send: whether the peer has accepted this data directory
+    /// as a replacement, and its protocol version.
+    fn read_optional_fields(&mut self, link_id: LinkId, fields: &[u8]) {
+        if is_replaced(fields::pairs(fields)) {
+            self.on_accepted_as_replacement(link_id.node);
+        }
+        let version = protocol_version(fields::pairs(fields));
+        self.members_file_changed |= self.peers[link_id.node.index()]
+            .protocol_version
+            .replace(version)
+            != Some(version);
+    }
+
+    /// Marks a link as open after its handshake, and moves it to the position of the peer's core that has answered.
+    /// Returns the link's new id.
+    fn mark_open(
+        &mut self,
+        net: &mut Net,
+        link_id: LinkId,
+        token: Token,
+        (cores, core, shards): (u16, u16, u16),
+    ) -> LinkId {
+        let now = self.rt.now();
+        let peer = &mut self.peers[link_id.node.index()];
+        peer.shards = shards;
+        peer.mismatch = false;
+        peer.has_other_member_list = false;
+        peer.rejects_our_identity = false;
+        peer.has_failed_handshake = false;
+        peer.last_error.clear();
+        let (from, to) = (usize::from(link_id.core), usize::from(core.min(cores - 1)));
+        let mut obsolete = Vec::new();
+        if peer.links.len() != usize::from(cores) {
+            // The peer is new, or its number of cores has changed. In the latter case the other links lead to a process
+            // that no longer exists, so only this link is kept.
+            let spare = (0..cores).map(|_| Link::new(None)).collect();
+            let mut before = std::mem::replace(&mut peer.links, spare);
+            peer.links[to] = before.swap_remove(from);
+            obsolete.extend(before.iter().filter_map(|link| link.state.token()));
+        } else {
+            peer.links.swap(from, to);
+        }
+        let link = &mut peer.links[to];
+        link.state = LinkState::Open {
+            token,
+            last_received: now,
+            received_goaway: false,
+        };
+        link.failures = 0;
+        for (core, link) in peer.links.iter().enumerate() {
+            if let Some(token) = link.state.token() {
+                let core = core as u16;
+                self.by_token.insert(token, LinkId { core, ..link_id });
+            }
+        }
+        for token in obsolete {
+            self.close_connection(net, link_id.node, token);
+        }
+        self.detector
+            .on(now, link_id.node, failure_detector::Event::Heard);
+        self.update_serving_state();
+        LinkId {
+            core: to as u16,
+            ..link_id
+        }
+    }
+
+    /// Closes a link after a read error. A TLS failure during the handshake, such as a bad certificate or missing TLS,
+    /// is treated as a mismatch because it does not go away by itself.
+    pub(super) fn on_read_error(&mut self, net: &mut Net, link_id: LinkId, error: &io::Error) {
+        match is_tls_failure(error) && !self.link(link_id).is_open() {
+            true => self.on_mismatch(net, link_id, &error.to_string()),
+            false => self.drop_link(net, link_id, &error.to_string()),
+        }
+    }
+
+    /// Closes a link whose handshake has failed for a lasting reason, logs the reason unless it is a repetition, and
+    /// schedules a later attempt.
+    fn on_mismatch(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
+        let name = self.member_table.name(link_id.node);
+        let peer = &mut self.peers[link_id.node.index()];
+        let is_logged = std::mem::replace(&mut peer.mismatch, true) && peer.last_error == why;
+        peer.has_failed_handshake = true;
+        if !is_logged {
+            let line = LogLine::Warn(format!("peer {name}: {why}"));
+            self.log_lines(&[line]);
+        }
+        self.update_serving_state();
+        self.drop_link(net, link_id, why);
+        let at = self.rt.now() + MISMATCH_RETRY_DELAY;
+        self.link(link_id).state = LinkState::Idle(Some(at));
+    }
+}

@@ -1,0 +1,162 @@
+//! Adapts a core's links to a new epoch, and announces the core's epoch watermark on them.
+//!
+//! - A joining member is connected at once.
+//! - The links to a member that has a new disk are closed at once, because responses from the old disk no longer count.
+//! - The links to a member that has left stay open until the old epoch is fenced, for the requests that are in flight.
+
+use std::rc::Rc;
+
+use super::peers::Peers;
+use super::state::{Link, LinkId, Peer};
+use crate::base::member::NodeId;
+use crate::cluster::PeerState;
+use crate::cluster::epoch::Epoch;
+use crate::node::peer::membership::member_table::Role;
+use crate::rt::net::Net;
+use crate::wire::epochs::EpochMessage;
+use crate::wire::frame;
+use crate::wire::hello::PROTOCOL_VERSION_CURRENT;
+use crate::wire::message::Message;
+
+impl Peers {
+    /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
+    /// new to this core, including those that have joined again under the same name.
+    pub(in crate::node::peer) fn set_epoch(
+        &mut self,
+        epoch: &Rc<Epoch>,
+        role: Role,
+    ) -> Vec<NodeId> {
+        let (before, others) = (
+            Rc::clone(&self.member_table.epoch),
+            Rc::clone(&self.member_table.others),
+        );
+        self.member_table.adopt(epoch, role);
+        let (now, me) = (self.rt.now(), self.config.me);
+        let mut joiners = Vec::new();
+        for node in self.member_table.nodes().filter(|node| *node != me) {
+            let name = self.member_table.name(node);
+            if node.index() == self.peers.len() {
+                self.peers
+                    .push(Peer::new(self.config.addresses.enter(name), now));
+                self.detector.add_member(node, now);
+                self.catch_up.release(node);
+            }
+            let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
+            if self.member_table.others.contains(&node)
+                && (!others.contains(&node) || since(&before) != since(epoch))
+            {
+                joiners.push(node);
+            }
+            // A member that joined through an epoch got its rows by streaming. If either node is such a member, this
+            // node does not wait for dirty slices from the other.
+            let joined_by_epoch = self
+                .member_table
+                .own_member()
+                .is_some_and(|member| member.since > 0);
+            if epoch.number > 0 && (joined_by_epoch || since(epoch) != Some(0)) {
+                self.catch_up.release(node);
+            }
+            if epoch.number > 0 {
+                self.peers[node.index()].protocol_version = Some(PROTOCOL_VERSION_CURRENT);
+            }
+        }
+        self.clocks
+            .set_members(&self.member_table.others, self.peers.len());
+        self.is_list_confirmed |= epoch.number > 0;
+        self.routes_as_member &= role == Role::Member;
+        self.update_serving_state();
+        joiners
+    }
+
+    /// Adopts a new epoch while the node runs. It does the same as [`Peers::set_epoch`], and also resets the links to new
+    /// and lost members.
+    pub(crate) fn on_epoch_change(
+        &mut self,
+        net: &mut Net,
+        epoch: &Rc<Epoch>,
+        role: Role,
+    ) -> Vec<NodeId> {
+        let joiners = self.set_epoch(epoch, role);
+        let lost = epoch
+            .lost
+            .iter()
+            .filter_map(|name| self.member_table.find(name));
+        for node in lost.chain(joiners.iter().copied()).collect::<Vec<_>>() {
+            self.disconnect(net, node);
+        }
+        // Reconnect now to every member without a connection, because a rejection may have applied only to the previous
+        // epoch.
+        let now = self.rt.now();
+        for node in self.others() {
+            if !self.peers[node.index()]
+                .links
+                .iter()
+                .any(|link| link.state.token().is_some())
+            {
+                self.peers[node.index()].links[0] = Link::new(Some(now));
+            }
+        }
+        self.members_file_changed = true;
+        self.announce_watermark(self.oldest_epoch);
+        self.update_serving_state();
+        joiners
+    }
+
+    /// Closes all links to a node and resets its state, except for its address and protocol version.
+    fn disconnect(&mut self, net: &mut Net, node: NodeId) {
+        let (now, peer) = (self.rt.now(), &self.peers[node.index()]);
+        let (address, protocol_version) = (peer.address, peer.protocol_version);
+        for token in peer
+            .links
+            .iter()
+            .filter_map(|link| link.state.token())
+            .collect::<Vec<_>>()
+        {
+            self.close_connection(net, node, token);
+        }
+        self.peers[node.index()] = Peer {
+            protocol_version,
+            ..Peer::new(address, now)
+        };
+        self.detector.add_member(node, now);
+    }
+
+    /// Closes the links to all nodes that are not members in the latest epoch.
+    pub(crate) fn disconnect_former_members(&mut self, net: &mut Net) {
+        for node in self.member_table.nodes() {
+            if !self.member_table.others.contains(&node) {
+                self.disconnect(net, node);
+            }
+        }
+    }
+
+    /// True if there is no need to wait for a link to this member: it is reachable, or its handshake has failed for a
+    /// lasting reason.
+    pub(crate) fn is_connected_or_rejected(&self, node: NodeId) -> bool {
+        self.state(node) != PeerState::Down || self.peers[node.index()].has_failed_handshake
+    }
+
+    /// Announces on all open links that this core has no request of an epoch before `oldest_epoch` in flight.
+    pub(crate) fn announce_watermark(&mut self, oldest: u64) {
+        self.oldest_epoch = oldest;
+        for node in self.member_table.nodes() {
+            for core in 0..self.peers[node.index()].links.len() as u16 {
+                self.send_watermark(LinkId { node, core });
+            }
+        }
+    }
+
+    /// Queues the epoch watermark on one link, if the link is open. No watermark is sent in epoch 0.
+    pub(super) fn send_watermark(&mut self, link_id: LinkId) {
+        let (oldest, newest) = (self.oldest_epoch, self.member_table.epoch.number);
+        let link = self.link(link_id);
+        if let Some(token) = link.state.token().filter(|_| link.is_open() && newest > 0) {
+            frame::put(
+                link.out.tail(),
+                0,
+                &Message::Epochs(EpochMessage::Mark { oldest, newest }),
+            );
+            self.to_flush.push(token);
+        }
+    }
+}

@@ -1,0 +1,654 @@
+//! One core's pool of outbound links to the other members. It connects, sends requests and receives the responses.
+//!
+//! Requests are queued in a buffer for each link, and written to the socket once per iteration of the event loop.
+//! Responses are matched to their requests by frame id. A link goes through these states:
+//!
+//! ```text
+//!  idle ──connect──▶ handshaking ──101 accepted──▶ open ──error or timeout──▶ idle, reconnected later
+//! ```
+//!
+//! Each core has its own pool, with a link for each core of each peer, so that a request goes straight to the core that
+//! owns its key. The first link to a peer is always kept open, so that there is one for heartbeats. The others are
+//! opened when they are first needed. Until then any open link is used, and the peer forwards the request to the right
+//! core.
+//!
+//! Every request gets exactly one entry in `Peers::responses`: the peer's response, or `Lost` if the link closes first.
+//! No request is ever sent twice.
+//!
+//! A link carries at most `PEER_REQUESTS_MAX` requests at a time, and all links to one member together may use only a
+//! part of the memory budget for requests. Beyond these limits, `send` returns `Busy` at once. Responses are
+//! interpreted by the callers, such as `node::coordinator`, and inbound links are served by `node::replica`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::accept::LocalIdentity;
+use super::state::{Link, LinkId, LinkState, Peer, PeerResponse, RequestKind};
+use crate::base::hash::{KeyHash, Map};
+use crate::base::limits::PEER_REQUESTS_MAX;
+use crate::base::member::NodeId;
+use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::cluster::bootstrap::Bootstrap;
+use crate::cluster::clock::SkewDetector;
+use crate::cluster::failure_detector::{FailureDetector, PING_INTERVAL};
+use crate::cluster::{PeerState, failure_detector};
+use crate::node::peer::config::ClusterConfig;
+use crate::node::peer::log_messages;
+use crate::node::peer::log_messages::LogLine;
+use crate::node::peer::membership::identities::Identities;
+use crate::node::peer::membership::member_table::MemberTable;
+use crate::node::peer::membership::serving_state::ServingState;
+use crate::node::shared::cluster_view::RollbackState;
+use crate::node::shared::logging::Logger;
+use crate::node::shared::purge_status::PurgeState;
+use crate::rt::Rt;
+use crate::rt::net::{Net, Token};
+use crate::wire::epochs::EpochMessage;
+use crate::wire::frame;
+use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
+use crate::wire::message::{Message, RefusalReason};
+
+/// The time limit for connecting and completing the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay before the first attempt to reconnect. It doubles with each failure, up to `RECONNECT_DELAY_MAX`.
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long after a start this node waits for the other members to connect to it, before it reports itself ready
+/// without them.
+const INBOUND_LINKS_TIMEOUT: Duration = Duration::from_secs(10);
+/// An open link with outstanding requests is closed when it has received nothing for this long.
+const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// One core's links to the other members, and what the core knows about those members.
+pub(crate) struct Peers {
+    pub rt: Rt,
+    pub config: Rc<ClusterConfig>,
+    /// The members according to the latest epoch that this core knows.
+    pub member_table: MemberTable,
+    /// True if this core routes requests by a placement in which this node is a member.
+    pub(in crate::node::peer) routes_as_member: bool,
+    /// True once a majority of the members, this node included, has been seen with this node's member list. It is
+    /// always true after epoch 0.
+    pub is_list_confirmed: bool,
+    /// The oldest epoch to which a request of this core can belong, as announced on its links.
+    pub oldest_epoch: u64,
+    /// The newest epoch that a peer has reported in a handshake while it was in another epoch than this node.
+    pub(in crate::node::peer) newest_epoch_seen: u64,
+    /// The names of nodes that appear to be in another epoch. The membership change code drains this list and exchanges
+    /// epochs with them.
+    pub epoch_mismatch: Vec<String>,
+    pub(super) identity: Rc<LocalIdentity>,
+    /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
+    /// replica.
+    pub(in crate::node::peer) peers: Vec<Peer>,
+    /// The data directory identities of the members that this node has met.
+    pub identities: Identities,
+    /// The names of the members whose data directories were accepted as replacements for earlier ones
+    /// ([`Peers::restore`]).
+    pub(in crate::node::peer) replaced: BTreeSet<String>,
+    /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
+    pub(in crate::node::peer) unlisted_protocol_versions: BTreeMap<String, u16>,
+    /// This core's view of which slices the local replica is still missing.
+    pub(crate) catch_up: Bootstrap,
+    /// True if `MEMBERS` must be rewritten, because the bootstrap state, a peer's protocol version or the member list
+    /// has changed.
+    pub(in crate::node::peer) members_file_changed: bool,
+    /// The names and identities of newly met members. `Membership::publish_identities` drains this list.
+    pub(in crate::node::peer) newly_met: Vec<(String, u128)>,
+    /// Maps each socket to the link that uses it.
+    pub(super) by_token: Map<Token, LinkId>,
+    /// The outstanding requests of all links, indexed by frame id.
+    requests: Slab<OutstandingRequest>,
+    /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
+    in_flight_bytes_max: usize,
+    pub(in crate::node::peer) detector: FailureDetector,
+    pub(in crate::node::peer) serving_state: ServingState,
+    /// The generation counter of the data directory, as far as it is durable and this core has been notified of it, and
+    /// whether a rollback was detected.
+    pub rollback_state: RollbackState,
+    /// The purge limit for tombstones and its watermarks, as decided by core 0.
+    pub purge: PurgeState,
+    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
+    /// writes are then refused.
+    pub(in crate::node::peer) no_clock_bound: bool,
+    /// True once the first probe of the peers after the start has ended: each has responded or is unreachable
+    /// ([`Peers::probe_peers`]).
+    pub(in crate::node::peer) has_probed_peers: bool,
+    /// When this core began to connect to its peers.
+    pub(in crate::node::peer) started: Instant,
+    /// The estimated offsets of the peers' wall clocks.
+    pub(crate) clocks: SkewDetector,
+    /// The sockets of the links that have bytes to send.
+    pub(super) to_flush: Vec<Token>,
+    /// Responses that have not been collected yet.
+    responses: Vec<ReceivedResponse>,
+    pinged_at: Instant,
+    pub(in crate::node::peer) logger: Logger,
+}
+
+/// An outstanding request: it has been queued or sent, and has no response yet.
+struct OutstandingRequest {
+    /// The caller's ticket. For a ping, this is the time at which it was sent.
+    ticket: u64,
+    /// The socket on which the request was sent. A link id would not do, because a link can move to another position.
+    token: Token,
+    kind: RequestKind,
+    /// The bytes that this request counts towards the limit of its peer.
+    bytes: usize,
+}
+
+/// A peer's response, with the ticket and the kind of its request.
+pub(crate) struct ReceivedResponse {
+    pub ticket: u64,
+    pub node: NodeId,
+    pub kind: RequestKind,
+    pub response: PeerResponse,
+}
+
+/// The reason why a request was not sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NotSent {
+    /// No link is open, or the peer's version is too old for the message.
+    Down,
+    /// The limit on outstanding requests or their bytes has been reached.
+    Busy,
+}
+
+impl Peers {
+    pub(crate) fn new(
+        rt: &Rt,
+        config: &Rc<ClusterConfig>,
+        identity: &Rc<LocalIdentity>,
+        logger: Logger,
+    ) -> Peers {
+        let now = rt.now();
+        let members = config.topology.members().len();
+        Peers {
+            rt: rt.clone(),
+            member_table: MemberTable::new(config, identity.node_uuid),
+            routes_as_member: false,
+            is_list_confirmed: false,
+            oldest_epoch: 0,
+            newest_epoch_seen: 0,
+            epoch_mismatch: Vec::new(),
+            peers: (0..members).map(|at| Peer::new(at, now)).collect(),
+            identities: Identities::default(),
+            replaced: BTreeSet::new(),
+            unlisted_protocol_versions: BTreeMap::new(),
+            catch_up: Bootstrap::new(members, config.me),
+            members_file_changed: false,
+            newly_met: Vec::new(),
+            config: Rc::clone(config),
+            identity: Rc::clone(identity),
+            by_token: Map::default(),
+            requests: Slab::new(),
+            // All cores together may have half of the memory budget for requests outstanding to one member.
+            in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
+            detector: FailureDetector::new(members, config.me, now),
+            serving_state: ServingState::default(),
+            rollback_state: RollbackState::default(),
+            purge: PurgeState::default(),
+            no_clock_bound: false,
+            has_probed_peers: false,
+            started: now,
+            clocks: SkewDetector::new(members),
+            to_flush: Vec::new(),
+            responses: Vec::new(),
+            pinged_at: now,
+            logger,
+        }
+    }
+
+    /// Returns the current state of a member. A member without an open link counts as `Down` regardless of the failure
+    /// detector, because no request can be sent to it.
+    pub(crate) fn state(&self, node: NodeId) -> PeerState {
+        if node == self.config.me {
+            return PeerState::Up;
+        }
+        match self.peers[node.index()].links.iter().any(Link::is_open) {
+            true => self.detector.state(node),
+            false => PeerState::Down,
+        }
+    }
+
+    /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
+    pub(crate) fn is_mismatched(&self, node: NodeId) -> bool {
+        self.peers[node.index()].mismatch
+    }
+
+    /// True if the member runs a version that supports neither row metadata nor Paxos promises.
+    pub(crate) fn predates_paxos(&self, node: NodeId) -> bool {
+        self.peers[node.index()]
+            .protocol_version
+            .is_some_and(|version| version < PROTOCOL_VERSION_PAXOS)
+    }
+
+    /// Returns the number of cores of a peer, or 1 before the first handshake.
+    pub(in crate::node::peer) fn cores(&self, node: NodeId) -> usize {
+        self.peers[node.index()].links.len()
+    }
+
+    /// True once `INBOUND_LINKS_TIMEOUT` has passed since the start. If a member has no link to this node by then, the recent
+    /// start is not the reason.
+    pub(in crate::node::peer) fn is_past_startup(&self) -> bool {
+        self.rt.now().since(self.started) >= INBOUND_LINKS_TIMEOUT
+    }
+
+    /// Returns the number of shards of a peer, or 0 before the first handshake.
+    pub(crate) fn shards(&self, node: NodeId) -> u16 {
+        self.peers[node.index()].shards
+    }
+
+    /// Queues a request for a peer. `request` holds the ticket and the kind that are returned with the response. `hash`
+    /// is the hash of the request's key, if it has one, and selects the peer's core.
+    pub(crate) fn send(
+        &mut self,
+        node: NodeId,
+        hash: Option<KeyHash>,
+        request: (u64, RequestKind),
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        if self.predates_paxos(node) && message.has_row_meta() {
+            return Err(NotSent::Down);
+        }
+        let core = self.peers[node.index()].core_for(hash);
+        let core = core.ok_or(NotSent::Down)? as u16;
+        self.send_on(LinkId { node, core }, request, message)
+    }
+
+    /// Queues a request on the given link. See [`Peers::send`].
+    fn send_on(
+        &mut self,
+        link_id: LinkId,
+        (ticket, kind): (u64, RequestKind),
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        let peer = &mut self.peers[link_id.node.index()];
+        let link = &mut peer.links[usize::from(link_id.core)];
+        let token = link.state.token().ok_or(NotSent::Down)?;
+        if link.requests >= PEER_REQUESTS_MAX || peer.in_flight_bytes >= self.in_flight_bytes_max {
+            return Err(NotSent::Busy);
+        }
+        if link.requests == 0
+            && let LinkState::Open { last_received, .. } = &mut link.state
+        {
+            // An idle link has nothing to receive, so its silence is counted from this request.
+            *last_received = self.rt.now();
+        }
+        let id = self.requests.insert(OutstandingRequest {
+            ticket,
+            token,
+            kind,
+            bytes: 0,
+        });
+        link.requests += usize::from(kind != RequestKind::Watch);
+        if link.out.is_empty() {
+            self.to_flush.push(token);
+        }
+        let before = link.out.len();
+        frame::put(link.out.tail(), id, message);
+        let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
+        peer.in_flight_bytes += bytes;
+        if let Some(request) = self.requests.get_mut(id) {
+            request.bytes = bytes;
+        }
+        Ok(())
+    }
+
+    /// Returns the total bytes of the outstanding requests to all peers.
+    pub(crate) fn in_flight_bytes(&self) -> usize {
+        self.peers.iter().map(|peer| peer.in_flight_bytes).sum()
+    }
+
+    /// Removes and returns one of the responses that have arrived.
+    pub(crate) fn next_response(&mut self) -> Option<ReceivedResponse> {
+        self.responses.pop()
+    }
+
+    /// Sends what this iteration of the event loop has queued, with one write per link.
+    pub(crate) fn flush(&mut self, net: &mut Net) {
+        let mut to_flush = std::mem::take(&mut self.to_flush);
+        for token in to_flush.drain(..) {
+            if let Some(&link_id) = self.by_token.get(&token) {
+                self.write_output(net, link_id);
+            }
+        }
+        self.to_flush = to_flush;
+    }
+
+    /// Handles readiness of a link's socket. `buffer` is the core's read buffer.
+    pub(crate) fn on_ready(
+        &mut self,
+        net: &mut Net,
+        token: Token,
+        buffer: &mut [u8],
+        (readable, writable): (bool, bool),
+    ) {
+        let Some(&link_id) = self.by_token.get(&token) else {
+            return;
+        };
+        if writable {
+            self.write_output(net, link_id);
+        }
+        if readable && self.by_token.contains_key(&token) {
+            match net.read(token, buffer) {
+                Ok(0) => self.drop_link(net, link_id, "it has closed the connection"),
+                Ok(count) => self.on_input(net, link_id, &buffer[..count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => self.on_read_error(net, link_id, &error),
+            }
+        }
+    }
+
+    /// Returns the time at which [`Peers::tick`] is next due.
+    pub(crate) fn wake_at(&self) -> Instant {
+        let links = self
+            .others()
+            .flat_map(|node| &self.peers[node.index()].links);
+        links
+            .filter_map(|link| match link.state {
+                LinkState::Idle(connect_at) => connect_at,
+                LinkState::Handshaking { since, .. } => Some(since + HANDSHAKE_TIMEOUT),
+                LinkState::Open { .. } => None,
+            })
+            .fold(
+                self.detector.wake_at().min(self.pinged_at + PING_INTERVAL),
+                Instant::min,
+            )
+    }
+
+    /// Does the periodic work: connects links that are due, closes those that have timed out, sends pings, and logs
+    /// changes in the state of peers and clocks.
+    pub(crate) fn tick(&mut self, net: &mut Net) {
+        let now = self.rt.now();
+        let nodes: Vec<NodeId> = self.others().collect();
+        for node in nodes {
+            for core in 0..self.peers[node.index()].links.len() as u16 {
+                self.poll_link(net, LinkId { node, core }, now);
+            }
+        }
+        if now >= self.pinged_at + PING_INTERVAL {
+            self.pinged_at = now;
+            self.ping_all();
+        }
+        let mut lines = Vec::new();
+        for change in self.detector.tick(now) {
+            let name = self.member_table.name(change.node);
+            let peer = &self.peers[change.node.index()];
+            // The mismatch itself has been logged already.
+            if !peer.mismatch && self.member_table.others.contains(&change.node) {
+                lines.extend(log_messages::peer_state_message(
+                    change,
+                    name,
+                    &peer.last_error,
+                ));
+            }
+        }
+        self.log_lines(&lines);
+        self.check_clock_skew(now, self.rt.wall_ms());
+        self.update_serving_state();
+        self.flush(net);
+    }
+
+    /// Checks the clock skew again if the wall clock has been stepped. It must run before any version is assigned in an
+    /// iteration of the event loop, because versions from a clock that has jumped ahead would win over later writes of
+    /// other members.
+    pub(crate) fn check_for_clock_step(&mut self, now: Instant, wall_ms: u64) {
+        if self.clocks.was_stepped(now, wall_ms) {
+            self.check_clock_skew(now, wall_ms);
+        }
+    }
+
+    /// Compares this node's wall clock with those of its peers, and logs any change in the result.
+    pub(in crate::node::peer) fn check_clock_skew(&mut self, now: Instant, wall_ms: u64) {
+        let name = |node: NodeId| self.member_table.name(node);
+        let events = self.clocks.check(now, wall_ms).iter();
+        let lines: Vec<LogLine> = events
+            .map(|event| log_messages::clock_message(*event, name))
+            .collect();
+        self.log_lines(&lines);
+    }
+
+    /// Logs these lines, but only on core 0, because every core observes the same events.
+    pub(in crate::node::peer) fn log_lines(&self, lines: &[LogLine]) {
+        if self.rt.core() == 0 {
+            for line in lines {
+                match line {
+                    LogLine::Warn(text) => self.logger.warn(text),
+                    LogLine::Info(text) => self.logger.info(text),
+                }
+            }
+        }
+    }
+
+    /// Closes all links permanently. No request may be sent afterwards.
+    pub(crate) fn close(&mut self, net: &mut Net) {
+        for token in self.by_token.keys() {
+            net.close(*token);
+        }
+        self.by_token.clear();
+    }
+
+    /// Iterates over the other members without borrowing `crate::node::peer::link::peers`.
+    pub(in crate::node::peer) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let others = Rc::clone(&self.member_table.others);
+        (0..others.len()).map(move |at| others[at])
+    }
+
+    /// Connects a link that is due, or closes it if its handshake or its requests have timed out.
+    fn poll_link(&mut self, net: &mut Net, link_id: LinkId, now: Instant) {
+        let link = &self.peers[link_id.node.index()].links[usize::from(link_id.core)];
+        match link.state {
+            LinkState::Idle(Some(at)) if at <= now => self.connect(net, link_id, now),
+            LinkState::Handshaking { since, .. } if now.since(since) >= HANDSHAKE_TIMEOUT => {
+                self.drop_link(net, link_id, "it does not answer the handshake");
+            }
+            LinkState::Open { last_received, .. }
+                if now.since(last_received) >= LINK_SILENCE_MAX && link.requests > 0 =>
+            {
+                self.drop_link(net, link_id, "it is silent");
+            }
+            LinkState::Idle(_) | LinkState::Handshaking { .. } | LinkState::Open { .. } => {}
+        }
+    }
+
+    /// Sends a ping on every open link. The peer would otherwise close an unused link as silent, possibly just as the
+    /// first request is sent on it.
+    fn ping_all(&mut self) {
+        let nodes: Vec<NodeId> = self.others().collect();
+        for node in nodes {
+            for core in 0..self.peers[node.index()].links.len() as u16 {
+                let link_id = LinkId { node, core };
+                if self.link(link_id).is_open() {
+                    self.ping(link_id);
+                }
+            }
+        }
+    }
+
+    pub(super) fn ping(&mut self, link_id: LinkId) {
+        let request = (self.rt.now().0, RequestKind::Ping);
+        // A busy link needs no ping: its outstanding requests show whether the peer responds.
+        self.send_on(link_id, request, &Message::Ping).ok();
+    }
+
+    pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
+        &mut self.peers[link_id.node.index()].links[usize::from(link_id.core)]
+    }
+
+    /// Writes as much of a link's output as the socket accepts, and waits for writability if some is left.
+    fn write_output(&mut self, net: &mut Net, link_id: LinkId) {
+        let link = self.link(link_id);
+        let Some(token) = link.state.token() else {
+            return;
+        };
+        if let Err(error) = link.out.send(net, token) {
+            return self.drop_link(net, link_id, &error.to_string());
+        }
+        let blocked = !link.out.is_empty();
+        if blocked != link.blocked {
+            link.blocked = blocked;
+            if let Err(error) = net.set_interest(token, true, blocked) {
+                self.drop_link(net, link_id, &error.to_string());
+            }
+        }
+    }
+
+    /// Processes bytes received on a link: first the handshake response, then frames.
+    fn on_input(&mut self, net: &mut Net, mut link_id: LinkId, bytes: &[u8]) {
+        let mut input = std::mem::take(&mut self.link(link_id).input);
+        let taken = frame::offer::<frame::FrameError>(&mut input, bytes, |bytes| {
+            let mut used = 0;
+            if matches!(self.link(link_id).state, LinkState::Handshaking { .. }) {
+                match self.on_handshake_response(net, link_id, bytes) {
+                    Some((head, moved_to)) => (used, link_id) = (head, moved_to),
+                    None => return Ok(0),
+                }
+            }
+            Ok(used + self.process_frames(link_id, &bytes[used..])?)
+        });
+        match taken {
+            // If the link has just been closed, the next connection attempt clears this input.
+            Ok(()) => self.link(link_id).input = input,
+            Err(broken) => self.drop_link(
+                net,
+                link_id,
+                &format!("it sent an invalid frame: {broken:?}"),
+            ),
+        }
+    }
+
+    /// Processes the complete frames in `bytes`, and returns the number of bytes consumed.
+    fn process_frames(
+        &mut self,
+        link_id: LinkId,
+        bytes: &[u8],
+    ) -> Result<usize, frame::FrameError> {
+        let now = self.rt.now();
+        let token = self.link(link_id).state.token();
+        let mut used = 0;
+        while let Some((frame, count)) = frame::next(&bytes[used..])? {
+            used += count;
+            if frame == frame::GOAWAY
+                && let LinkState::Open {
+                    received_goaway, ..
+                } = &mut self.link(link_id).state
+            {
+                *received_goaway = true;
+            }
+            if let Message::Epochs(EpochMessage::Beat(generation)) = frame.message {
+                self.record_generation(link_id.node, generation);
+            }
+            // A response is accepted only on the connection on which its request was sent.
+            let pending = self.requests.get_mut(frame.id);
+            if pending.is_none_or(|request| Some(request.token) != token) {
+                continue;
+            }
+            let Some(request) = self.requests.remove(frame.id) else {
+                continue;
+            };
+            self.link(link_id).requests -= usize::from(request.kind != RequestKind::Watch);
+            self.peers[link_id.node.index()].in_flight_bytes -= request.bytes;
+            let event = match request.kind {
+                RequestKind::Ping => failure_detector::Event::Pong,
+                _ => failure_detector::Event::Heard,
+            };
+            self.detector.on(now, link_id.node, event);
+            if request.kind != RequestKind::Ping {
+                self.responses.push(ReceivedResponse {
+                    ticket: request.ticket,
+                    node: link_id.node,
+                    kind: request.kind,
+                    response: PeerResponse::from_message(frame.message),
+                });
+            } else if let Message::Pong {
+                wall_ms,
+                owes: has_pending,
+                lacks: missing_slices,
+            } = frame.message
+            {
+                let sent = Instant(request.ticket);
+                self.clocks.record_pong(link_id.node, sent, now, wall_ms);
+                self.peers[link_id.node.index()].missing_slices = missing_slices;
+                self.on_pending_report(link_id.node, has_pending);
+            }
+        }
+        if let LinkState::Open { last_received, .. } = &mut self.link(link_id).state {
+            *last_received = now;
+        }
+        Ok(used)
+    }
+
+    /// Closes a failed link and schedules a reconnection. Its outstanding requests complete with `Lost`.
+    pub(super) fn drop_link(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
+        let now = self.rt.now();
+        let was_open = self.link(link_id).is_open();
+        if let Some(token) = self.link(link_id).state.token() {
+            self.close_connection(net, link_id.node, token);
+        }
+        self.schedule_reconnect(link_id, now, why);
+        let open = self.peers[link_id.node.index()]
+            .links
+            .iter()
+            .any(Link::is_open);
+        if was_open && !open {
+            self.detector
+                .on(now, link_id.node, failure_detector::Event::Lost);
+        }
+    }
+
+    /// Closes a connection, and completes its outstanding requests with `Lost`. If the peer has closed the link
+    /// gracefully, a compare-and-set request completes as refused instead, because the peer has not executed it.
+    pub(super) fn close_connection(&mut self, net: &mut Net, node: NodeId, token: Token) {
+        self.by_token.remove(&token);
+        net.close(token);
+        let received_goaway = self.peers[node.index()].received_goaway_on(token);
+        let responses = &mut self.responses;
+        let in_flight_bytes = &mut self.peers[node.index()].in_flight_bytes;
+        self.requests.retain(|request| {
+            let stays = request.token != token;
+            *in_flight_bytes -= if stays { 0 } else { request.bytes };
+            if !stays && request.kind != RequestKind::Ping {
+                responses.push(ReceivedResponse {
+                    ticket: request.ticket,
+                    node,
+                    kind: request.kind,
+                    response: match request.kind {
+                        RequestKind::Cas if received_goaway => {
+                            PeerResponse::Refused(RefusalReason::Closed)
+                        }
+                        _ => PeerResponse::Lost,
+                    },
+                });
+            }
+            stays
+        });
+    }
+
+    /// Resets a link after a failure and schedules the next connection attempt, with exponential backoff. If the link
+    /// was not open, the failure also counts against the peer's address and, if no other link is open, is reported to
+    /// the failure detector.
+    pub(super) fn schedule_reconnect(&mut self, link_id: LinkId, now: Instant, why: &str) {
+        let link = self.link(link_id);
+        let was_open = link.is_open();
+        let failures = link.failures;
+        let pause =
+            (RECONNECT_DELAY_MIN * 2u32.saturating_pow(failures.min(10))).min(RECONNECT_DELAY_MAX);
+        *link = Link {
+            failures: failures + 1,
+            ..Link::new(Some(now + pause))
+        };
+        let peer = &mut self.peers[link_id.node.index()];
+        if !was_open {
+            self.config.addresses.mark_stale(peer.address);
+        }
+        if !was_open && !peer.links.iter().any(Link::is_open) {
+            self.detector
+                .on(now, link_id.node, failure_detector::Event::Refused);
+        }
+        self.peers[link_id.node.index()].last_error = why.to_owned();
+    }
+}

@@ -1,0 +1,294 @@
+//! Pure. The state that one core keeps for one peer and its links, and the kinds of requests and responses on a link.
+//!
+//! A link is idle until its next connection attempt, then performs the handshake, and is then open. After a failure it
+//! is idle again.
+
+use crate::base::changefeed::FeedResponse;
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::record::OwnedEntry;
+use crate::base::rows::Rows;
+use crate::base::slices::Slices;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::read::Digest;
+use crate::node::shared::send_buffer::SendBuffer;
+use crate::rt::net::Token;
+use crate::wire::anti_entropy::KeyVersion;
+use crate::wire::epochs::Generation;
+use crate::wire::message::{Message, RefusalReason};
+use crate::wire::paxos::PaxosMessage;
+use crate::wire::watch::WatchMessage;
+
+/// Identifies an outbound link by the peer and the peer's core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node::peer) struct LinkId {
+    pub node: NodeId,
+    pub core: u16,
+}
+
+/// What one core knows about one other node.
+pub(in crate::node::peer) struct Peer {
+    /// One link for each core of the peer, or a single link while the number of cores is unknown.
+    pub links: Vec<Link>,
+    /// The index of the peer in the address cache.
+    pub address: usize,
+    /// The peer's number of shards, or 0 before the first handshake.
+    pub shards: u16,
+    /// The protocol version that the peer last reported (`wire::hello::protocol_version`), or `None` if it is unknown.
+    pub protocol_version: Option<u16>,
+    /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
+    pub last_error: String,
+    /// True if this node and the peer reject each other's handshakes, in either direction, because their settings
+    /// differ.
+    pub mismatch: bool,
+    /// True if the peer has rejected the handshake because its member list differs.
+    pub has_other_member_list: bool,
+    /// True if the peer's rejection says that a majority of the members has had its member list.
+    pub has_confirmed_list: bool,
+    /// True if a handshake has failed for a lasting reason since a link was last open.
+    pub has_failed_handshake: bool,
+    /// True if the peer knows this node's name with another data directory, and has not accepted the current one.
+    pub rejects_our_identity: bool,
+    /// The slices for which the peer is still bootstrapping, as it last reported. Reads of these slices are not sent to
+    /// it.
+    pub missing_slices: Option<Box<Slices>>,
+    /// Until this time, scans prefer other replicas, because this one has corrupt data somewhere. The field is also
+    /// used in this node's own entry.
+    pub avoid_scans_until: Instant,
+    /// The bytes of outstanding requests to the peer, on all links.
+    pub in_flight_bytes: usize,
+    /// The latest generation counter that the peer has reported (`peer::clock::rollback_guard`).
+    pub generation: Option<Generation>,
+}
+
+/// One outbound connection to a core of a peer.
+pub(in crate::node::peer) struct Link {
+    pub state: LinkState,
+    /// The handshake and the frames that are still to be sent.
+    pub out: SendBuffer,
+    /// The received bytes of an incomplete frame or handshake response.
+    pub input: Vec<u8>,
+    /// True if the socket is watched for writability.
+    pub blocked: bool,
+    /// The number of outstanding requests, not counting watches.
+    pub requests: usize,
+    /// The number of failures since the link was last opened. It determines the backoff and which address is tried
+    /// next.
+    pub failures: u32,
+}
+
+/// The connection state of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node::peer) enum LinkState {
+    /// Not connected. It holds the time of the next connection attempt, or `None` if the link is not needed yet.
+    Idle(Option<Instant>),
+    /// Connecting, or waiting for the handshake response.
+    Handshaking {
+        token: Token,
+        since: Instant,
+        nonce: u64,
+    },
+    Open {
+        token: Token,
+        /// When the link last received data, or last went from no outstanding request to one.
+        last_received: Instant,
+        /// True if the peer has announced a graceful close with [`crate::wire::frame::GOAWAY`].
+        received_goaway: bool,
+    },
+}
+
+/// The kind of a request to a peer. It is returned with the response, so that the response can be dispatched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Ping,
+    Write,
+    /// A read of the full row.
+    FullRow,
+    /// A read of the row's digest.
+    Digest,
+    /// A write for read repair.
+    ReadRepair,
+    /// A page for the scan source with this index.
+    Page(usize),
+    /// A batch of hints, or a page of dirty slices, from the shard with this index on this core.
+    Handoff(usize),
+    /// An anti-entropy comparison of this core's shards with the peer's, or the rows that it found missing.
+    AntiEntropy,
+    /// A page of rows to repair a gap in a local shard.
+    RangeRepair,
+    /// A check that all rows of one of the peer's shards are readable.
+    IntegrityCheck,
+    /// The peer's status.
+    NodeStatus,
+    /// The peer's status, for the purge report that it contains. The ticket is the time at which the request was sent.
+    PurgeReport,
+    /// A page or changes for a watch. Such requests may wait for a long time, and count towards no limit of the link.
+    Watch,
+    /// A quorum query: for the peer's newest version, or for a Paxos promise.
+    QuorumQuery,
+    /// A compare-and-set request that the peer is to execute as proposer.
+    Cas,
+    /// Rows that are streamed to the peer because it replicates them from this epoch on.
+    Streaming,
+}
+
+/// A peer's response, in owned form.
+#[derive(Debug)]
+pub(crate) enum PeerResponse {
+    Written,
+    Refused(RefusalReason),
+    Got(Option<OwnedEntry>),
+    Digest(Digest),
+    Page {
+        rows: Rows,
+        resume: Option<Box<[u8]>>,
+    },
+    /// The range that anti-entropy has compared is equal on both replicas.
+    Same,
+    /// The compared range differs. These are the peer's key hashes and versions in it.
+    KeyVersions {
+        key_versions: Vec<KeyVersion>,
+        resume: Option<Box<[u8]>>,
+    },
+    /// The response to a quorum query: a version that none of the keys exceeds, and whether the replica is incomplete.
+    Bound {
+        version: Version,
+        is_incomplete: bool,
+    },
+    /// The peer's status, as JSON.
+    NodeStatus(Box<[u8]>),
+    /// Changes from the peer's change feed.
+    Changes(Box<FeedResponse>),
+    /// The peer has promised this higher Paxos ballot.
+    Preempted(Version),
+    /// The result of a compare-and-set request.
+    CasResult {
+        done: bool,
+        version: Version,
+    },
+    /// The link closed before the response arrived, or the response was not understood. The outcome of the request is
+    /// unknown.
+    Lost,
+}
+
+impl Peer {
+    pub(super) fn new(address: usize, connect_at: Instant) -> Peer {
+        Peer {
+            links: vec![Link::new(Some(connect_at))],
+            address,
+            shards: 0,
+            protocol_version: None,
+            last_error: String::new(),
+            mismatch: false,
+            has_other_member_list: false,
+            has_confirmed_list: false,
+            has_failed_handshake: false,
+            rejects_our_identity: false,
+            missing_slices: None,
+            avoid_scans_until: Instant::default(),
+            in_flight_bytes: 0,
+            generation: None,
+        }
+    }
+
+    /// True if the peer has announced a graceful close on this connection.
+    pub(super) fn received_goaway_on(&self, connection: Token) -> bool {
+        self.links.iter().any(
+            |link| matches!(link.state, LinkState::Open { token, received_goaway: true, .. } if token == connection),
+        )
+    }
+
+    /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
+    /// link is not open, any open link. An owner's link that was not needed before is scheduled to connect.
+    pub(super) fn core_for(&mut self, hash: Option<KeyHash>) -> Option<usize> {
+        let cores = self.links.len();
+        if let Some(hash) = hash.filter(|_| self.shards > 0) {
+            let shard = usize::from(hash.shard(self.shards));
+            let core = shard * cores / usize::from(self.shards);
+            let link = &mut self.links[core];
+            if link.is_open() {
+                return Some(core);
+            }
+            if link.state == LinkState::Idle(None) {
+                link.state = LinkState::Idle(Some(Instant(0)));
+            }
+        }
+        self.links.iter().position(Link::is_open)
+    }
+}
+
+impl Link {
+    pub(super) fn new(connect_at: Option<Instant>) -> Link {
+        Link {
+            state: LinkState::Idle(connect_at),
+            out: SendBuffer::default(),
+            input: Vec::new(),
+            blocked: false,
+            requests: 0,
+            failures: 0,
+        }
+    }
+
+    pub(in crate::node::peer) fn is_open(&self) -> bool {
+        matches!(self.state, LinkState::Open { .. })
+    }
+}
+
+impl LinkState {
+    pub(super) fn token(self) -> Option<Token> {
+        match self {
+            LinkState::Idle(_) => None,
+            LinkState::Handshaking { token, .. } | LinkState::Open { token, .. } => Some(token),
+        }
+    }
+}
+
+impl PeerResponse {
+    pub(super) fn from_message(message: Message<'_>) -> PeerResponse {
+        match message {
+            Message::Written => PeerResponse::Written,
+            Message::Refused { why } => PeerResponse::Refused(why),
+            Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
+            Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
+            Message::Page { rows, resume } => PeerResponse::Page {
+                rows: rows.into_iter().collect(),
+                resume: resume.map(Box::from),
+            },
+            Message::Same => PeerResponse::Same,
+            Message::Observe(WatchMessage::Followed(it)) => {
+                PeerResponse::Changes(Box::new(it.into_owned()))
+            }
+            Message::Observe(WatchMessage::Told { vitals: status }) => {
+                PeerResponse::NodeStatus(status.into())
+            }
+            Message::Heads {
+                heads: key_versions,
+                resume,
+            } => PeerResponse::KeyVersions {
+                key_versions,
+                resume: resume.map(Box::from),
+            },
+            Message::Order(PaxosMessage::Bound {
+                version,
+                partial: is_incomplete,
+            }) => PeerResponse::Bound {
+                version,
+                is_incomplete,
+            },
+            Message::Order(PaxosMessage::Outbid { by }) => PeerResponse::Preempted(by),
+            Message::Order(PaxosMessage::Verdict { done, version }) => {
+                PeerResponse::CasResult { done, version }
+            }
+            _ => PeerResponse::Lost,
+        }
+    }
+}
+
+/// Describes a handshake response whose status is not 101, in one line for the log.
+pub(crate) fn describe_refusal(status: u16, body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    let line = text.lines().next().unwrap_or_default();
+    let line: String = line.chars().filter(|c| !c.is_control()).take(300).collect();
+    format!("it refuses us with {status}: {line}")
+}

@@ -1,0 +1,228 @@
+//! Tracks bootstrapping replicas, by driving `cluster::bootstrap`. A replica that is still being sent its rows does not
+//! count towards the R of a read.
+//!
+//! The response to each ping carries two reports:
+//!
+//! - Whether any core of the responding node has dirty slices to send to the pinging node. From these reports the
+//!   pinging node concludes when it is complete, and it stores that state in `MEMBERS`.
+//! - Which slices the responding node is still missing. The pinging node sends reads of these slices to other replicas.
+//!
+//! No single message has to arrive, because each response reports the current state. Either side may therefore restart
+//! at any time. The sender keeps its dirty slices on disk until all their rows are acknowledged. The receiver stores
+//! what it waits for in `MEMBERS` (`membership::members_file`) before the members that it waits for count as met.
+//!
+//! A bootstrapping replica counts towards W as usual, because the rows that it lacks are old, and W only guarantees
+//! that new rows are on W disks. A read asks R complete replicas, which see every write that any R replicas would see
+//! (`cluster::read`).
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::Membership;
+use super::serving_state::ServingState;
+use crate::base::member::NodeId;
+use crate::base::slices::{Slice, Slices};
+use crate::cluster::bootstrap::PendingRows;
+use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::scan_plan::{NoScanPlan, NodeSlices};
+use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::peer::link::peers::Peers;
+use crate::node::peer::log_messages::LogLine;
+use crate::node::shared::cluster_view::ClusterView;
+use crate::wire::message::Message;
+
+/// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
+/// remains.
+const AVOID_CORRUPT_REPLICA_FOR: Duration = Duration::from_secs(30);
+
+impl Peers {
+    /// Handles a member's report of whether it has dirty slices to send to this node. `None` means that the member does
+    /// not know yet.
+    pub(in crate::node::peer) fn on_pending_report(
+        &mut self,
+        node: NodeId,
+        has_pending: Option<bool>,
+    ) {
+        let was_incomplete = self.catch_up.incomplete_slices().is_some();
+        if has_pending.is_some_and(|has_pending| self.catch_up.on_report(node, has_pending)) {
+            self.on_bootstrap_change(node, was_incomplete);
+        }
+    }
+
+    /// Handles a member's report that it has accepted this node's data directory as a replacement for another.
+    pub(in crate::node::peer) fn on_accepted_as_replacement(&mut self, node: NodeId) {
+        let was_incomplete = self.catch_up.incomplete_slices().is_some();
+        if self.catch_up.on_replaced() {
+            self.on_bootstrap_change(node, was_incomplete);
+        }
+    }
+
+    /// Reacts to a report that has changed the bootstrap state: schedules a write of `MEMBERS`, logs the start or end
+    /// of bootstrapping, and updates the serving state. `was_incomplete` says whether the local replica was incomplete before
+    /// the report.
+    fn on_bootstrap_change(&mut self, node: NodeId, was_incomplete: bool) {
+        self.members_file_changed = true;
+        let is_incomplete = self.catch_up.incomplete_slices().is_some();
+        let name = self.member_table.name(node);
+        match (was_incomplete, is_incomplete) {
+            (false, true) => self.log_lines(&[LogLine::Info(format!(
+                "{name} is sending data that this node lacks; until all of it has arrived, other replicas answer reads"
+            ))]),
+            (true, false) => {
+                let line = "all missing data has arrived; this node answers reads by itself";
+                self.log_lines(&[LogLine::Info(line.to_owned())]);
+            }
+            _ => {}
+        }
+        self.update_serving_state();
+    }
+
+    /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
+    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
+    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
+    pub(crate) fn scan_candidates(
+        &self,
+    ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
+        let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
+        nodes.map(move |node| {
+            let peer = &self.peers[node.index()];
+            let missing_slices = match node == self.config.me {
+                true => self.catch_up.incomplete_slices(),
+                false => peer.missing_slices.as_deref(),
+            };
+            match self.state(node) {
+                PeerState::Up if peer.avoid_scans_until > now => {
+                    (PeerState::Suspect, missing_slices)
+                }
+                state => (state, missing_slices),
+            }
+        })
+    }
+
+    /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be
+    /// this node.
+    pub(crate) fn avoid_in_scans(&mut self, node: NodeId) {
+        self.peers[node.index()].avoid_scans_until = self.rt.now() + AVOID_CORRUPT_REPLICA_FOR;
+    }
+}
+
+impl Membership {
+    /// Plans a scan: chooses which members read which slices, so that each slice is read from enough replicas in each
+    /// configuration. Members for which `is_excluded` returns true are not used.
+    pub(crate) fn plan_scan(
+        &mut self,
+        required: RequiredAcks,
+        is_excluded: impl Fn(NodeId) -> bool + Clone,
+    ) -> Result<Vec<NodeSlices>, NoScanPlan> {
+        let (placement, mut all) = (&self.placement, Vec::<NodeSlices>::new());
+        for (planner, ring) in self.scan_planners.iter_mut().zip(
+            [Some(&placement.ring), placement.next.as_ref()]
+                .into_iter()
+                .flatten(),
+        ) {
+            let (is_old, is_excluded) = (Rc::ptr_eq(ring, &placement.ring), is_excluded.clone());
+            let candidates =
+                self.peers
+                    .scan_candidates()
+                    .zip(0..)
+                    .map(move |((state, missing_slices), at)| {
+                        let is_lost = is_old && placement.lost.contains(&NodeId(at));
+                        (
+                            if is_lost || is_excluded(NodeId(at)) {
+                                PeerState::Down
+                            } else {
+                                state
+                            },
+                            missing_slices,
+                        )
+                    });
+            for stream in planner.plan(
+                usize::from(required.scaled(ring.replication_factor())),
+                candidates,
+            )? {
+                match all.iter_mut().find(|known| known.node == stream.node) {
+                    Some(known) => known.slices.union(&stream.slices),
+                    None => all.push(stream.clone()),
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
+    pub(crate) fn is_incomplete(&self, slice: Slice, node: NodeId) -> bool {
+        if node == self.config.me {
+            return self.peers.catch_up.is_incomplete(slice) || self.is_completeness_unknown();
+        }
+        let missing_slices = &self.peers.peers[node.index()].missing_slices;
+        missing_slices
+            .as_ref()
+            .is_some_and(|missing_slices| missing_slices.contains(slice))
+    }
+
+    /// True if this node cannot know yet which slices it is missing: its data directory is new, and some member rejects
+    /// it or has not reported. A member that has accepted the directory and has nothing to send cannot tell what other
+    /// members have.
+    fn is_completeness_unknown(&self) -> bool {
+        self.peers.serving_state != ServingState::Serving && self.peers.catch_up.is_fresh()
+    }
+
+    /// Fills `out` with the replicas for a read, like [`Membership::targets`], except that other members with an
+    /// incomplete replica count as `Down`. Returns their number, and whether the local replica is incomplete.
+    pub(crate) fn read_targets(
+        &self,
+        slice: Slice,
+        out: &mut [Target; REPLICAS_MAX],
+    ) -> (usize, bool) {
+        let count = self.targets(slice, out);
+        let mut is_local_incomplete = false;
+        for target in &mut out[..count] {
+            if self.is_incomplete(slice, target.node) {
+                match target.node == self.config.me {
+                    true => is_local_incomplete = true,
+                    false => target.state = PeerState::Down,
+                }
+            }
+        }
+        (count, is_local_incomplete)
+    }
+
+    /// Returns whether any shard of this node has dirty slices to send to the member. The result is `None` if no core
+    /// is known to have any, but some core has not reported yet.
+    fn has_dirty_slices_for(&self, node: NodeId) -> Option<bool> {
+        let reported = |view: &ClusterView| view.has_dirty_slices.get(node.index()).copied();
+        match self.views.iter().any(|view| reported(view) == Some(true)) {
+            true => Some(true),
+            false => self
+                .views
+                .iter()
+                .all(|view| reported(view).is_some())
+                .then_some(false),
+        }
+    }
+
+    /// Builds the response to a ping from the member called `name`. `wall_ms` is the wall clock of this iteration of
+    /// the event loop.
+    pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
+        let sender = self.peers.member_table.find(name);
+        let missing = self.peers.catch_up.incomplete_slices();
+        Message::Pong {
+            wall_ms,
+            owes: sender.and_then(|node| self.has_dirty_slices_for(node)),
+            lacks: missing.cloned().map(Box::new),
+        }
+    }
+
+    /// True if this node may answer reads from the member called `name`. It may once that member has reported whether
+    /// it has rows to send to this node.
+    pub(crate) fn may_answer_reads_from(&self, name: &str) -> bool {
+        let sender = self.peers.member_table.find(name);
+        sender.is_none_or(|node| self.peers.catch_up.pending_rows(node) != PendingRows::Unheard)
+    }
+
+    /// True if the local replica of any of these slices is incomplete, so that a peer must ask another replica.
+    pub(crate) fn is_incomplete_in_any(&self, slices: &Slices) -> bool {
+        let missing = self.peers.catch_up.incomplete_slices();
+        missing.is_some_and(|missing| missing.intersects(slices)) || self.is_completeness_unknown()
+    }
+}

@@ -1,0 +1,138 @@
+//! The file `EPOCH` in the data directory. It holds the latest decided epoch, this node's vote on the next one, and its
+//! progress in streaming and cleanup.
+//!
+//! All of this is one file that is replaced as a whole, so the parts cannot contradict each other after a crash. The
+//! file does not exist before the first vote. When it is written, `NODE` is raised to format 2. Earlier versions then
+//! refuse the directory, and this version refuses it if `EPOCH` is missing, because votes would have been forgotten.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::base::checksummed::{InvalidFile, NODE_FORMAT};
+use crate::base::injected_bugs::Bug;
+use crate::base::slices::Slices;
+use crate::base::{checksummed, injected_bugs};
+use crate::cluster::epoch::Epoch;
+use crate::cluster::placement::Placement;
+use crate::cluster::vote::Acceptor;
+use crate::node::peer::small_file;
+use crate::node::peer::small_file::BadFile;
+use crate::node::shared::epoch_msg::StreamProgress;
+use crate::rt::Rt;
+
+/// Name of the file in the data directory.
+pub(crate) const FILE: &str = "EPOCH";
+/// The newest format of the file.
+const FORMAT: u32 = 1;
+
+/// The identity file of the data directory and its backup, in the order in which their format is raised.
+const NODE_FILES: [&str; 2] = ["NODE.bak", "NODE"];
+
+/// The content of the file `EPOCH`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EpochFile {
+    format: u32,
+    /// The latest decided epoch, or `None` in epoch 0, in which the member list in the settings applies.
+    pub epoch: Option<Epoch>,
+    /// The id of the cluster in which this node last voted, and its Paxos acceptor state for the next epoch.
+    pub vote: (u64, Acceptor<Epoch>),
+    /// Is mixed into the cluster id that is derived from the settings, so that the id differs from those before a
+    /// `-reform`.
+    pub salt: u64,
+    /// True if the last start had `-reform`.
+    pub is_reformed: bool,
+    /// True if this data directory is a rolled-back copy of a member's directory.
+    #[serde(rename = "is_stale")]
+    pub is_rolled_back: bool,
+    /// The slices that this node no longer replicates, and whose rows it still has to remove.
+    #[serde(rename = "unclean")]
+    pub to_clean: Slices,
+    /// The progress of streaming in this epoch, by shard.
+    #[serde(rename = "handed")]
+    pub streamed: BTreeMap<u16, StreamProgress>,
+    /// The names of former members. Hints for them may still exist.
+    pub former: Vec<String>,
+}
+
+impl EpochFile {
+    /// Reads the file. A missing file yields the default content, unless the format of `NODE` shows that it must exist.
+    pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<EpochFile, BadFile> {
+        let path = dir.join(FILE);
+        if let Some(content) =
+            small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await?
+        {
+            return Ok(content);
+        }
+        match read_node_file(rt, &dir.join(NODE_FILES[1])).await {
+            Ok(Some(line)) if line.get("format") == Some(&NODE_FORMAT.into()) => Err(BadFile {
+                why: format!(
+                    "{} is missing, and with it what this node has voted for",
+                    path.display()
+                ),
+                kind: None,
+            }),
+            _ => Ok(EpochFile::default()),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<EpochFile, InvalidFile> {
+        let content: EpochFile = checksummed::decode(bytes, FORMAT)?;
+        content
+            .epoch
+            .iter()
+            .try_for_each(|epoch| Placement::of(epoch).map(drop).map_err(InvalidFile::Damaged))?;
+        Ok(content)
+    }
+
+    /// Replaces the file, and then raises the format of `NODE` and its backup if necessary.
+    pub(crate) async fn write(&self, rt: &Rt, dir: &Path) -> io::Result<()> {
+        let mut content = EpochFile {
+            format: FORMAT,
+            ..self.clone()
+        };
+        if injected_bugs::is_active(Bug::VoteForgotten) {
+            content.vote = Default::default();
+        }
+        rt.replace(&dir.join(FILE), &checksummed::encode(&content))
+            .await?;
+        for path in NODE_FILES.map(|name| dir.join(name)) {
+            if let Some(mut line) = read_node_file(rt, &path).await?
+                && line.insert("format".to_owned(), NODE_FORMAT.into()) != Some(NODE_FORMAT.into())
+            {
+                rt.replace(&path, &checksummed::encode(&line)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the content after a `-reform` has discarded the cluster with the id `cluster_id`.
+    pub(crate) fn reformed(&self, cluster_id: u64) -> EpochFile {
+        let salt = xxhash_rust::xxh3::xxh3_64(&cluster_id.to_le_bytes());
+        EpochFile {
+            format: self.format,
+            salt,
+            is_reformed: true,
+            ..EpochFile::default()
+        }
+    }
+
+    /// Returns the number of the stored epoch, or 0 if there is none.
+    #[must_use]
+    pub(crate) fn number(&self) -> u64 {
+        self.epoch.as_ref().map_or(0, |epoch| epoch.number)
+    }
+}
+
+/// Reads the JSON object in `NODE` or its backup. Returns `None` if the file is missing or corrupt, which the next
+/// start repairs from the other file.
+async fn read_node_file(rt: &Rt, path: &Path) -> io::Result<Option<Map<String, Value>>> {
+    match rt.read_file(path).await {
+        Ok(bytes) => Ok(checksummed::decode(&bytes, NODE_FORMAT).ok()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}

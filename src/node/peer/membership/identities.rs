@@ -1,0 +1,233 @@
+//! Checks the identity of each member's data directory. The identities are stored in `MEMBERS` (`members_file`).
+//!
+//! Each handshake carries the identity of the peer, which is checked against the one that is known for its name:
+//!
+//! - The same identity is accepted.
+//! - The identity of a member that was never met is accepted. Core 0 passes it to the other cores and writes the file.
+//! - Any other identity is rejected. The member counts as down, and `/health` reports a mismatch.
+//!
+//! A member whose disk was wiped, or that was started on the wrong directory, has the name and settings of a member but
+//! not its data. If it counted as a replica, it would answer reads as if it had every write, and the rows that it lacks
+//! would be lost when other replicas fail. It is therefore rejected until an operator accepts it as the old member's
+//! replacement, by starting each node that knows the old one with `-accept-member name`. Such a start first records on
+//! disk that the new member lacks everything that this node has (`node::event_loop::start`), and hinted handoff then sends those
+//! rows.
+//!
+//! An identity is learned only on outbound links. A connecting node proves only later that it knows the secret, so
+//! anybody could otherwise connect under a member's name and lock the real member out.
+//!
+//! Only core 0 writes the file. No two members may have the same identity. The names of former members stay in the file
+//! without their identities, because a directory that has missed deletions in the meantime would bring deleted keys
+//! back. From epoch 1 on, the identities in the epoch are used instead.
+
+use std::collections::BTreeMap;
+
+use super::Membership;
+use super::members_file::FILE;
+use crate::cluster::epoch::format_node_id;
+use crate::cluster::ring::Topology;
+use crate::node::peer::link::peers::Peers;
+use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::rt::mesh::Port;
+
+/// The placeholder identity of a member that was removed from the member list in the settings.
+const RETIRED: u128 = 0;
+
+/// The data directory identities of the members that this node has met, by name. Each core has its own map, and the
+/// maps differ only briefly after a member is first met.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Identities(BTreeMap<String, u128>);
+
+impl Identities {
+    /// Checks whether the member called `name` may have the identity `get`. The error tells the operator what to do.
+    pub(crate) fn validate(
+        &self,
+        topology: &Topology,
+        me: &str,
+        name: &str,
+        node: u128,
+    ) -> Result<(), String> {
+        match self.0.get(name) {
+            Some(known) if *known == node => return Ok(()),
+            Some(&RETIRED) => {
+                return Err(format!(
+                    "{name} was taken out of the list and has missed what was deleted since; start it with an empty -dir, \
+                     and {me} once with -accept-member {name}"
+                ));
+            }
+            Some(known) => {
+                return Err(format!(
+                    "{name} has a new or another data directory, {node:032x}; {me} knows it with {known:032x}; \
+                     mend its -dir, or to take it in with what it has start {me} once with -accept-member {name}; \
+                     an empty one needs no restart: kvstore cluster replace {name}"
+                ));
+            }
+            None => {}
+        }
+        let duplicate = self.0.iter().find(|(other, known)| {
+            **known == node && *other != name && topology.find(other).is_some()
+        });
+        match duplicate {
+            Some((other, _)) => Err(format!(
+                "{name} and {other} have one data directory, {node:032x}: it was copied"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// True if this node has ever met a member with this name.
+    pub(crate) fn has_met(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// True if a member with this name was removed from the member list in the settings.
+    pub(super) fn is_retired(&self, name: &str) -> bool {
+        self.get(name) == Some(RETIRED)
+    }
+
+    /// Returns the identity that is recorded for the member with this name.
+    pub(crate) fn get(&self, name: &str) -> Option<u128> {
+        self.0.get(name).copied()
+    }
+
+    /// Marks all members that are not in `topology` as removed, so that they are rejected if they return.
+    pub(super) fn retire(&mut self, topology: &Topology) {
+        self.0
+            .iter_mut()
+            .filter(|(name, _)| topology.find(name).is_none())
+            .for_each(|(_, node)| *node = RETIRED);
+    }
+
+    /// Records an identity that has been validated. Returns false if it was already recorded.
+    pub(crate) fn learn(&mut self, name: &str, node: u128) -> bool {
+        self.0.insert(name.to_owned(), node) != Some(node)
+    }
+
+    /// Iterates over the names and identities, sorted by name.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, u128)> {
+        self.0.iter().map(|(name, node)| (&name[..], *node))
+    }
+
+    /// Forgets these members, as if they had never been met.
+    pub(super) fn forget<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
+        for name in names {
+            self.0.remove(name);
+        }
+    }
+}
+
+impl Peers {
+    /// Checks whether the member called `name` may have the identity `get` and be in `epoch`. An epoch that is older
+    /// than one that the member is known to have stored reveals a rolled-back directory.
+    pub(in crate::node::peer) fn validate_identity(
+        &self,
+        name: &str,
+        node: u128,
+        epoch: u64,
+    ) -> Result<(), String> {
+        let me = self.config.own_name();
+        match self.member_table.epoch.member(name) {
+            Some(member) if !member.matches_directory(&format_node_id(node)) => Err(format!(
+                "{name} has a new or another data directory, {node:032x}; it is a member with {}; mend its -dir, or \
+                 take an empty one in with kvstore cluster replace {name}",
+                member.node
+            )),
+            Some(member) if epoch < member.had => Err(format!(
+                "{name} is in epoch {epoch} and has been in {}: it runs on an old copy of its data directory; start it \
+                 with an empty -dir, then kvstore cluster replace {name}",
+                member.had
+            )),
+            Some(member) if !member.node.is_empty() => Ok(()),
+            None if self.member_table.epoch.number > 0 => Ok(()),
+            _ => self
+                .identities
+                .validate(&self.config.topology, me, name, node),
+        }
+    }
+
+    /// Validates the identity that a member has reported on an outbound link, and records it.
+    pub(in crate::node::peer) fn validate_and_learn(
+        &mut self,
+        name: &str,
+        node: u128,
+        epoch: u64,
+    ) -> Result<(), String> {
+        self.validate_identity(name, node, epoch)?;
+        if self.identities.learn(name, node) {
+            self.newly_met.push((name.to_owned(), node));
+        }
+        Ok(())
+    }
+}
+
+impl Membership {
+    /// On core 0, sends the identities of newly met members to the other cores, and writes `MEMBERS` if it has changed.
+    pub(crate) fn publish_identities(&mut self, port: &mut Port<Msg>) {
+        let (core, now) = (self.rt.core(), self.rt.now());
+        let newly_met = std::mem::take(&mut self.peers.newly_met);
+        if core != 0 {
+            return;
+        }
+        let changed = std::mem::take(&mut self.peers.members_file_changed);
+        if changed || !newly_met.is_empty() {
+            self.members_file.schedule_write(now);
+        }
+        for (name, node) in newly_met {
+            broadcast(&self.rt, port, || {
+                MsgKind::MemberIdentity(name.clone(), node)
+            });
+        }
+        let peers = &self.peers;
+        let bytes = || peers.to_members_file().encode();
+        if let Err(why) = self.members_file.write_if_due(&self.rt, bytes) {
+            let line = format!("{why}; members just met may be forgotten");
+            self.logger.warn_once_a_minute(FILE, &line);
+        }
+    }
+
+    /// Records the identity of a member that core 0 has met.
+    pub(crate) fn on_member_met(&mut self, name: &str, node: u128) {
+        self.peers.identities.learn(name, node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::ring;
+
+    fn topology(names: &[&str]) -> Topology {
+        let member = |name: &&str| ring::Member {
+            name: (*name).to_owned(),
+            zone: String::new(),
+        };
+        Topology::new(names.iter().map(member).collect(), 3, 10).unwrap()
+    }
+
+    #[test]
+    fn names_and_identities_map_one_to_one() {
+        let members = topology(&["a:1", "b:1", "c:1"]);
+        let mut known = Identities::default();
+        let validate =
+            |known: &Identities, name: &str, node| known.validate(&members, "a:1", name, node);
+        assert_eq!(validate(&known, "b:1", 2), Ok(()));
+        assert!(known.learn("b:1", 2) && !known.learn("b:1", 2));
+        assert_eq!(validate(&known, "b:1", 2), Ok(()));
+        assert_eq!(validate(&known, "c:1", 3), Ok(()));
+        let wiped = validate(&known, "b:1", 9).unwrap_err();
+        assert!(
+            wiped.contains("start a:1 once with -accept-member b:1"),
+            "{wiped}"
+        );
+        let copied = validate(&known, "c:1", 2).unwrap_err();
+        assert!(
+            copied.contains("c:1 and b:1 have one data directory"),
+            "{copied}"
+        );
+        // A renamed member is not mistaken for a duplicate of its own data directory.
+        let renamed = topology(&["a:1", "b2:1", "c:1"]);
+        assert_eq!(known.validate(&renamed, "a:1", "b2:1", 2), Ok(()));
+        known.forget(["b:1"].into_iter());
+        assert_eq!(validate(&known, "b:1", 9), Ok(()));
+    }
+}

@@ -1,0 +1,146 @@
+//! Pure. The members according to the latest epoch that this core knows, and the [`NodeId`] of each name in this
+//! process.
+//!
+//! The table of names only grows, and it grows in the same order on all cores: it begins with the member list in the
+//! settings, and core 0 passes each epoch on to the others.
+
+use std::rc::Rc;
+
+use crate::base::member::NodeId;
+use crate::cluster::epoch::{Epoch, MemberConfig, format_node_id};
+use crate::cluster::placement::Placement;
+use crate::node::peer::config::ClusterConfig;
+
+/// The latest epoch that this core knows, and the mapping between member names and node ids.
+pub(crate) struct MemberTable {
+    /// The names of all current and former members, indexed by [`NodeId`].
+    names: Vec<String>,
+    me: NodeId,
+    pub epoch: Rc<Epoch>,
+    pub role: Role,
+    /// The other members, sorted. It is empty if this node is not a member.
+    pub others: Rc<[NodeId]>,
+}
+
+/// This node's relation to its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Member,
+    /// The node was started with `-join`, and has not been added yet.
+    Waiting,
+    /// The node was removed, or it has a member's name but not that member's data directory.
+    NotMember,
+    /// The node runs on a rolled-back copy of a member's data directory.
+    RolledBack,
+}
+
+impl Role {
+    /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
+    pub(crate) fn of(
+        config: &ClusterConfig,
+        epoch: &Epoch,
+        node: u128,
+        is_rolled_back: bool,
+    ) -> Role {
+        match epoch.member(config.own_name()) {
+            _ if epoch.number == 0 && config.changes.waits => Role::Waiting,
+            Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => {
+                Role::RolledBack
+            }
+            Some(member) if member.matches_directory(&format_node_id(node)) => Role::Member,
+            _ => Role::NotMember,
+        }
+    }
+}
+
+impl MemberTable {
+    /// Creates the table for epoch 0, from the settings. `node` is the identity of this node's data directory.
+    pub(crate) fn new(config: &ClusterConfig, node: u128) -> MemberTable {
+        let epoch = Rc::new(config.first_epoch(0, |_| None));
+        let mut table = MemberTable {
+            names: epoch.members().map(|member| member.name.clone()).collect(),
+            me: config.me,
+            epoch: Rc::clone(&epoch),
+            role: Role::Waiting,
+            others: Rc::default(),
+        };
+        table.adopt(&epoch, Role::of(config, &epoch, node, false));
+        table
+    }
+
+    /// Switches to `epoch`, and gives node ids to its new members.
+    pub(crate) fn adopt(&mut self, epoch: &Rc<Epoch>, role: Role) {
+        for member in epoch.list.seats.iter().chain(epoch.joining_members()) {
+            self.register(&member.name);
+        }
+        let others = epoch.members().filter_map(|member| self.find(&member.name));
+        let mut others: Vec<NodeId> = others
+            .filter(|node| *node != self.me && role == Role::Member)
+            .collect();
+        others.sort_unstable();
+        (self.epoch, self.role, self.others) = (Rc::clone(epoch), role, others.into());
+    }
+
+    /// Gives the next node id to `name`, unless it has one.
+    pub(crate) fn register(&mut self, name: &str) {
+        if self.find(name).is_none() {
+            self.names.push(name.to_owned());
+        }
+    }
+
+    /// Computes the replica placement of the epoch.
+    pub(crate) fn placement(&self) -> Placement {
+        let id = |name: &str| self.find(name).unwrap_or(self.me);
+        Placement::new(&self.epoch, id, self.names.len())
+            .expect("an epoch is validated before it is stored")
+    }
+
+    pub(crate) fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Iterates over all nodes that have an id in this process, including those that are not members.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> + Clone + use<> {
+        (0..self.names.len() as u16).map(NodeId)
+    }
+
+    pub(crate) fn name(&self, node: NodeId) -> &str {
+        &self.names[node.index()]
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<NodeId> {
+        self.names
+            .iter()
+            .position(|known| known == name)
+            .map(|at| NodeId(at as u16))
+    }
+
+    /// Returns this node's entry in the epoch, or `None` if its role is not that of a member.
+    pub(crate) fn own_member(&self) -> Option<&MemberConfig> {
+        self.epoch
+            .member(self.name(self.me))
+            .filter(|_| self.role == Role::Member)
+    }
+
+    /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
+    pub(crate) fn exclusion_reason(&self) -> Option<String> {
+        let (me, number) = (self.name(self.me), self.epoch.number);
+        Some(match self.role {
+            Role::Member => return None,
+            Role::Waiting => format!(
+                "{me} waits to be taken in: kvstore cluster add {me} on any member, or replace {me} if it was one"
+            ),
+            Role::NotMember if self.epoch.member(me).is_some() => {
+                format!(
+                    "{me} is a member with another data directory: correct its -dir, or kvstore cluster replace {me}"
+                )
+            }
+            Role::NotMember => format!(
+                "{me} is no member in epoch {number}; to add it again, start it with -join and an empty -dir"
+            ),
+            Role::RolledBack => format!(
+                "{me} runs on an old copy of its data directory: start it with an empty -dir, then kvstore cluster replace {me}"
+            ),
+        })
+    }
+}

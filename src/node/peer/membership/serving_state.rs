@@ -1,0 +1,232 @@
+//! Decides whether this node may serve clients from its own data.
+//!
+//! A node starts in an undecided state. It may serve once every other member either was met before, has reported
+//! whether it has rows to send to this node, or is unreachable. If a member rejects this node's data directory, the
+//! node does not serve until that member accepts it.
+//!
+//! A node that has lost its disk still has the name and the settings of a member, but none of the data, so it would
+//! answer every read with "not found". The other members detect this (`peer::membership::identities`) and say so in the handshake. If
+//! they have accepted the new directory, their first response to a ping says that they have rows to send
+//! (`peer::membership::bootstrap`). The node waits for these reports. It does not wait for members that its directory has met
+//! before, because they know the directory. Nor does it wait longer than the failure detector takes to declare the
+//! others down, because the first start of a cluster looks the same, and one node of a new cluster must be able to
+//! serve alone. A lost disk therefore goes unnoticed while no other member is reachable.
+//!
+//! A node also does not serve if most of the members that it reaches have another member list: either the keys are
+//! placed elsewhere, or the node was removed and has missed deletions. On a tie, the list that a majority has had
+//! before wins.
+//!
+//! Each core has its own serving state, because it is derived from the core's own links.
+//!
+//! After every start, clients wait until each other member has reported its wall clock or is unreachable. Before that,
+//! a write could be refused for lack of replicas that are in fact up, or get its version from a clock that is an hour
+//! ahead. Once enough members for W and R have responded, only requests that ask for more replicas continue to wait.
+
+use super::Membership;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+use crate::cluster::PeerState;
+use crate::cluster::bootstrap::PendingRows;
+use crate::cluster::failure_detector::DOWN_AFTER;
+use crate::node::peer::link::peers::Peers;
+use crate::node::peer::link::state::Link;
+use crate::node::peer::log_messages;
+use crate::node::shared::cluster_view::Connectivity;
+
+/// Whether this node may serve clients, as one core sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ServingState {
+    /// A member that this data directory has never met may still report that it knows this node with another directory.
+    #[default]
+    Undecided,
+    /// No member objects, and the node may serve.
+    Serving,
+    /// This member knows this node's name with another data directory.
+    IdentityRejected(NodeId),
+    /// This member has another member list, and the members with other lists outvote those that share this node's.
+    Outvoted(NodeId),
+}
+
+impl Peers {
+    /// Updates the serving state after a change in a peer's state or a timeout. It also confirms the member list once a
+    /// majority has links with it.
+    pub(in crate::node::peer) fn update_serving_state(&mut self) {
+        let refusing = |node: &NodeId| self.peers[node.index()].rejects_our_identity;
+        let differing: Vec<NodeId> = self
+            .others()
+            .filter(|node| self.peers[node.index()].has_other_member_list)
+            .collect();
+        let agreeing = 1 + self
+            .others()
+            .filter(|node| self.peers[node.index()].links.iter().any(Link::is_open))
+            .count();
+        if !self.is_list_confirmed && 2 * agreeing > self.member_table.others.len() + 1 {
+            (self.is_list_confirmed, self.members_file_changed) = (true, true);
+            self.identities.retire(&self.config.topology);
+        }
+        let has_confirmed_list = |node: &NodeId| self.peers[node.index()].has_confirmed_list;
+        let loses_ties = !self.is_list_confirmed && differing.iter().any(has_confirmed_list);
+        self.serving_state = match self.others().find(refusing) {
+            Some(node) => ServingState::IdentityRejected(node),
+            None if differing.len() + usize::from(loses_ties) > agreeing => {
+                ServingState::Outvoted(differing[0])
+            }
+            // A node that serves does not become undecided again. Only the two cases above stop it.
+            None if self.serving_state == ServingState::Serving => ServingState::Serving,
+            None if self.others().all(|node| self.has_reported_or_failed(node)) => {
+                ServingState::Serving
+            }
+            None => ServingState::Undecided,
+        };
+    }
+
+    /// Records that this core begins to connect to its peers. The time that they have to appear is counted from now.
+    pub(crate) fn start_probe(&mut self) {
+        self.started = self.rt.now();
+    }
+
+    /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
+    ///
+    /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
+    /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
+    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
+        let has_responded =
+            |node: &NodeId| self.clocks.has_sample(*node) && self.state(*node) != PeerState::Down;
+        let missing: Vec<NodeId> = self.others().filter(|node| !has_responded(node)).collect();
+        let is_unreachable = |node: &NodeId| {
+            let has_failed_handshake = self.peers[node.index()].has_failed_handshake;
+            has_failed_handshake || self.detector.state(*node) == PeerState::Down
+        };
+        let is_behind = self.newest_epoch_seen > self.oldest_epoch && self.has_just_started();
+        if self.serving_state == ServingState::Undecided
+            || is_behind
+            || !missing.iter().all(is_unreachable)
+        {
+            return Connectivity::Pending;
+        }
+        let replication_factor = self.member_table.epoch.list.replication_factor();
+        let (left, (w, r)) = (
+            usize::from(replication_factor).saturating_sub(missing.len()),
+            self.config.quorums(replication_factor),
+        );
+        let connectivity = if missing.is_empty() || now.since(self.started) >= DOWN_AFTER {
+            Connectivity::All
+        } else if !self.catch_up.is_fresh() && left >= usize::from(w.max(r)) {
+            Connectivity::Quorums
+        } else {
+            return Connectivity::Pending;
+        };
+        if !self.has_probed_peers {
+            self.check_clock_skew(now, self.rt.wall_ms());
+            self.has_probed_peers = true;
+        }
+        connectivity
+    }
+
+    /// True if this node has started so recently that other members may not have heard from it, and so cannot know yet
+    /// whether their replicas are complete.
+    pub(crate) fn has_just_started(&self) -> bool {
+        self.rt.now().since(self.started) < DOWN_AFTER
+    }
+
+    /// True if there is no need to wait for this member's first report: it is known, the handshake has failed for a
+    /// lasting reason, or the member is down.
+    fn has_reported_or_failed(&self, node: NodeId) -> bool {
+        self.catch_up.pending_rows(node) != PendingRows::Unheard
+            || self.peers[node.index()].has_failed_handshake
+            || self.detector.state(node) == PeerState::Down
+    }
+}
+
+/// Returns the error text for a client whose write is refused because of clock skew.
+fn clock_skew_message(offset_ms: i64) -> String {
+    format!(
+        "this node's clock is {} most members'; nothing was done; set it right (NTP, chrony), or write through another \
+         node",
+        log_messages::format_offset(-offset_ms)
+    )
+}
+
+/// The reason why this node refuses requests for data, or only writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NotServing {
+    /// The error code, for programs.
+    pub code: &'static str,
+    /// The message for people, which says what is wrong and what to do.
+    pub why: String,
+}
+
+impl Membership {
+    /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
+    /// misread them.
+    pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
+        let old = self
+            .peers
+            .others()
+            .filter(|node| self.peers.predates_paxos(*node));
+        let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
+        if old.is_empty() {
+            return Ok(());
+        }
+        let (code, why) = (
+            "upgrading",
+            format!(
+                "conditions and ttl need kvstore 0.5.0 or later on every member; nothing was done; upgrade and start {}",
+                old.join(", ")
+            ),
+        );
+        Err(NotServing { code, why })
+    }
+
+    /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
+    /// own clients.
+    pub(crate) fn may_propose(&self) -> bool {
+        self.peers.has_probed_peers && self.may_serve(true).is_ok()
+    }
+
+    /// Checks whether a request for data may be executed. `write` says whether the request would change data.
+    pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
+        let member_table = &self.peers.member_table;
+        let (code, why) = match self.peers.serving_state {
+            _ if !self.peers.routes_as_member || self.has_non_member_core => {
+                let soon = || "this node is being added to the cluster; try again".to_owned();
+                ("not_member", member_table.exclusion_reason().unwrap_or_else(soon))
+            }
+            ServingState::Outvoted(node) => (
+                "other_members",
+                format!(
+                    "{} has another list of members, so data may be missing or old here; nothing was done; the log \
+                     says what differs",
+                    member_table.name(node)
+                ),
+            ),
+            ServingState::Serving if write && self.peers.no_clock_bound => (
+                "clock_skew",
+                "this node's clock was set back, and its disk refuses the file CLOCK, without which versions could \
+                 repeat; nothing was done; write through another node"
+                    .to_owned(),
+            ),
+            ServingState::Serving => match self.peers.clocks.excessive_skew_ms().filter(|_| write) {
+                Some(offset_ms) => ("clock_skew", clock_skew_message(offset_ms)),
+                None => return Ok(()),
+            },
+            ServingState::Undecided => (
+                "joining",
+                "this node has a new data directory and has not heard all other members yet; nothing was done, try \
+                 again"
+                    .to_owned(),
+            ),
+            ServingState::IdentityRejected(node) => (
+                "not_accepted",
+                format!(
+                    "{} knows this node with another data directory, so data may be missing here; nothing was done; \
+                     correct its -dir or, to keep this directory, start each member that refuses it once with \
+                     -accept-member {}",
+                    member_table.name(node),
+                    self.config.own_name()
+                ),
+            ),
+        };
+        Err(NotServing { code, why })
+    }
+}

@@ -1,0 +1,142 @@
+//! Combines each core's view of the cluster into the view of the node, which is the worst that any core sees.
+//!
+//! Each core has its own links and failure detector, so two cores may disagree for seconds. Every core therefore sends
+//! its view to all others when it changes, and `/health` reports the combination. What an operator reads then does not
+//! depend on which core has accepted the connection.
+
+use super::Membership;
+use super::serving_state::ServingState;
+use crate::base::member::NodeId;
+use crate::cluster::PeerState;
+use crate::node::peer::link::peers::Peers;
+use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
+use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::rt::mesh::Port;
+use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_WATCH};
+
+impl Membership {
+    /// Sends this core's view to the other cores if it has changed. `has_dirty_slices` says for each [`NodeId`] whether this
+    /// core's shards have dirty slices to send to that member. `linked_cores` lists the members, and their cores, that use a
+    /// link to this core.
+    pub(crate) fn share_view<'a>(
+        &mut self,
+        has_dirty_slices: Vec<bool>,
+        users: impl Iterator<Item = (&'a str, Option<u16>)>,
+        port: &mut Port<Msg>,
+    ) {
+        let core = self.rt.core();
+        let users = users.filter_map(|(name, core)| {
+            let node = self.peers.member_table.find(name)?;
+            Some((node, core))
+        });
+        let mut users: Vec<_> = match self.peers.is_past_startup() {
+            true => Vec::new(),
+            false => users.collect(),
+        };
+        users.sort_unstable();
+        users.dedup();
+        let view = ClusterView {
+            has_dirty_slices,
+            linked_cores: users,
+            ..self.peers.view()
+        };
+        if view != self.views[core] {
+            self.views[core] = view.clone();
+            broadcast(&self.rt, port, || MsgKind::ViewChanged(view.clone()));
+        }
+    }
+
+    /// Records the view that another core has sent.
+    pub(crate) fn on_core_view(&mut self, core: usize, view: ClusterView) {
+        if core == 0 {
+            self.peers.no_clock_bound = view.no_clock_bound;
+        }
+        self.views[core] = view;
+        let mut others = self
+            .views
+            .iter()
+            .enumerate()
+            .filter(|(core, _)| *core != self.rt.core());
+        self.has_non_member_core = others.any(|(_, view)| view.not_member);
+    }
+
+    /// Returns the view of the node, which is the worst that any of its cores sees.
+    pub(crate) fn view(&self) -> ClusterView {
+        let mut view = self.peers.view();
+        for other in &self.views {
+            view.merge_worst(other);
+        }
+        view.unlinked = !self.peers.is_past_startup() && !self.is_used_by_all(&view);
+        view
+    }
+
+    /// True if every core of every member that is up uses a link to this node. If an orchestrator restarted the next
+    /// node before that, those members would be left with too few replicas.
+    fn is_used_by_all(&self, view: &ClusterView) -> bool {
+        let links_from = |node: NodeId| {
+            view.linked_cores
+                .iter()
+                .filter(move |(user, _)| *user == node)
+        };
+        let mut up = self
+            .peers
+            .others()
+            .filter(|node| view.of(*node) == PeerStatus::Up);
+        up.all(|node| {
+            let mut cores: Vec<_> = links_from(node).map(|(_, core)| *core).collect();
+            cores.sort_unstable();
+            cores.dedup();
+            cores.contains(&None) || cores.len() >= self.peers.cores(node)
+        })
+    }
+}
+
+impl Peers {
+    /// True if the protocol version that the member last reported supports status and watch messages.
+    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_WATCH)
+    }
+
+    /// True if the protocol version that the member last reported supports membership changes.
+    pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_CURRENT)
+    }
+
+    /// Returns the last error of a link to the member. It is empty once a link is open.
+    pub(crate) fn last_error(&self, node: NodeId) -> &str {
+        &self.peers[node.index()].last_error
+    }
+
+    /// Returns this core's current view of the cluster.
+    fn view(&self) -> ClusterView {
+        let nodes = (0..self.peers.len() as u16).map(NodeId);
+        let peer_status = |node| match (self.is_mismatched(node), self.state(node)) {
+            _ if !self.member_table.others.contains(&node) => PeerStatus::Gone,
+            (true, _) => PeerStatus::Mismatch,
+            (_, PeerState::Up) => PeerStatus::Up,
+            (_, PeerState::Suspect) => PeerStatus::Suspect,
+            (_, PeerState::Down) => PeerStatus::Down,
+        };
+        let (epoch, me) = (&self.member_table.epoch, self.config.own_name());
+        ClusterView {
+            peers: nodes.map(peer_status).collect(),
+            not_member: !self.routes_as_member,
+            leaving: self.routes_as_member
+                && epoch
+                    .next
+                    .as_ref()
+                    .is_some_and(|next| next.member(me).is_none()),
+            joining: self.serving_state == ServingState::Undecided || !self.has_probed_peers,
+            refused: matches!(
+                self.serving_state,
+                ServingState::IdentityRejected(_) | ServingState::Outvoted(_)
+            ),
+            skewed: self.clocks.excessive_skew_ms().is_some() || self.no_clock_bound,
+            no_clock_bound: self.no_clock_bound,
+            ahead_tenths: -self.clocks.offset_ms() / 100,
+            linked_cores: Vec::new(),
+            unlinked: false,
+            has_dirty_slices: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,465 @@
+//! Changes the membership while the cluster serves. The protocol is explained in docs/internals/membership.md.
+//!
+//! On every node, core 0 leads all cores through these steps for each epoch:
+//!
+//! 1. Core 0 stores the epoch, and tells all cores to adopt it. Each core connects to the joining nodes, routes new
+//!    requests by the new epoch, and announces an epoch watermark on its links once its older requests have ended.
+//! 2. When all cores have done so, core 0 tells them to fence the older epochs, that is, to refuse their requests.
+//! 3. When all cores have finished the requests that they had accepted before the fence, core 0 tells them to stream
+//!    rows to their new replicas, or to clean up the slices that the node no longer replicates.
+//!
+//! The fence waits until all members with links to this node have announced the new epoch, so that no healthy member is
+//! ever refused. A node that starts is fenced at once. Rows are streamed only after the fence, so every request that
+//! this node accepts from then on also has a quorum in the new configuration.
+//!
+//! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and completes
+//! changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows. The rules are in
+//! `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::placement` and `cluster::quorum`, and `node::replica`
+//! enforces the fence.
+
+mod epoch_state;
+mod loop_request;
+mod proposer;
+mod rpc;
+mod streaming;
+
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use self::epoch_state::{EpochState, PeerSummary};
+use self::loop_request::{LoopRequest, Oneshot};
+use self::rpc::OpenRpcs;
+use self::streaming::Streaming;
+use super::peer::link::state::{PeerResponse, RequestKind};
+use super::peer::membership::Membership;
+use super::peer::membership::epoch_file::EpochFile;
+use super::peer::membership::member_table::Role;
+use super::repair::ReplicaRepair;
+use super::shards::{Barrier, Shards};
+use super::shared::counters::{Metric, Snapshot};
+use super::shared::epoch_msg::{CoreEpochStatus, EpochMsg};
+use super::shared::mailbox::{Mailbox, ReplyTo};
+use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
+use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::member::NodeId;
+use crate::base::slab::Slab;
+use crate::base::slices::Slices;
+use crate::base::time::Instant;
+use crate::base::version::ORIGIN_CORE_BITS;
+use crate::cluster::PeerState;
+use crate::cluster::change::ChangeRequest;
+use crate::cluster::epoch::Epoch;
+use crate::cluster::placement::Placement;
+
+use crate::rt::net::{Net, Token};
+use crate::wire::message::Message;
+
+/// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
+/// it sends pings.
+const TICK: Duration = Duration::from_millis(20);
+/// The longest time for which a core keeps routing by the previous epoch while it connects to the joining nodes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One core's state in membership changes.
+pub(crate) struct Reconfig {
+    /// The epoch fence: requests that were routed by an earlier epoch than this are refused.
+    min_epoch: u64,
+    /// The joining nodes that this core is still connecting to, and the deadline. Meanwhile requests are routed by the
+    /// previous epoch.
+    connecting: Option<(Vec<NodeId>, Instant)>,
+    /// Earlier placements, with their epoch numbers, that requests in flight may still refer to.
+    old_placements: Vec<(u64, Weak<Placement>)>,
+    /// The requests that were in flight when the fence was raised. It is `None` once they have ended.
+    fence: Option<Barrier>,
+    /// This core's progress in the latest epoch.
+    status: CoreEpochStatus,
+    /// The progress that was last reported to core 0.
+    reported_status: Option<CoreEpochStatus>,
+    /// When [`Reconfig::poll`] must run next, or `None` if it need not run before the next ping.
+    due: Option<Instant>,
+    /// The slices whose rows are to be removed. The cleanup begins as soon as no shard of this core is closed.
+    to_clean: Option<Box<Slices>>,
+    /// The streaming of this core's shards in the current epoch, if it has rows to send.
+    streaming: Option<Rc<Streaming>>,
+    /// The streamed pages that await their responses, indexed by ticket.
+    pages: Slab<Rc<Oneshot<PeerResponse>>>,
+    /// The requests of background tasks to the event loop.
+    loop_requests: Rc<Mailbox<LoopRequest>>,
+    /// The open membership RPCs.
+    rpcs: OpenRpcs,
+    /// The node's epoch state. Only core 0 has it.
+    epoch_state: Option<Rc<EpochState>>,
+}
+
+/// The parts of a core that the event loop lends to this module for one call.
+pub(crate) struct CoreParts<'a> {
+    pub net: &'a mut Net,
+    pub shards: &'a mut Shards,
+    pub members: &'a mut Membership,
+    pub healing: &'a mut ReplicaRepair,
+}
+
+impl Reconfig {
+    pub(crate) fn new() -> Reconfig {
+        Reconfig {
+            min_epoch: 0,
+            connecting: None,
+            old_placements: Vec::new(),
+            fence: None,
+            status: CoreEpochStatus::default(),
+            reported_status: None,
+            due: Some(Instant(0)),
+            to_clean: None,
+            streaming: None,
+            pages: Slab::new(),
+            loop_requests: Rc::default(),
+            rpcs: OpenRpcs::default(),
+            epoch_state: None,
+        }
+    }
+
+    /// Initialises the state from the content of `EPOCH` at startup. The stored epoch is fenced at once.
+    pub(crate) fn begin(
+        &mut self,
+        shards: &mut Shards,
+        members: &Membership,
+        epoch_file: EpochFile,
+    ) {
+        self.min_epoch = epoch_file.number();
+        self.status.drained_epoch = self.min_epoch;
+        set_clock_origin(shards, members);
+        if shards.rt.core() == 0 {
+            self.epoch_state = Some(EpochState::new(
+                shards,
+                members,
+                epoch_file,
+                &self.loop_requests,
+            ));
+        }
+    }
+
+    /// Writes `EPOCH` if this start has changed its content, which records whether the start had `-reform`. It must
+    /// finish before any request is served.
+    pub(crate) async fn record_start(&self) -> Result<(), String> {
+        match &self.epoch_state {
+            Some(epoch_state) => epoch_state.record_start().await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Is ready when a background task has a request for the event loop.
+    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.loop_requests.poll_any(cx)
+    }
+
+    /// Executes the queued requests of background tasks. Returns true if there were any.
+    #[inline]
+    pub(crate) fn run_loop_requests(&mut self, parts: &mut CoreParts<'_>) -> bool {
+        let count = self.loop_requests.len();
+        for _ in 0..count {
+            match self.loop_requests.pop() {
+                Some(LoopRequest::Rpc(rpc)) => {
+                    self.rpcs.begin(parts.net, &parts.members.peers, rpc);
+                    self.due = self.due.or(Some(parts.shards.rt.now() + TICK));
+                }
+                Some(LoopRequest::Broadcast(message)) => self.broadcast(parts, &message),
+                Some(LoopRequest::GetStore(at, store)) => {
+                    let is_complete = parts.members.peers.catch_up.incomplete_slices().is_none();
+                    store.set(parts.shards.store_at(at).filter(|_| is_complete).cloned());
+                }
+                Some(LoopRequest::SendRows(node, rows, response)) => {
+                    let (ticket, hash) = (
+                        self.pages.insert(response),
+                        rows.get(0).map(|row| KeyHash::of(row.key)),
+                    );
+                    let write = Message::Write {
+                        rows: rows.iter().collect(),
+                    };
+                    if parts
+                        .members
+                        .peers
+                        .send(node, hash, (ticket, RequestKind::Streaming), &write)
+                        .is_err()
+                    {
+                        self.on_response(ticket, PeerResponse::Lost);
+                    }
+                }
+                Some(LoopRequest::CheckProgress) | None => self.due = Some(Instant(0)),
+            }
+        }
+        count > 0
+    }
+
+    /// Passes the response for a streamed page to the task that waits for it.
+    pub(crate) fn on_response(&mut self, ticket: u64, response: PeerResponse) {
+        if let Some(awaited) = self.pages.remove(ticket) {
+            awaited.set(response);
+        }
+    }
+
+    /// Handles readiness of a socket if it belongs to a membership RPC. Returns false if it does not.
+    pub(crate) fn on_ready(
+        &mut self,
+        net: &mut Net,
+        members: &Membership,
+        token: Token,
+        buffer: &mut [u8],
+    ) -> bool {
+        self.rpcs.on_ready(net, &members.peers, token, buffer)
+    }
+
+    /// Sends a message from core 0 to all cores, including itself.
+    fn broadcast(&mut self, parts: &mut CoreParts<'_>, message: &EpochMsg) {
+        let shards = &mut *parts.shards;
+        broadcast(&shards.rt, &mut shards.port, || {
+            MsgKind::Epoch(Box::new(message.clone()))
+        });
+        self.on_epoch_msg(parts, 0, message.clone());
+    }
+
+    /// Sends a message to the epoch state on core 0.
+    fn send_to_core_zero(&mut self, parts: &mut CoreParts<'_>, message: EpochMsg) {
+        match self.epoch_state {
+            Some(_) => self.on_epoch_msg(parts, 0, message),
+            None => parts
+                .shards
+                .port
+                .send(0, Msg(MsgKind::Epoch(Box::new(message)))),
+        }
+    }
+
+    /// Handles an epoch message from core `from`, which may be this core.
+    pub(crate) fn on_epoch_msg(
+        &mut self,
+        parts: &mut CoreParts<'_>,
+        from: usize,
+        message: EpochMsg,
+    ) {
+        match (message, &self.epoch_state) {
+            (EpochMsg::CoreEpochStatus(status), Some(epoch_state)) => {
+                return epoch_state.on_core_progress(from, status);
+            }
+            (EpochMsg::EpochMismatch(name), Some(epoch_state)) => {
+                return epoch_state.sync_epoch_with(name);
+            }
+            (EpochMsg::CoreEpochStatus(_) | EpochMsg::EpochMismatch(_), None) => return,
+            (EpochMsg::Adopt(epoch, is_rolled_back), _) => {
+                self.adopt(parts, Rc::new(epoch), is_rolled_back)
+            }
+            (EpochMsg::Fence(number), _) => {
+                self.min_epoch = self.min_epoch.max(number);
+                self.fence = Some(parts.shards.barrier(self.fence.take()));
+            }
+            (
+                EpochMsg::StartStreaming {
+                    number,
+                    streamed,
+                    to_clean,
+                },
+                _,
+            ) if number == parts.members.peers.member_table.epoch.number => {
+                self.status.streaming_epoch = Some(number);
+                self.to_clean = Some(to_clean).filter(|it| !it.is_empty());
+                self.streaming =
+                    Streaming::start(parts.shards, parts.members, &streamed, &self.loop_requests);
+            }
+            (EpochMsg::StartStreaming { .. }, _) => {}
+        }
+        self.due = Some(Instant(0));
+    }
+
+    /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous
+    /// epoch, and begins to connect to the joining nodes.
+    fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
+        let peers = &mut parts.members.peers;
+        let (role, was_member) = (
+            peers.role_in(&epoch, is_rolled_back),
+            peers.member_table.role == Role::Member,
+        );
+        let joiners = peers.on_epoch_change(parts.net, &epoch, role);
+        if let Some(member) = peers.member_table.own_member().filter(|_| !was_member) {
+            // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
+            // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
+            let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
+            self.min_epoch = epoch.number - u64::from(!is_replacement);
+        }
+        parts.healing.add_hint_targets(parts.shards, parts.members);
+
+        if let Some(streaming) = self.streaming.take() {
+            streaming.stop();
+        }
+        self.connecting = Some((joiners, parts.shards.rt.now() + CONNECT_TIMEOUT));
+    }
+
+    /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
+    /// `inbound_epoch` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a later epoch.
+    /// Returns true if requests are routed by another placement from now on.
+    pub(crate) fn poll(
+        &mut self,
+        parts: &mut CoreParts<'_>,
+        inbound_watermark: u64,
+        ahead: Vec<String>,
+    ) -> bool {
+        let now = parts.shards.rt.now();
+        let is_switched = self.switch_placement(parts, now);
+        let (members, shards) = (&mut *parts.members, &*parts.shards);
+        self.old_placements
+            .retain(|(_, placement)| placement.strong_count() > 0);
+        let oldest_in_flight = self
+            .old_placements
+            .first()
+            .map_or(members.placement.number, |(number, _)| *number);
+        if oldest_in_flight != members.peers.oldest_epoch {
+            members.peers.announce_watermark(oldest_in_flight);
+        }
+        let number = members.peers.member_table.epoch.number;
+        let mut status = CoreEpochStatus {
+            outbound_epoch: oldest_in_flight,
+            inbound_epoch: inbound_watermark.min(number),
+            ..self.status.clone()
+        };
+        if self
+            .fence
+            .take_if(|fence| shards.has_passed(fence))
+            .is_some()
+        {
+            status.drained_epoch = self.min_epoch;
+            if self.min_epoch == number {
+                members.peers.disconnect_former_members(parts.net);
+            }
+        }
+        status.streamed = self
+            .streaming
+            .as_ref()
+            .map(|it| it.progress())
+            .unwrap_or_default();
+        if let Some(to_clean) = self.to_clean.take_if(|_| shards.closed().next().is_none()) {
+            shards.shared.start_cleanup(&to_clean);
+        }
+        (status.data_bytes, status.cleanup_bytes) = shards.data_bytes();
+        status.cleanup_bytes += u64::from(self.to_clean.is_some());
+        self.rpcs.poll(parts.net, &members.peers);
+        let mut epoch_mismatch = std::mem::take(&mut members.peers.epoch_mismatch);
+        epoch_mismatch.extend(ahead);
+        let is_settled = status.streaming_epoch == Some(number) && self.rpcs.is_idle();
+        if let Some(epoch_state) = &self.epoch_state {
+            epoch_state.poll(peer_summary(members));
+        }
+        self.status = status.clone();
+        if self.reported_status.as_ref() != Some(&status) {
+            self.reported_status = Some(status.clone());
+            self.send_to_core_zero(parts, EpochMsg::CoreEpochStatus(status));
+        }
+        epoch_mismatch
+            .into_iter()
+            .for_each(|name| self.send_to_core_zero(parts, EpochMsg::EpochMismatch(name)));
+        self.due = (!is_settled).then_some(now + TICK);
+        is_switched
+    }
+
+    /// Switches routing to the latest epoch once the joining nodes are connected or the deadline has passed. Returns
+    /// true if it has switched.
+    fn switch_placement(&mut self, parts: &mut CoreParts<'_>, now: Instant) -> bool {
+        let members = &mut *parts.members;
+        let is_over = |(joiners, until): &mut (Vec<NodeId>, Instant)| {
+            *until <= now
+                || joiners
+                    .iter()
+                    .all(|node| members.peers.is_connected_or_rejected(*node))
+        };
+        if self.connecting.take_if(is_over).is_none() {
+            return false;
+        }
+        self.old_placements
+            .push((members.placement.number, Rc::downgrade(&members.placement)));
+        members.switch_placement();
+        set_clock_origin(parts.shards, members);
+        parts.healing.on_placement_change(members);
+        true
+    }
+
+    /// Returns the oldest epoch whose requests this core serves.
+    #[inline]
+    pub(crate) fn lowest_epoch(&self) -> u64 {
+        if injected_bugs::is_active(Bug::DoorOpen) {
+            0
+        } else {
+            self.min_epoch
+        }
+    }
+
+    /// On core 0, answers a membership RPC from another node.
+    pub(crate) fn answer_rpc(&self, shards: &Shards, reply_to: ReplyTo, request: Box<[u8]>) {
+        if let Some(epoch_state) = self.epoch_state.clone() {
+            shards.reply_later(reply_to, async move {
+                Reply::EpochRpc(epoch_state.answer_rpc(&request).await)
+            });
+        }
+    }
+
+    /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in
+    /// progress.
+    pub(crate) fn request_change(
+        &self,
+        shards: &Shards,
+        reply_to: ReplyTo,
+        change: Option<ChangeRequest>,
+    ) {
+        if let Some(epoch_state) = self.epoch_state.clone() {
+            shards.reply_later(reply_to, async move {
+                Reply::Changed(Box::new(match change {
+                    Some(change) => epoch_state.execute_change(change).await,
+                    None => epoch_state.cancel().await,
+                }))
+            });
+        }
+    }
+
+    /// Adds the gauges of membership changes to `snapshot`. Core 0 also adds those of the whole node.
+    pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+        snapshot.add(Metric::CleaningBytes, self.status.cleanup_bytes);
+        if let Some(epoch_state) = &self.epoch_state {
+            epoch_state.add_to(snapshot);
+        }
+    }
+}
+
+/// Makes this core's clock assign versions with the member number that this node has in the current epoch.
+fn set_clock_origin(shards: &mut Shards, members: &Membership) {
+    if let Some(member) = members.peers.member_table.own_member() {
+        let core = shards.rt.core() as u32;
+        shards
+            .clock
+            .set_origin(u32::from(member.number) << ORIGIN_CORE_BITS | core);
+    }
+}
+
+/// Collects what the epoch state and its tasks need to know about the other members.
+fn peer_summary(members: &Membership) -> PeerSummary {
+    let peers = &members.peers;
+    let named = |which: &dyn Fn(NodeId) -> bool| {
+        peers
+            .member_table
+            .others
+            .iter()
+            .filter(|node| which(**node))
+            .map(|node| peers.member_table.name(*node).to_owned())
+            .collect()
+    };
+    PeerSummary {
+        identities: peers.identities.clone(),
+        up: named(&|node| peers.state(node) != PeerState::Down),
+        with_epoch_support: named(&|node| peers.supports_epochs(node)),
+        has_incomplete_replica: members.has_incomplete_replica(),
+        not_serving_reason: members.may_serve(false).err().map(|not| not.why),
+        is_list_confirmed: peers.is_list_confirmed,
+        is_rolled_back: peers.is_rolled_back(),
+    }
+}

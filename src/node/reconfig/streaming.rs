@@ -1,0 +1,288 @@
+//! Streams the rows of this core's shards to their new replicas in a joint epoch.
+//!
+//! The shards are streamed one after the other. For each page of a shard, every receiver is sent the rows of its
+//! slices. When all have made them durable, the task pauses to limit the rate, and then reads the next page.
+//!
+//! One scan of a shard serves all slices and receivers. Rows keep their versions, so sending a row twice changes
+//! nothing. Nothing is skipped: streaming waits for a receiver that is down, and for unreadable rows until other
+//! replicas have restored them.
+//!
+//! Paxos promises are not streamed. A promise above its key's row may belong to a write that is still in flight and
+//! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
+//! stored a row above each such promise (`Coordinator::sweep_promises`).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::loop_request::{LoopRequest, Oneshot};
+use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::rows::Rows;
+use crate::base::slices::{Slice, Slices};
+use crate::cluster::placement::SliceTransfer;
+use crate::node::peer::link::state::PeerResponse;
+use crate::node::peer::membership::Membership;
+use crate::node::shards::Shards;
+use crate::node::shared::epoch_msg::StreamProgress;
+use crate::node::shared::logging::Logger;
+use crate::node::shared::mailbox::Mailbox;
+use crate::rt::Rt;
+use crate::store::{Page, ScanRange, Store};
+
+/// The maximum number of rows in a page. A receiver applies a page in one step, which takes its core about a
+/// millisecond.
+const PAGE_ROWS: usize = 1024;
+const PAGE_BYTES: usize = 512 << 10;
+/// The delay before the first retry after a failure. It doubles with each failure, up to `RETRY_MAX`.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// Only this many bytes of the last streamed key are saved as progress. Resuming from such a prefix only sends some
+/// rows again.
+const KEY_BYTES_KEPT: usize = 256;
+
+/// The streaming of one core's shards in one epoch.
+pub(super) struct Streaming {
+    rt: Rt,
+    logger: Logger,
+    loop_requests: Rc<Mailbox<LoopRequest>>,
+    /// The transfers that this node sends, each with the name of its receiver.
+    transfers: Vec<(SliceTransfer, String)>,
+    /// The slices of all transfers together.
+    slices: Slices,
+    /// The streamed slices that still have a majority of their old replicas, so that a Paxos round can succeed. Only
+    /// their open promises are waited for.
+    paxos_slices: Slices,
+    /// This core's share of `MOVE_RATE`.
+    bytes_per_second: u64,
+    progress: RefCell<BTreeMap<u16, StreamProgress>>,
+    is_stopped: Cell<bool>,
+}
+
+impl Streaming {
+    /// Starts the streaming task of this core. Returns `None` if this node has nothing to stream. `streamed` is the
+    /// progress that an earlier process has saved.
+    pub(super) fn start(
+        shards: &Shards,
+        members: &Membership,
+        streamed: &BTreeMap<u16, StreamProgress>,
+        loop_requests: &Rc<Mailbox<LoopRequest>>,
+    ) -> Option<Rc<Streaming>> {
+        let (placement, member_table) = (&members.placement, &members.peers.member_table);
+        placement.next.as_ref().and(member_table.own_member())?;
+        let transfers = placement
+            .transfers()
+            .into_iter()
+            .filter(|it| it.from == members.config.me);
+        let transfers: Vec<_> = transfers
+            .map(|it| {
+                let name = member_table.name(it.to).to_owned();
+                (it, name)
+            })
+            .collect();
+        let slices: Slices = transfers
+            .iter()
+            .flat_map(|(it, _)| it.slices.iter())
+            .collect();
+        if slices.is_empty() {
+            return None;
+        }
+        let own = shards.owners.shards_of(shards.rt.core());
+        let streaming = Rc::new(Streaming {
+            rt: shards.rt.clone(),
+            logger: shards.logger.clone(),
+            loop_requests: Rc::clone(loop_requests),
+            paxos_slices: slices
+                .iter()
+                .filter(|slice| placement.has_old_majority(*slice))
+                .collect(),
+            slices,
+            transfers,
+            bytes_per_second: (members.config.changes.move_rate / shards.owners.cores() as u64)
+                .max(1),
+            progress: RefCell::new(
+                own.clone()
+                    .map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default()))
+                    .collect(),
+            ),
+            is_stopped: Cell::new(false),
+        });
+        let task = Rc::clone(&streaming);
+        shards.rt.spawn(async move {
+            for (shard_index, shard) in own.enumerate() {
+                task.stream_shard(shard_index, shard).await;
+            }
+        });
+        Some(streaming)
+    }
+
+    pub(super) fn progress(&self) -> BTreeMap<u16, StreamProgress> {
+        self.progress.borrow().clone()
+    }
+
+    /// Stops the streaming, because its epoch has ended.
+    pub(super) fn stop(&self) {
+        self.is_stopped.set(true);
+    }
+
+    /// Retries `work` with exponential backoff until it succeeds. Returns `None` if the streaming is stopped or the
+    /// node shuts down first. Errors with an empty text are not logged.
+    async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, String>) -> Option<T> {
+        let mut pause = RETRY_MIN;
+        while !self.is_stopped.get() && !self.rt.stop().is_raised() {
+            match work().await {
+                Ok(done) => return Some(done),
+                Err(why) if pause == RETRY_MAX && !why.is_empty() => {
+                    let line = format!("streaming to the new replicas is waiting: {why}");
+                    self.logger.warn_once_a_minute(&line, &line);
+                }
+                Err(_) => {}
+            }
+            self.rt.sleep(pause).await;
+            pause = RETRY_MAX.min(2 * pause);
+        }
+        None
+    }
+
+    /// Gets the store of the shard with index `shard_index` on this core from the event loop.
+    async fn store(&self, shard_index: usize) -> Result<Rc<Store>, String> {
+        let store = Oneshot::new();
+        self.loop_requests
+            .push(LoopRequest::GetStore(shard_index, Rc::clone(&store)));
+        store
+            .get()
+            .await
+            .ok_or_else(|| "the local replica is incomplete".to_owned())
+    }
+
+    /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
+    /// streaming was stopped.
+    async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
+        let mut progress = self
+            .progress
+            .borrow()
+            .get(&shard)
+            .cloned()
+            .filter(|it| !it.is_done)?;
+        self.wait_for_open_promises(shard_index).await?;
+        let mut range = ScanRange {
+            after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
+            dead: true,
+            apart: true,
+            slices: Some(Box::new(self.slices.clone())),
+            ..ScanRange::default()
+        };
+        let page_bytes = self.bytes_per_second.clamp(1, PAGE_BYTES as u64) as usize;
+        while !progress.is_done {
+            let began = self.rt.now();
+            let read = async || {
+                let page = self
+                    .store(shard_index)
+                    .await?
+                    .scan(&range, PAGE_ROWS, page_bytes)
+                    .await;
+                page.map_err(|error| {
+                    self.logger.unreadable(&error);
+                    format!("part of shard {shard} cannot be read")
+                })
+            };
+            let Page { rows, resume } = self.retry(read).await?;
+            let bytes = self.send(&rows).await?;
+            progress.bytes += bytes;
+            progress.is_done = resume.is_none();
+            progress.after = resume
+                .iter()
+                .flat_map(|key| key.iter().take(KEY_BYTES_KEPT).copied())
+                .collect();
+            range.after = resume;
+            self.progress.borrow_mut().insert(shard, progress.clone());
+            // Pause at least as long as the page took, so that clients get at least half of this core and of the
+            // receivers' cores. Pause longer if the rate limit requires it.
+            let took = self
+                .rt
+                .now()
+                .since(began)
+                .clamp(Duration::from_micros(1), RETRY_MAX);
+            let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+            self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
+        }
+        self.loop_requests.push(LoopRequest::CheckProgress);
+        Some(())
+    }
+
+    /// Waits until each key with an open Paxos promise in the streamed slices has a row at or above the promised
+    /// ballot.
+    async fn wait_for_open_promises(&self, shard_index: usize) -> Option<()> {
+        let store = self.retry(async || self.store(shard_index).await).await?;
+        for (key, ballot) in store
+            .promises_open()
+            .into_iter()
+            .filter(|_| !injected_bugs::is_active(Bug::PromisesLeft))
+        {
+            let hash = KeyHash::of(&key);
+            let is_settled = async || match store.get_from_disk(&key, hash).await {
+                Ok(Some(row)) if row.version >= ballot => Ok(()),
+                // Waiting for some seconds is normal here, so nothing is logged.
+                _ => Err(String::new()),
+            };
+            if self.paxos_slices.contains(Slice::of(hash.token())) {
+                self.retry(is_settled).await?;
+            }
+        }
+        Some(())
+    }
+
+    /// Sends each receiver its rows of a page, and retries until all are durable. Returns the number of bytes, or
+    /// `None` if the streaming was stopped.
+    async fn send(&self, rows: &Rows) -> Option<u64> {
+        // A page that was read before the change was cancelled must not arrive after the fence of the next epoch.
+        (!self.is_stopped.get()).then_some(())?;
+        let slices: Vec<Slice> = rows
+            .iter()
+            .map(|row| Slice::of(KeyHash::of(row.key).token()))
+            .collect();
+        let bytes = Cell::new(0);
+        let start_send = |it: &SliceTransfer| {
+            let theirs = rows
+                .iter()
+                .zip(&slices)
+                .filter(|(_, slice)| it.slices.contains(**slice));
+            let (theirs, response): (Rows, _) =
+                (theirs.map(|(row, _)| row).collect(), Oneshot::new());
+            bytes.update(|bytes| bytes + theirs.byte_len() as u64);
+            match theirs.is_empty() {
+                true => response.set(PeerResponse::Written),
+                false => self.loop_requests.push(LoopRequest::SendRows(
+                    it.to,
+                    theirs,
+                    Rc::clone(&response),
+                )),
+            }
+            response
+        };
+        let in_flight: Vec<_> = self
+            .transfers
+            .iter()
+            .map(|(it, _)| Some(start_send(it)))
+            .collect();
+        let bytes = bytes.get();
+        for ((it, name), mut response) in self.transfers.iter().zip(in_flight) {
+            self.retry(async || {
+                match response
+                    .take()
+                    .unwrap_or_else(|| start_send(it))
+                    .get()
+                    .await
+                {
+                    PeerResponse::Written => Ok(()),
+                    PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
+                    _ => Err(format!("{name} cannot be reached")),
+                }
+            })
+            .await?;
+        }
+        Some(bytes)
+    }
+}

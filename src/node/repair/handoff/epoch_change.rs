@@ -1,0 +1,119 @@
+//! Adapts hinted handoff to membership changes. Dirty slices that two members no longer share are dropped. A hint whose
+//! target no longer replicates its slice is redirected to the current replicas.
+
+use super::{InFlight, ReplicaRepair, ShardHints, TargetHandoff};
+use crate::base::hash::KeyHash;
+use crate::base::limits::HINT_BYTES_PER_MEMBER_MAX;
+use crate::base::member::NodeId;
+use crate::base::record::OwnedRow;
+use crate::base::slices::Slice;
+use crate::base::time::Instant;
+use crate::cluster::PeerState;
+use crate::cluster::hints::Handoff;
+use crate::node::peer::membership::Membership;
+use crate::node::repair::hint_row::Hint;
+use crate::node::shards::Shards;
+
+impl TargetHandoff {
+    /// Creates the state for a member with nothing pending. `shards` is the number of shards of the whole node, which
+    /// share the space for hints.
+    pub(super) fn new(shards: u16) -> TargetHandoff {
+        TargetHandoff {
+            state: Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards)),
+            is_up: false,
+            due: None,
+            in_flight: InFlight::Nothing,
+            sent: 0,
+            remaining: None,
+            unsaved: false,
+            saving: false,
+            save_from: Instant::default(),
+            shared: None,
+        }
+    }
+}
+
+impl ShardHints {
+    /// Adds the new members as targets. `names` lists all nodes in the order of [`NodeId`], beginning with the existing
+    /// targets.
+    pub(crate) fn add_targets(&mut self, names: &[String], shards: u16) {
+        for name in &names[self.targets.len()..] {
+            self.log.add_target(name);
+            self.targets.push(TargetHandoff::new(shards));
+        }
+    }
+
+    /// True if some member still has to be sent a dirty slice that the member and this node do not both replicate.
+    pub(crate) fn has_unshared_dirty_slices(&self, members: &Membership) -> bool {
+        (0..).map(NodeId).zip(&self.targets).any(|(node, target)| {
+            let mut unshared = target.state.dirty_slices().clone();
+            unshared.subtract(&members.shared_slices(node));
+            !unshared.is_empty()
+        })
+    }
+
+    /// Drops the dirty slices that this node and their target no longer both replicate. It does nothing in epoch 0.
+    pub(crate) fn retain_shared_slices(&mut self, members: &Membership) {
+        for (node, target) in (0..)
+            .map(NodeId)
+            .zip(&mut self.targets)
+            .filter(|_| members.placement.number > 0)
+        {
+            let (shared, dirty_before) = (
+                members.shared_slices(node),
+                target.state.dirty_slices().len(),
+            );
+            target.state.retain_dirty(&shared);
+            target.unsaved |= target.state.dirty_slices().len() != dirty_before;
+            target.shared = Some(Box::new(shared));
+        }
+    }
+}
+
+/// True if the hints for `node` can be processed now. This node must be a member, and `node` must either be reachable
+/// or have left the cluster, in which case its hints are redirected.
+pub(super) fn can_process_hints(members: &Membership, node: NodeId) -> bool {
+    let member_table = &members.peers.member_table;
+    let has_left = member_table.epoch.member(member_table.name(node)).is_none()
+        && member_table.epoch.number == members.placement.number;
+    member_table.own_member().is_some()
+        && (has_left || members.peers.state(node) != PeerState::Down)
+}
+
+impl ReplicaRepair {
+    /// Redirects the hints whose slices their target no longer replicates, by storing them again for the current
+    /// replicas. If there are any, it leaves only those in `hints` and returns true, so that the caller removes them
+    /// from the log.
+    pub(super) fn redirect_hints(
+        &mut self,
+        shards: &Shards,
+        members: &Membership,
+        (shard_index, node): (usize, NodeId),
+        hints: &mut Vec<Hint>,
+    ) -> bool {
+        let (placement, slice) = (&members.placement, |hint: &Hint| {
+            Slice::of(KeyHash::of(&hint.key).token())
+        });
+        let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
+        if placement.number == 0 || !hints.iter().any(is_misdirected) {
+            return false;
+        }
+        hints.retain(is_misdirected);
+        for hint in hints.iter() {
+            let rows = [OwnedRow {
+                key: hint.key.clone(),
+                entry: hint.entry.clone(),
+            }];
+            for replica in placement.replicas(slice(hint)) {
+                self.store_hints(
+                    shards,
+                    members,
+                    *replica,
+                    shards.first() + shard_index as u16,
+                    &rows,
+                );
+            }
+        }
+        true
+    }
+}

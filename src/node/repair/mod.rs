@@ -1,0 +1,191 @@
+//! Makes the replicas converge in the background. There are four mechanisms:
+//!
+//! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, in the format of `hint_row`,
+//!   and sends them when that member is back.
+//! - Anti-entropy (`repair::anti_entropy`) compares the local rows with those of each other replica, page by page, to find
+//!   differences that no node knows of. It sends the rows that the other replica lacks.
+//! - Range repair (`repair::range_repair`) fetches the key ranges that a local shard has lost to corruption from all other
+//!   replicas, and writes the rows to the local log.
+//! - Shard rebuild (`repair::shard_rebuild`) replaces a shard that cannot be opened with an empty one, once all other
+//!   replicas are intact. Range repair then fills it.
+//!
+//! Rows keep the versions of their writes, so nothing that is sent here undoes a newer write. Nothing here counts
+//! towards a quorum. Writes that this node has missed reach it through the hinted handoff and anti-entropy of the other
+//! members.
+//!
+//! The receiving side is in `node::replica`, which applies these rows like any other write from a peer and answers the
+//! comparisons. Read repair is part of a read, in `node::coordinator`.
+
+pub(crate) mod anti_entropy;
+pub(super) mod handoff;
+pub mod hint_log;
+pub mod hint_row;
+mod range_repair;
+mod shard_rebuild;
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use self::anti_entropy::AntiEntropyDriver;
+use self::handoff::{HandoffResult, ShardHints};
+use self::range_repair::RangeRepair;
+use self::shard_rebuild::{OpenResult, ShardRebuild};
+use super::peer::membership::Membership;
+use super::peer::purging::PurgeController;
+use super::shards::Shards;
+use super::shared::counters::{Metric, Snapshot};
+use super::shared::mailbox::Mailbox;
+use super::shared::mesh::{Msg, MsgKind};
+use super::shared::purge_status::PurgeMessage;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+use crate::rt::Rt;
+use crate::store::Page;
+
+/// The background repair of one core's shards. The event loop lends it the shards and the membership for each call.
+pub(crate) struct ReplicaRepair {
+    /// The hints and dirty slices of each shard of this core, in the order of the shards.
+    pub hints: Vec<ShardHints>,
+    /// The anti-entropy of this core's shards, or `None` if it is disabled.
+    anti_entropy: Option<AntiEntropyDriver>,
+    /// Decides from complete anti-entropy passes which tombstones may be purged. Only core 0 has it.
+    pub purging: Option<Box<PurgeController>>,
+    range_repair: RangeRepair,
+    shard_rebuild: ShardRebuild,
+    /// Receives the results of background tasks.
+    mailbox: Rc<Mailbox<TaskResult>>,
+}
+
+/// The result of a background task.
+enum TaskResult {
+    /// The result of a task for the hinted handoff from the shard with this index on this core to this member.
+    Handoff((usize, NodeId), HandoffResult),
+    /// A page of local rows that anti-entropy is to compare with a peer's. An error holds the key up to which the rows
+    /// are unreadable, if that is known.
+    LocalPage(Result<Page, Option<Box<[u8]>>>),
+    /// Whether a gap could be closed. `request_id` is the number of the range repair request.
+    GapClosed { request_id: u64, closed: bool },
+    /// The result of an attempt to open the shard with index `shard_index` on this core.
+    OpenAttempt {
+        shard_index: usize,
+        result: OpenResult,
+    },
+}
+
+impl ReplicaRepair {
+    pub(crate) fn new(rt: &Rt, members: &Membership) -> ReplicaRepair {
+        let interval = members.config.comparing.every;
+        ReplicaRepair {
+            hints: Vec::new(),
+            anti_entropy: interval.map(|interval| AntiEntropyDriver::new(rt, interval)),
+            purging: None,
+            range_repair: RangeRepair::new(rt.now()),
+            shard_rebuild: ShardRebuild::new(rt.now()),
+            mailbox: Rc::default(),
+        }
+    }
+
+    /// Returns when [`ReplicaRepair::poll_anti_entropy`], [`ReplicaRepair::poll_range_repair`] or [`ReplicaRepair::poll_shard_rebuild`] is next due.
+    pub(crate) fn wake_at(&self) -> Instant {
+        let next_due = self.range_repair.due().min(self.shard_rebuild.due());
+        let anti_entropy_due = self.anti_entropy.as_ref().map(AntiEntropyDriver::due);
+        anti_entropy_due.map_or(next_due, |due| due.min(next_due))
+    }
+
+    /// Is ready when a background task has finished.
+    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.mailbox.poll_any(cx)
+    }
+
+    /// Returns the number of task results that wait to be handled.
+    pub(crate) fn finished_tasks(&self) -> usize {
+        self.mailbox.len()
+    }
+
+    /// Handles the oldest task result. Returns false if there is none.
+    pub(crate) fn handle_task_result(
+        &mut self,
+        shards: &mut Shards,
+        members: &mut Membership,
+    ) -> bool {
+        match self.mailbox.pop() {
+            Some(TaskResult::Handoff(pair, result)) => {
+                self.on_handoff_result(shards, members, pair, result)
+            }
+            Some(TaskResult::LocalPage(page)) => self.on_local_page(shards, members, page),
+            Some(TaskResult::GapClosed { request_id, closed }) => {
+                self.on_gap_closed(shards, request_id, closed)
+            }
+            Some(TaskResult::OpenAttempt {
+                shard_index,
+                result,
+            }) => self.on_open_attempt(shards, shard_index, result),
+            None => return false,
+        }
+        true
+    }
+
+    /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
+    pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
+        let pass = self
+            .anti_entropy
+            .as_mut()
+            .and_then(AntiEntropyDriver::take_pass);
+        match (&mut self.purging, pass) {
+            (Some(purging), Some(pass)) => purging.on_pass(0, pass),
+            (None, Some(pass)) => {
+                let message = Box::new(PurgeMessage::Pass(pass));
+                shards.port.send(0, Msg(MsgKind::Purge(message)));
+            }
+            (_, None) => {}
+        }
+        if let Some(purging) = &mut self.purging {
+            purging.advance(members, &mut shards.port);
+        }
+    }
+
+    /// Handles a message from another core about the purging of tombstones.
+    pub(crate) fn on_purge_message(
+        &mut self,
+        members: &mut Membership,
+        core: usize,
+        message: PurgeMessage,
+    ) {
+        match (message, &mut self.purging) {
+            (PurgeMessage::Pass(pass), Some(purging)) => purging.on_pass(core, pass),
+            (PurgeMessage::Pass(_), None) => {}
+            (PurgeMessage::State(state), _) => members.peers.adopt_purge_state(state),
+        }
+    }
+
+    /// Returns for each [`NodeId`] whether this core's shards have dirty slices to send to that member.
+    pub(crate) fn dirty_slice_targets(&self, members: &Membership) -> Vec<bool> {
+        let nodes = members.peers.member_table.nodes();
+        let has_dirty_slices = |node| self.hints.iter().any(|hints| hints.has_dirty_slices(node));
+        nodes.map(has_dirty_slices).collect()
+    }
+
+    /// Adds the members of a new epoch as targets for hints.
+    pub(crate) fn add_hint_targets(&mut self, shards: &Shards, members: &Membership) {
+        for hints in &mut self.hints {
+            hints.add_targets(members.peers.member_table.names(), shards.owners.shards());
+        }
+    }
+
+    /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
+    /// slices and restarts range repair.
+    pub(crate) fn on_placement_change(&mut self, members: &Membership) {
+        self.hints
+            .iter_mut()
+            .for_each(|hints| hints.retain_shared_slices(members));
+        self.range_repair.reset();
+    }
+
+    /// Adds the bytes of pending hints and the number of dirty slices to a core's metrics.
+    pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+        for hints in &self.hints {
+            snapshot.add(Metric::HintBytes, hints.pending_bytes());
+            snapshot.add(Metric::DirtySlices, hints.dirty_slice_count());
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The local replica's part in ordering writes: it reports its newest versions, assigns versions above those of other
+//! replicas, and makes Paxos promises.
+
+use std::rc::Rc;
+
+use super::{PendingOp, Shards};
+use crate::base::hash::KeyHash;
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::version::Version;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply, VersionBound};
+
+/// The number of keys that a task looks up between two yields.
+const LOOKUPS_PER_YIELD: usize = 128;
+
+impl Shards {
+    /// The time against which expiry is tested: the wall clock of this loop iteration or, if that is skewed, the clock
+    /// of most members.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.wall_ms
+            .saturating_add_signed(self.skew_ms.unwrap_or(0))
+    }
+
+    /// The highest version that this core's clock is willing to follow.
+    pub(crate) fn horizon(&self) -> Version {
+        let ahead = Version::at_ms(self.wall_ms + CLOCK_SKEW_MAX.as_millis() as u64);
+        Version {
+            origin: u32::MAX,
+            ..ahead.max(self.clock.current())
+        }
+    }
+
+    /// Assigns a version above `seen`, regardless of the clocks.
+    pub(crate) fn next_version_above(&mut self, seen: Version) -> Version {
+        if self.skew_ms.is_none() && seen <= self.horizon() {
+            self.clock.observe(seen);
+            return self.next_version();
+        }
+        let seen = seen.max(Version::at_ms(self.now_ms()));
+        self.clock.version_above(seen, self.rt.entropy())
+    }
+
+    /// Finds a version that none of these keys exceeds on this node. If the result is not returned, it is delivered
+    /// later as a reply. `bootstrapping` is true if the local replica is known to be bootstrapping.
+    pub(crate) fn newest_version(
+        &mut self,
+        keys: &[&[u8]],
+        horizon: Version,
+        bootstrapping: bool,
+        reply_to: ReplyTo,
+    ) -> Option<Result<VersionBound, Failure>> {
+        let shards = self.owners.shards();
+        let shard_of = |key: &[u8]| KeyHash::of(key).shard(shards);
+        let first = keys.first().map_or(0, |key| shard_of(key));
+        if keys.iter().skip(1).all(|key| shard_of(key) == first) {
+            return self.newest_version_in(first, keys, (horizon, bootstrapping), reply_to);
+        }
+        let mut keys = keys.to_vec();
+        keys.sort_by_cached_key(|key| shard_of(key));
+        let parts = keys.chunk_by(|a, b| shard_of(a) == shard_of(b));
+        let reply_to = self.gather(
+            reply_to,
+            parts.clone().count(),
+            Reply::VersionBound(Ok(VersionBound::default())),
+        );
+        for part in parts {
+            if let Some(bound) =
+                self.newest_version_in(shard_of(part[0]), part, (horizon, bootstrapping), reply_to)
+            {
+                self.reply_soon(reply_to, Reply::VersionBound(bound));
+            }
+        }
+        None
+    }
+
+    /// Like [`Shards::newest_version`], for keys of one shard. The newest version of the whole shard is known without a lookup.
+    /// Keys are looked up only if that version is beyond the horizon, so that one row from a runaway clock does not
+    /// push the versions of all other keys into the future.
+    pub(super) fn newest_version_in(
+        &mut self,
+        shard: u16,
+        keys: &[impl AsRef<[u8]>],
+        (horizon, bootstrapping): (Version, bool),
+        reply_to: ReplyTo,
+    ) -> Option<Result<VersionBound, Failure>> {
+        let owned = || {
+            keys.iter()
+                .map(|key| Box::from(key.as_ref()))
+                .collect::<Vec<_>>()
+        };
+        let Some(store) = self.local(shard) else {
+            let request = CoreRequest::Local(LocalRequest::Newest {
+                shard,
+                keys: owned(),
+                horizon,
+                bootstrapping,
+            });
+            return self
+                .remote_owner(shard)
+                .map(|core| self.send_request(core, reply_to, request))
+                .err()
+                .map(Err);
+        };
+        let (shard_newest, bootstrapping) =
+            (store.newest_version(), bootstrapping || store.is_wiped());
+        if shard_newest <= horizon {
+            return Some(Ok(VersionBound {
+                version: shard_newest,
+                bootstrapping,
+            }));
+        }
+        let (store, keys) = (Rc::clone(store), owned());
+        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let generation = Rc::clone(&self.generation);
+        self.rt.spawn(async move {
+            let _held = generation;
+            let mut version = Version::ZERO;
+            for (count, key) in (1..).zip(&keys) {
+                let found = store.get_from_disk(key, KeyHash::of(key)).await;
+                let found = found.map(|entry| entry.map_or(Version::ZERO, |entry| entry.version));
+                let found = found.map(|row| store.promised_above(key, row).unwrap_or(row));
+                version = version.max(found.unwrap_or(shard_newest));
+                if count % LOOKUPS_PER_YIELD == 0 {
+                    rt.yield_now().await;
+                }
+            }
+            mailbox.push((
+                reply_to,
+                Reply::VersionBound(Ok(VersionBound {
+                    version,
+                    bootstrapping,
+                })),
+            ));
+        });
+        None
+    }
+
+    /// Promises a ballot on the core that owns the key. When the promise is durable, the reply carries the key's newest
+    /// row. If `only_adds_data` is true, the round can only add data, so a full disk refuses the promise.
+    pub(crate) fn promise(
+        &mut self,
+        key: Box<[u8]>,
+        (ballot, only_adds_data): (Version, bool),
+        reply_to: ReplyTo,
+    ) -> Result<(), Failure> {
+        let shard = KeyHash::of(&key).shard(self.owners.shards());
+        let Some(store) = self.local(shard).map(Rc::clone) else {
+            let core = self.remote_owner(shard)?;
+            self.send_request(
+                core,
+                reply_to,
+                CoreRequest::Local(LocalRequest::Promise {
+                    key,
+                    ballot,
+                    only_adds_data,
+                }),
+            );
+            return Ok(());
+        };
+        if only_adds_data && store.refuses_puts() {
+            return Err(self.disk_full_failure(shard));
+        }
+        self.observe(ballot);
+        let ticket = self.tickets.reserve();
+        let taken = store.promise(&key, ballot, ticket);
+        self.tickets.put_back(
+            ticket,
+            PendingOp::Promised {
+                reply_to,
+                key,
+                ballot,
+            },
+        );
+        taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))
+    }
+}

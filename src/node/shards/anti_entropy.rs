@@ -1,0 +1,196 @@
+//! The receiving side of anti-entropy: compares a key range of a local shard with a peer's checksum.
+//!
+//! A task on the core that owns the shard scans the range and computes its checksum. If the checksums are equal, the
+//! reply says so. Otherwise it lists as many key hashes and versions as fit. Rows that the peer lacks are not sent
+//! here, but in this node's own anti-entropy pass.
+//!
+//! Each core runs one such scan at a time, with a limited number of pages and a pause after each. Other requests are
+//! refused as busy, and their senders retry.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use super::Shards;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGES_MAX, TIME_QUANTUM};
+use crate::node::shared::logging::Logger;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{
+    CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, Reply,
+};
+use crate::rt::Rt;
+use crate::store::Store;
+use crate::wire::anti_entropy::{KeyVersion, RangeDigest};
+
+impl Shards {
+    /// Compares a range of a shard, on the core that owns it. The result is delivered later as a reply.
+    pub(crate) fn compare(&mut self, request: CompareRequest, reply_to: ReplyTo) {
+        let core = self.owners.core_of(request.shard);
+        if core != self.rt.core() {
+            let local_request = LocalRequest::Compare(Box::new(request));
+            return self.send_request(core, reply_to, CoreRequest::Local(local_request));
+        }
+        let mailbox = Rc::clone(&self.mailbox);
+        let refuse = |why| mailbox.push((reply_to, Reply::Compared(Err(why))));
+        let Some(store) = self.local(request.shard).map(Rc::clone) else {
+            return refuse(Failure::Closed);
+        };
+        let Some(permit) = ComparePermit::take(&self.is_comparing) else {
+            return refuse(Failure::Busy);
+        };
+        let comparer = RangeComparer {
+            rt: self.rt.clone(),
+            store,
+            logger: self.logger.clone(),
+        };
+        self.rt.spawn(async move {
+            let compared = comparer.compare(request).await;
+            drop(permit);
+            mailbox.push((reply_to, Reply::Compared(compared)));
+        });
+    }
+}
+
+/// The exclusive right to run a comparison on this core. It is released on drop.
+struct ComparePermit(Rc<Cell<bool>>);
+
+impl ComparePermit {
+    fn take(taken: &Rc<Cell<bool>>) -> Option<ComparePermit> {
+        (!taken.replace(true)).then(|| ComparePermit(Rc::clone(taken)))
+    }
+}
+
+impl Drop for ComparePermit {
+    fn drop(&mut self) {
+        self.0.set(false);
+    }
+}
+
+/// The resources of one comparison task.
+struct RangeComparer {
+    rt: Rt,
+    store: Rc<Store>,
+    logger: Logger,
+}
+
+impl RangeComparer {
+    async fn compare(&self, request: CompareRequest) -> Result<CompareResult, Failure> {
+        let CompareRequest {
+            mut range,
+            shard_filter,
+            row_filter,
+            page_rows,
+            versions_max,
+            ..
+        } = request;
+        let to = range.to.clone();
+        let (mut digest, mut versions) = (RangeDigest::default(), Vec::new());
+        for _ in 0..ANTI_ENTROPY_PAGES_MAX {
+            let page = self
+                .store
+                .scan(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX)
+                .await;
+            let page = page.map_err(|error| self.logger.unreadable(&error))?;
+            for row in page.rows.iter() {
+                let hash = KeyHash::of(row.key);
+                if shard_filter.contains(hash) {
+                    let key_version = KeyVersion::of(hash, row.entry.version);
+                    if row_filter.includes(&row.entry) {
+                        digest.add(key_version);
+                    }
+                    versions.push(key_version);
+                }
+            }
+            // A full page may end with the last key of the range.
+            let resume = page.resume;
+            let resume = resume.filter(|key| to.as_ref().is_none_or(|to| key < to));
+            if resume.is_none() && digest == request.digest {
+                return Ok(CompareResult::Same);
+            }
+            range.after = resume;
+            if range.after.is_none() || versions.len() >= versions_max {
+                break;
+            }
+            if self.rt.stop().is_raised() {
+                return Err(Failure::Closed);
+            }
+            self.rt.sleep(TIME_QUANTUM).await;
+        }
+        let resume = range.after;
+        Ok(CompareResult::Differs { versions, resume })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::record::{Entry, Row, State};
+    use crate::base::slices::Slices;
+    use crate::base::version::Version;
+    use crate::node::shared::logging::LogHandler;
+    use crate::node::shared::mesh::ShardFilter;
+    use crate::rt::sim::World;
+    use crate::store::ScanRange;
+    use crate::store::format::initial_current;
+    use crate::store::shared::Shared;
+    use crate::wire::anti_entropy::RepairFilter;
+
+    /// A full page that ends with the last key of the range completes the comparison.
+    #[test]
+    fn a_range_that_exactly_fills_a_page_is_scanned_once() {
+        let world = World::new(1);
+        let rt = world.boot(1, 1).remove(0);
+        let options = crate::node::tests::single::config(1).store;
+        let (path, bytes) = initial_current(0);
+        world.disk(1).write(&options.dir.join(path), &bytes);
+        let log_handler: LogHandler = Rc::new(|_: &str| {}).into();
+        let compared = world.run(&rt, async {
+            let shared = Shared::new(&rt, 0, Rc::clone(&log_handler.warn));
+            let (store, _) = Store::open(&rt, options, &shared).await.expect("it opens");
+            let version = Version::at_ms(5);
+            let state = State::Deleted;
+            let entry = Entry { version, state };
+            let ops = [b"a", b"b", b"c", b"d"].map(|key| Row { key, entry });
+            store.write(&ops, 1).expect("there is room");
+            rt.sleep(Duration::from_secs(1)).await;
+            let mut digest = RangeDigest::default();
+            for key in [b"a", b"b", b"c"] {
+                digest.add(KeyVersion::of(KeyHash::of(key), version));
+            }
+            let comparer = RangeComparer {
+                rt: rt.clone(),
+                store,
+                logger: Logger::new(&rt, log_handler),
+            };
+            let row_filter = RepairFilter {
+                young_from: u64::MAX,
+                young_to: u64::MAX,
+                graves_from: 0,
+            };
+            let range = ScanRange {
+                to: Some((*b"c").into()),
+                dead: true,
+                apart: true,
+                slices: Some(Box::new(Slices::ALL)),
+                ..ScanRange::default()
+            };
+            let request = CompareRequest {
+                shard: 0,
+                shard_filter: ShardFilter {
+                    shard_count: 1,
+                    shard: 0,
+                },
+                row_filter,
+                digest,
+                range,
+                page_rows: 3,
+                // A second page would exceed the number of versions that a reply may list.
+                versions_max: 3,
+            };
+            comparer.compare(request).await
+        });
+        assert!(matches!(compared, Ok(CompareResult::Same)), "{compared:?}");
+    }
+}

@@ -1,0 +1,156 @@
+//! Sends requests to other cores, and serves their requests for this core's shards.
+
+use std::rc::Rc;
+
+use super::{PendingOp, Shards};
+use crate::base::hash::KeyHash;
+use crate::base::limits::MESH_IN_FLIGHT_MAX;
+use crate::base::record::{OwnedEntry, OwnedRow, Row};
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{
+    CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply,
+};
+use crate::store::Lookup;
+
+impl Shards {
+    /// Fails if this core has too many unanswered requests to `core`.
+    pub(crate) fn check_capacity(&self, core: usize) -> Result<(), Failure> {
+        if self.in_flight[core] < MESH_IN_FLIGHT_MAX {
+            Ok(())
+        } else {
+            Err(Failure::Busy)
+        }
+    }
+
+    /// Sends a request to another core. The reply is delivered later.
+    pub(crate) fn send_request(&mut self, core: usize, reply_to: ReplyTo, request: CoreRequest) {
+        let is_page = matches!(
+            request,
+            CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_))
+        );
+        self.in_flight[core] += usize::from(!is_page);
+        self.counters.count(Metric::Forwarded);
+        let touches_rows = matches!(&request, CoreRequest::Local(local) if !matches!(local, LocalRequest::Changes(_)));
+        let ticket = self
+            .tickets
+            .insert(PendingOp::CoreRequest(reply_to, touches_rows));
+        self.port
+            .send(core, Msg(MsgKind::Request { ticket, request }));
+    }
+
+    /// Handles a reply from another core, and returns it with its recipient.
+    pub(crate) fn on_reply(
+        &mut self,
+        from: usize,
+        ticket: u64,
+        reply: Reply,
+    ) -> Option<(ReplyTo, Reply)> {
+        let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
+        self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
+        match self.tickets.remove(ticket) {
+            Some(PendingOp::CoreRequest(reply_to, _)) => Some((reply_to, reply)),
+            _ => None,
+        }
+    }
+
+    /// Replies to another core. The reply is sent at the end of the loop iteration.
+    pub(crate) fn send_reply(&mut self, core: usize, ticket: u64, reply: Reply) {
+        self.port.send(core, Msg(MsgKind::Reply { ticket, reply }));
+    }
+
+    /// Spawns a task, and delivers its result as a reply.
+    pub(crate) fn reply_later(
+        &self,
+        reply_to: ReplyTo,
+        task: impl Future<Output = Reply> + 'static,
+    ) {
+        let mailbox = Rc::clone(&self.mailbox);
+        self.rt
+            .spawn(async move { mailbox.push((reply_to, task.await)) });
+    }
+
+    /// Executes another core's request for a local shard. The reply is delivered when it is ready.
+    pub(crate) fn serve(&mut self, reply_to: ReplyTo, request: LocalRequest) {
+        match request {
+            LocalRequest::Fetch {
+                key,
+                hash,
+                promise_check,
+            } => {
+                if let Some(got) = self.fetch(&key, hash, promise_check, reply_to) {
+                    self.mailbox.push((reply_to, Reply::Got(got)));
+                }
+            }
+            LocalRequest::Newest {
+                shard,
+                keys,
+                horizon,
+                bootstrapping,
+            } => {
+                if let Some(bound) =
+                    self.newest_version_in(shard, &keys, (horizon, bootstrapping), reply_to)
+                {
+                    self.mailbox.push((reply_to, Reply::VersionBound(bound)));
+                }
+            }
+            LocalRequest::Promise {
+                key,
+                ballot,
+                only_adds_data,
+            } => {
+                if let Err(failure) = self.promise(key, (ballot, only_adds_data), reply_to) {
+                    self.mailbox.push((reply_to, Reply::Got(Err(failure))));
+                }
+            }
+            LocalRequest::Apply {
+                shard,
+                rows,
+                promise_check,
+            } => {
+                let rows: Vec<Row<'_>> = rows.iter().map(OwnedRow::as_row).collect();
+                if let Err(failure) = self.apply(shard, &rows, promise_check, reply_to) {
+                    self.mailbox.push((reply_to, Reply::Applied(Err(failure))));
+                }
+            }
+            LocalRequest::Scan {
+                shard,
+                range,
+                rows_max,
+            } => self.scan(shard, range, rows_max, reply_to),
+            LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
+            LocalRequest::Compare(compare) => self.compare(*compare, reply_to),
+        }
+    }
+
+    /// Reads one of this core's keys from the local replica. If the entry is not returned, it is delivered later as a
+    /// reply.
+    pub(crate) fn fetch(
+        &mut self,
+        key: &[u8],
+        hash: KeyHash,
+        promise_check: PromiseCheck,
+        reply_to: ReplyTo,
+    ) -> Option<Result<Option<OwnedEntry>, Failure>> {
+        let shard = hash.shard(self.owners.shards());
+        let Some(store) = self.local(shard).map(Rc::clone) else {
+            return Some(Err(self.not_open_failure(shard)));
+        };
+        match store.get(key, hash, |entry| entry.map(|entry| entry.to_owned())) {
+            Ok(Lookup::Answer(entry)) => {
+                let version = entry.as_ref().map(|entry| entry.version);
+                Some(promise_check.check(&store, key, version).map(|()| entry))
+            }
+            Ok(Lookup::Disk(miss)) => {
+                self.read_later(
+                    (store, miss.bytes()),
+                    (key.into(), hash),
+                    promise_check,
+                    reply_to,
+                );
+                None
+            }
+            Err(error) => Some(Err(self.logger.unreadable(&error))),
+        }
+    }
+}

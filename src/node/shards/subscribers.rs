@@ -1,0 +1,294 @@
+//! Serves long-poll requests for a shard's change feed, and holds them while there are no changes.
+//!
+//! Every `FEED_WAIT`, all waiting requests get an empty reply. This advances their positions and removes the requests
+//! of subscribers that have gone, so no request ever needs to be cancelled.
+//!
+//! This file also drives each feed's expiry index: it adds expired keys to the feed, and runs the scans that fill the
+//! index.
+
+use std::cell::{Cell, RefMut};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use super::Shards;
+use crate::base::changefeed::{FeedPosition, FeedRequest};
+use crate::base::hash::Map;
+use crate::base::limits::{
+    FEED_BYTES_PER_CORE_MAX, FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX,
+    SCAN_BYTES_PER_CORE_MAX,
+};
+use crate::base::slices::SLICES_BYTES;
+use crate::base::time::Instant;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
+use crate::store::Store;
+use crate::store::feed::{Feed, FeedMemory};
+
+/// The shortest interval between two polls of the expiry indexes.
+const EXPIRY_POLL_MIN: Duration = Duration::from_millis(10);
+/// The longest interval between two polls of the expiry indexes.
+const EXPIRY_POLL_MAX: Duration = Duration::from_millis(250);
+/// The maximum number of expired keys that a core adds to its feeds in one poll. Watches can keep up with this rate, so
+/// keys that expire together do not overflow a feed.
+const EXPIRED_KEYS_PER_POLL: usize = 2048;
+
+/// A request for changes.
+struct Subscriber {
+    reply_to: ReplyTo,
+    request: Box<FeedRequest>,
+    /// True if the request subscribes to expiries.
+    subscribes: bool,
+}
+
+/// The change feed requests that wait on one core.
+#[derive(Default)]
+pub(super) struct Subscribers {
+    /// The queue of each shard that has a feed.
+    queues: BTreeMap<u16, ShardQueue>,
+    /// The memory held by the waiting requests.
+    bytes: usize,
+    /// When all waiting requests are answered next, or `None` if there is no feed.
+    release_at: Option<Instant>,
+    /// When the expiry indexes are polled next, or `None` while there is no subscription.
+    expiries_at: Option<Instant>,
+    /// The part of `MemoryUsage::scans` that the expiry indexes hold.
+    expiry_bytes: usize,
+    /// True while the task that scans for expiries is running. A core has only one.
+    is_scanning: Rc<Cell<bool>>,
+}
+
+/// The requests that wait for changes of one shard.
+#[derive(Default)]
+struct ShardQueue {
+    by_prefix: Map<Box<[u8]>, Vec<Subscriber>>,
+    /// The lengths of the watched prefixes, not counting exact keys. A write costs one lookup for each length, however
+    /// many requests wait.
+    lengths: BTreeSet<usize>,
+    /// No waiting request needs a change before this position.
+    seen: FeedPosition,
+    /// The time of the latest request.
+    last_request_at: Instant,
+}
+
+fn bytes_of(request: &FeedRequest) -> usize {
+    let slices = request.slices.as_ref().map_or(0, |_| SLICES_BYTES);
+    size_of::<Subscriber>() + size_of::<FeedRequest>() + 2 * request.keys.prefix.len() + slices
+}
+
+impl ShardQueue {
+    fn add(&mut self, subscriber: Subscriber) {
+        let request = &subscriber.request;
+        if self.by_prefix.is_empty() {
+            self.seen = request.from;
+        }
+        if !request.keys.exact {
+            self.lengths.insert(request.keys.prefix.len());
+        }
+        self.by_prefix
+            .entry(request.keys.prefix.clone())
+            .or_default()
+            .push(subscriber);
+    }
+
+    /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
+    fn take(&mut self, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
+        let (mut taken, from) = (Vec::new(), self.seen);
+        match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
+            Some(keys) => {
+                for (number, key) in keys {
+                    self.seen.number = number + 1;
+                    self.take_for(number, key, &mut taken);
+                }
+            }
+            None => {
+                self.lengths.clear();
+                taken.extend(std::mem::take(&mut self.by_prefix).into_values().flatten());
+            }
+        }
+        for Subscriber { request, .. } in &mut taken {
+            if request.from.feed == from.feed {
+                request.from.number = request.from.number.max(from.number);
+            }
+        }
+        taken
+    }
+
+    fn take_for(&mut self, number: u64, key: &[u8], taken: &mut Vec<Subscriber>) {
+        for length in self.lengths.range(..key.len()).chain([&key.len()]) {
+            if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
+                taken.extend(some.extract_if(.., |it| {
+                    it.request.from.number <= number && it.request.wants(key)
+                }));
+            }
+        }
+    }
+}
+
+impl Shards {
+    /// Requests the changes of a shard from the core that owns it.
+    pub(crate) fn read_changes(&mut self, mut request: Box<FeedRequest>, reply_to: ReplyTo) {
+        if !self.owns(request.shard) {
+            let core = self.owners.core_of(request.shard);
+            return self.send_request(
+                core,
+                reply_to,
+                CoreRequest::Local(LocalRequest::Changes(request)),
+            );
+        }
+        let now = self.rt.now();
+        self.subscribers
+            .queues
+            .entry(request.shard)
+            .or_default()
+            .last_request_at = now;
+        self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
+        let (may_wait, subscribes) = (request.waits, request.from.take_subscription());
+        self.serve_subscriber(
+            Subscriber {
+                reply_to,
+                request,
+                subscribes,
+            },
+            may_wait,
+        );
+    }
+
+    fn serve_subscriber(&mut self, mut subscriber: Subscriber, may_wait: bool) {
+        let (reply_to, request, now) =
+            (subscriber.reply_to, &mut subscriber.request, self.rt.now());
+        let store = self
+            .local(request.shard)
+            .filter(|_| !self.rt.stop().is_raised());
+        let Some(store) = store.map(Rc::clone) else {
+            return self.reply_soon(
+                reply_to,
+                Reply::Changes(Err(self.not_open_failure(request.shard))),
+            );
+        };
+        let mut feed = self.feed_of(&store);
+        let clock_ms = subscriber
+            .subscribes
+            .then(|| feed.subscribe(request, now))
+            .flatten();
+        let (keys, answer) = feed.page(request);
+        drop(feed);
+        if clock_ms.is_some() && answer.lost {
+            // The subscription may be new, and need a scan.
+            let soon = now + EXPIRY_POLL_MIN;
+            let at = self.subscribers.expiries_at.get_or_insert(soon);
+            *at = soon.min(*at);
+        }
+        if may_wait && keys.is_empty() && !answer.lost {
+            if self.subscribers.bytes >= FEED_WAITERS_BYTES_MAX {
+                return self.reply_soon(reply_to, Reply::Changes(Err(Failure::Busy)));
+            }
+            request.from = answer.next;
+            self.subscribers.bytes += bytes_of(request);
+            let queue = self.subscribers.queues.entry(request.shard).or_default();
+            return queue.add(subscriber);
+        }
+        let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
+        let is_small = request.waits;
+        self.rt.start(async move {
+            let answer = store
+                .fill_feed_page((keys, answer), is_small, clock_ms)
+                .await;
+            let answer = answer
+                .map(Box::new)
+                .map_err(|error| logger.unreadable(&error));
+            mailbox.push((reply_to, Reply::Changes(answer)));
+        });
+    }
+
+    /// The feed of a shard. Its ring buffer and its expiry index each get an eighth of the memory budget for requests.
+    /// The index counts towards the memory of scans, and leaves them at least half of it.
+    fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
+        let per_core = self.rt.memory_pool().size() as usize / 8 / self.owners.cores();
+        let memory = FeedMemory {
+            ring_bytes: per_core.min(FEED_BYTES_PER_CORE_MAX) / self.slots.len(),
+            expiry_bytes: per_core.min(SCAN_BYTES_PER_CORE_MAX / 2) / self.slots.len(),
+        };
+        store.feed(memory, self.now_ms())
+    }
+
+    /// When [`Shards::poll_subscribers`] must run next even if nothing is written.
+    pub(crate) fn subscribers_due_at(&self) -> Option<Instant> {
+        let release_at = self.subscribers.release_at?;
+        let expiries_at = self.subscribers.expiries_at.unwrap_or(release_at);
+        Some(release_at.min(expiries_at))
+    }
+
+    /// Answers the requests that have a matching change or have waited long enough. Called once per loop iteration.
+    pub(crate) fn poll_subscribers(&mut self, now: Instant) {
+        let Some(release_at) = self.subscribers.release_at else {
+            return;
+        };
+        if self.subscribers.expiries_at.is_some_and(|at| at <= now) {
+            self.poll_expiries(now);
+        }
+        let all = release_at <= now || self.rt.stop().is_raised();
+        let (mut queues, mut taken) = (std::mem::take(&mut self.subscribers.queues), Vec::new());
+        queues.retain(|shard, queue| {
+            let store = self.local(*shard);
+            if let Some(store) = store.filter(|_| all) {
+                self.feed_of(store).drop_idle_subscriptions(now);
+            }
+            if !queue.by_prefix.is_empty() {
+                let feed = store.map(|store| self.feed_of(store));
+                taken.append(&mut queue.take(feed.as_deref(), all));
+            } else if now.since(queue.last_request_at) >= FEED_LINGER {
+                store.into_iter().for_each(|store| store.end_feed());
+                return false;
+            }
+            true
+        });
+        self.subscribers.queues = queues;
+        if all {
+            let has_feeds = !self.subscribers.queues.is_empty();
+            self.subscribers.release_at = has_feeds.then_some(now + FEED_WAIT);
+            if !has_feeds {
+                self.count_expiry_bytes(0);
+            }
+        }
+        for subscriber in taken {
+            self.subscribers.bytes -= bytes_of(&subscriber.request);
+            self.serve_subscriber(subscriber, false);
+        }
+    }
+
+    /// Adds expired keys to the feeds, starts the scans that are needed, and schedules the next poll.
+    fn poll_expiries(&mut self, now: Instant) {
+        let shards = self.subscribers.queues.keys();
+        let keys_max = EXPIRED_KEYS_PER_POLL.div_ceil(shards.len().max(1));
+        let (mut delay, mut bytes, mut to_scan) = (EXPIRY_POLL_MAX, 0, Vec::new());
+        for store in shards.filter_map(|shard| self.local(*shard)) {
+            let mut feed = self.feed_of(store);
+            if let Some(next_in_ms) = feed.push_expired(keys_max) {
+                delay = delay.min(Duration::from_millis(next_in_ms));
+            }
+            if feed.begin_scans() {
+                delay = Duration::ZERO;
+                to_scan.push(Rc::downgrade(store));
+            }
+            bytes += feed.expiry_bytes();
+        }
+        self.count_expiry_bytes(bytes);
+        self.subscribers.expiries_at = (bytes > 0).then(|| now + delay.max(EXPIRY_POLL_MIN));
+        if !to_scan.is_empty() && !self.subscribers.is_scanning.replace(true) {
+            let (rt, is_scanning) = (self.rt.clone(), Rc::clone(&self.subscribers.is_scanning));
+            self.rt.spawn(async move {
+                for store in to_scan.iter().filter_map(Weak::upgrade) {
+                    store.scan_for_expiries().await;
+                    rt.yield_now().await;
+                }
+                is_scanning.set(false);
+            });
+        }
+    }
+
+    fn count_expiry_bytes(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.subscribers.expiry_bytes, bytes);
+        self.memory.scans.update(|sum| sum + bytes - before);
+    }
+}

@@ -1,0 +1,427 @@
+//! The files of a node's backups. `backups/NAME` in the data directory is itself a data directory.
+//!
+//! A backup consists of a checkpoint of every shard, then the metadata files, `BACKUP` and finally `NODE`. No node
+//! starts on shards without `NODE`, so that file is written last, sent last and removed first. After any interruption,
+//! a backup is therefore either complete or rejected. A backup has a new `node_uuid`, so that running members do not
+//! mistake it for the directory that they know.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::tar;
+use crate::base::checksummed;
+use crate::base::checksummed::NODE_FORMAT;
+use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
+use crate::rt::Rt;
+use crate::rt::file::Mode;
+use crate::store::format::shard_dir;
+
+/// The file that describes a backup.
+pub(crate) const LABEL: &str = "BACKUP";
+/// The file with the configuration that a restored member uses instead of its flags.
+pub(crate) const RESTORED: &str = "RESTORED";
+/// The newest format of `BACKUP` and of `RESTORED`.
+const FORMAT: u32 = 1;
+/// The folder of all backups, in the data directory.
+const FOLDER: &str = "backups";
+/// The files that mark a directory as complete, in the order in which they are written.
+pub(crate) const IDENTITY: [&str; 2] = ["NODE", "NODE.bak"];
+
+/// The name of a backup, validated so that it cannot escape the backup folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupName(String);
+
+/// A backup operation.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BackupRequest {
+    Create(BackupName),
+    Remove(BackupName),
+    List,
+    /// Read the first chunk of a backup's archive.
+    Download(BackupName),
+    /// Read the next chunk of an archive.
+    DownloadMore(Archive),
+    /// From core 0, which is creating a backup: add checkpoints of this core's shards to this directory, which has this
+    /// `node_uuid`.
+    Checkpoint(PathBuf, u128),
+}
+
+/// The result of a successful backup operation.
+#[derive(Debug)]
+pub(crate) enum BackupReply {
+    /// An intermediate step in the creation of a backup.
+    Step,
+    Created(BackupInfo),
+    Removed,
+    Listed(Vec<BackupInfo>),
+    /// A chunk of an archive, and the rest of the archive if there is more.
+    Chunk(Vec<u8>, Option<Archive>),
+}
+
+/// Why a backup operation failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum BackupError {
+    Exists,
+    NotFound,
+    TooMany,
+    /// A node has been started directly in the backup's directory.
+    InUse,
+    /// Another backup is being created or removed.
+    Busy,
+    Full(String),
+    Failed(String),
+}
+
+pub(crate) type BackupResult = Result<BackupReply, BackupError>;
+
+/// The content of `BACKUP`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupLabel {
+    format: u32,
+    pub name: String,
+    /// The node's name in its cluster, or `None` for a standalone node.
+    pub member: Option<String>,
+    /// Every write that was answered before this time is in the backup.
+    pub began_ms: u64,
+    /// The relative paths and lengths of the backup's files, except `BACKUP` and `NODE`.
+    pub files: Vec<(String, u64)>,
+    /// `None` for a single node, and in backups made before 0.9.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+}
+
+/// The replication factor of a cluster, which may exceed its number of members, and a member's quorums for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Replication {
+    pub n: u16,
+    pub w: u16,
+    pub r: u16,
+}
+
+/// The content of `RESTORED`: what the cluster had decided when the backup was made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    format: u32,
+    /// The members, zones, replication factor and virtual nodes, as in `MEMBERS`.
+    pub topology: String,
+    pub replication: Option<Replication>,
+}
+
+/// One backup as clients see it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BackupInfo {
+    pub name: String,
+    pub path: String,
+    /// False if the backup is being created, or its creation was interrupted. The numbers are then 0.
+    pub complete: bool,
+    pub began_ms: u64,
+    pub files: u64,
+    pub bytes: u64,
+}
+
+/// The description of a backup that is being created.
+pub(crate) struct BackupPlan {
+    pub name: BackupName,
+    pub node_uuid: u128,
+    pub shards: u16,
+    pub began_ms: u64,
+    /// The node's name in its cluster; `None` for a single node.
+    pub member: Option<String>,
+    pub replication: Option<Replication>,
+    /// Names and contents of the files beside `shards/`. `BACKUP` lists them, so every download and restore has them.
+    pub metadata_files: Vec<(&'static str, Vec<u8>)>,
+}
+
+/// The part of a backup's tar archive that has not been sent yet.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Archive {
+    dir: PathBuf,
+    label: BackupLabel,
+    files: VecDeque<String>,
+    /// The number of bytes of the first file that have been sent.
+    sent: u64,
+    /// The last block that was read, which is sent with the next chunk. `shared::tar` accepts an archive that is cut off
+    /// between two files, so no chunk may end there.
+    withheld: Vec<u8>,
+}
+
+impl BackupName {
+    pub(crate) const RULE: &str =
+        "the name of a backup has 1 to 64 of A-Z a-z 0-9 . _ - and no dot in front";
+
+    pub(crate) fn new(name: &[u8]) -> Option<BackupName> {
+        let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
+        let fits = (1..=BACKUP_NAME_BYTES_MAX).contains(&name.len());
+        let is_good = fits && name.iter().all(is_plain) && !name.starts_with(b".");
+        is_good.then(|| BackupName(String::from_utf8_lossy(name).into_owned()))
+    }
+
+    /// The directory of this backup below the given data directory.
+    pub(crate) fn path_in(&self, data_dir: &Path) -> PathBuf {
+        data_dir.join(FOLDER).join(&self.0)
+    }
+}
+
+impl From<io::Error> for BackupError {
+    fn from(error: io::Error) -> BackupError {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                BackupError::Full(error.to_string())
+            }
+            _ => BackupError::Failed(error.to_string()),
+        }
+    }
+}
+
+impl BackupLabel {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<BackupLabel, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
+    }
+
+    /// Reads the label of a backup. Fails if the backup is not complete.
+    async fn read(rt: &Rt, dir: &Path) -> Result<BackupLabel, BackupError> {
+        if !has(rt, dir, IDENTITY[0]).await? {
+            return Err(BackupError::NotFound);
+        }
+        let path = dir.join(LABEL);
+        BackupLabel::decode(&rt.read_file(&path).await?).map_err(|bad| corrupt_file(&path, &bad))
+    }
+}
+
+impl Restored {
+    pub(crate) fn new(topology: String, replication: Option<Replication>) -> Restored {
+        Restored {
+            format: FORMAT,
+            topology,
+            replication,
+        }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Restored, checksummed::InvalidFile> {
+        checksummed::decode(bytes, FORMAT)
+    }
+}
+
+impl BackupInfo {
+    fn new(data_dir: &Path, name: &BackupName, label: Option<BackupLabel>) -> BackupInfo {
+        let files = label.iter().flat_map(|label| &label.files);
+        BackupInfo {
+            name: name.0.clone(),
+            path: name.path_in(data_dir).display().to_string(),
+            complete: label.is_some(),
+            began_ms: label.as_ref().map_or(0, |label| label.began_ms),
+            files: files.clone().count() as u64,
+            bytes: files.map(|(_, bytes)| bytes).sum(),
+        }
+    }
+}
+
+fn corrupt_file(path: &Path, bad: &checksummed::InvalidFile) -> BackupError {
+    BackupError::Failed(format!("{}: {bad}", path.display()))
+}
+
+/// The names in a directory, or an empty list if it does not exist.
+async fn names(rt: &Rt, dir: &Path) -> io::Result<Vec<String>> {
+    match rt.list(dir).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        names => names,
+    }
+}
+
+async fn has(rt: &Rt, dir: &Path, name: &str) -> io::Result<bool> {
+    Ok(names(rt, dir).await?.iter().any(|found| found == name))
+}
+
+/// Fails if a node has been started in the backup. A backup has no write-ahead log, so one that has is in use as a data
+/// directory.
+async fn check_not_in_use(rt: &Rt, dir: &Path) -> Result<(), BackupError> {
+    match has(rt, &dir.join(shard_dir(0)), "wal").await? {
+        true => Err(BackupError::InUse),
+        false => Ok(()),
+    }
+}
+
+pub(crate) async fn list(rt: &Rt, data_dir: &Path) -> io::Result<Vec<BackupInfo>> {
+    let mut all = Vec::new();
+    for name in names(rt, &data_dir.join(FOLDER)).await? {
+        if let Some(name) = BackupName::new(name.as_bytes()) {
+            let label = BackupLabel::read(rt, &name.path_in(data_dir)).await;
+            all.push(BackupInfo::new(data_dir, &name, label.ok()));
+        }
+    }
+    Ok(all)
+}
+
+/// Checks that the name is free, and removes the remains of an interrupted backup with that name.
+pub(crate) async fn begin(rt: &Rt, data_dir: &Path, name: &BackupName) -> BackupResult {
+    let all = names(rt, &data_dir.join(FOLDER)).await?;
+    if all.contains(&name.0) {
+        if has(rt, &name.path_in(data_dir), IDENTITY[0]).await? {
+            return Err(BackupError::Exists);
+        }
+        remove(rt, data_dir, name).await?;
+    } else if all.len() >= BACKUPS_MAX {
+        return Err(BackupError::TooMany);
+    }
+    Ok(BackupReply::Step)
+}
+
+/// Completes a backup once all its shards have been checkpointed.
+pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> BackupResult {
+    let dir = plan.name.path_in(data_dir);
+    let mut paths = Vec::new();
+    for shard in (0..plan.shards).map(shard_dir) {
+        for folder in [format!("{shard}/sst"), shard] {
+            let names = rt.list(&dir.join(&folder)).await?.into_iter();
+            paths.extend(
+                names
+                    .filter(|name| name != "sst")
+                    .map(|name| format!("{folder}/{name}")),
+            );
+        }
+    }
+    for (name, content) in &plan.metadata_files {
+        let content = match *name {
+            "MEMBERS" => inherit_decision(rt, data_dir, content).await?,
+            _ => content.clone(),
+        };
+        rt.replace(&dir.join(name), &content).await?;
+        paths.push((*name).to_owned());
+    }
+    let mut files = Vec::new();
+    for path in paths {
+        let bytes = rt.open(&dir.join(&path), Mode::Read).await?.len();
+        files.push((path, bytes));
+    }
+    let label = BackupLabel {
+        format: FORMAT,
+        name: plan.name.0.clone(),
+        member: plan.member.clone(),
+        replication: plan.replication,
+        began_ms: plan.began_ms,
+        files,
+    };
+    rt.replace(&dir.join(LABEL), &checksummed::encode(&label))
+        .await?;
+    // The backup inherits the rest of this node's `NODE` file, except for the format number that marks a directory with
+    // votes.
+    let node_file = data_dir.join(IDENTITY[0]);
+    let read = checksummed::decode(&rt.read_file(&node_file).await?, u32::MAX);
+    let mut identity: serde_json::Map<_, _> = read.map_err(|bad| corrupt_file(&node_file, &bad))?;
+    identity.insert(
+        "node_uuid".to_owned(),
+        format!("{:032x}", plan.node_uuid).into(),
+    );
+    if identity.get("format") == Some(&NODE_FORMAT.into()) {
+        identity.insert("format".to_owned(), 1.into());
+    }
+    for name in IDENTITY {
+        rt.replace(&dir.join(name), &checksummed::encode(&identity))
+            .await?;
+    }
+    Ok(BackupReply::Created(BackupInfo::new(
+        data_dir,
+        &plan.name,
+        Some(label),
+    )))
+}
+
+/// Returns the `MEMBERS` of a backup, marked as decided if its list is the one in this node's `RESTORED`. A restored
+/// cluster has not voted yet, and its own backups must override the flags all the same.
+async fn inherit_decision(
+    rt: &Rt,
+    data_dir: &Path,
+    members: &[u8],
+) -> Result<Vec<u8>, BackupError> {
+    if !has(rt, data_dir, RESTORED).await? {
+        return Ok(members.to_vec());
+    }
+    let path = data_dir.join(RESTORED);
+    let bytes = rt.read_file(&path).await?;
+    let restored = Restored::decode(&bytes).map_err(|bad| corrupt_file(&path, &bad))?;
+    let mut fields: serde_json::Value =
+        checksummed::decode(members, u32::MAX).expect("this process has encoded it");
+    if fields["topology"] == restored.topology {
+        fields["decided"] = true.into();
+    }
+    Ok(checksummed::encode(&fields))
+}
+
+/// Removes a backup, whether or not it is complete.
+pub(crate) async fn remove(rt: &Rt, data_dir: &Path, name: &BackupName) -> BackupResult {
+    let (all, dir) = (data_dir.join(FOLDER), name.path_in(data_dir));
+    if !has(rt, &all, &name.0).await? {
+        return Err(BackupError::NotFound);
+    }
+    check_not_in_use(rt, &dir).await?;
+    remove_all(rt, &dir).await?;
+    rt.sync_dir(&all).await?;
+    Ok(BackupReply::Removed)
+}
+
+/// Removes a directory tree file by file, so that the path operations of the write-ahead log are not starved. Symbolic
+/// links are not followed.
+async fn remove_all(rt: &Rt, path: &Path) -> io::Result<()> {
+    match rt.remove(path).await {
+        Err(error) if error.kind() == ErrorKind::IsADirectory => {}
+        removed => return removed,
+    }
+    let names = rt.list(path).await?.into_iter();
+    let (first, rest): (Vec<_>, Vec<_>) = names.partition(|name| IDENTITY.contains(&&**name));
+    for name in first.iter().rev() {
+        rt.remove(&path.join(name)).await?;
+        rt.sync_dir(path).await?;
+    }
+    for name in rest {
+        Box::pin(remove_all(rt, &path.join(name))).await?;
+    }
+    rt.remove_dir(path).await
+}
+
+impl Archive {
+    pub(crate) async fn open(rt: &Rt, dir: PathBuf) -> Result<Archive, BackupError> {
+        let label = BackupLabel::read(rt, &dir).await?;
+        check_not_in_use(rt, &dir).await?;
+        let listed = label.files.iter().map(|(path, _)| &**path);
+        let mut files: VecDeque<_> = listed.chain([LABEL]).map(str::to_owned).collect();
+        let names = rt.list(&dir).await?.into_iter();
+        files.extend(names.filter(|name| IDENTITY.contains(&&**name)));
+        Ok(Archive {
+            dir,
+            label,
+            files,
+            sent: 0,
+            withheld: Vec::new(),
+        })
+    }
+
+    /// Reads the next chunk of the archive.
+    pub(crate) async fn next(mut self, rt: &Rt) -> BackupResult {
+        let mut chunk = std::mem::take(&mut self.withheld);
+        let Some(path) = self.files.front() else {
+            chunk.extend(tar::END);
+            return Ok(BackupReply::Chunk(chunk, None));
+        };
+        let file = rt.open(&self.dir.join(path), Mode::Read).await?;
+        if IDENTITY.contains(&&**path) && BackupLabel::read(rt, &self.dir).await? != self.label {
+            // The backup has been replaced by another one with the same name.
+            return Err(BackupError::NotFound);
+        }
+        if self.sent == 0 {
+            chunk.extend(tar::header(path, file.len(), self.label.began_ms / 1000));
+        }
+        let bytes = file.len().saturating_sub(self.sent).min(BACKUP_PIECE_BYTES);
+        chunk.extend(file.read_at(self.sent, bytes as usize).await?);
+        self.sent += bytes;
+        if self.sent >= file.len() {
+            chunk.extend(tar::padding(self.sent));
+            self.files.pop_front();
+            self.sent = 0;
+        }
+        self.withheld = chunk.split_off(chunk.len() - tar::BLOCK_BYTES);
+        Ok(BackupReply::Chunk(chunk, Some(self)))
+    }
+}

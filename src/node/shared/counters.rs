@@ -1,0 +1,246 @@
+//! Pure. The counters and gauges of one core, which all modules of the node update, and their sum over all cores.
+//!
+//! A core has one [`Counters`]. `/metrics` asks every core for a [`Snapshot`] and adds them up. The names that clients
+//! see are defined in `node::api`.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use crate::base::histogram::LatencyHistogram;
+use crate::store::Stats;
+use crate::store::space::disk_space::DiskSpace;
+
+/// One counter or gauge. Responses list them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Metric {
+    Writes,
+    Reads,
+    Batches,
+    Scans,
+    Deletes,
+    /// Responses with a 5xx status.
+    Errors,
+    Compactions,
+    Flushes,
+    WalSyncs,
+    L0Files,
+    Sstables,
+    SstableBytes,
+    /// Tombstones in tables and memtables.
+    Tombstones,
+    /// Indexes and filters of tables, held in memory.
+    IndexBytes,
+    MemtableBytes,
+    FrozenMemtables,
+    /// Shards that reject writes because the disk is full.
+    ShardsFull,
+    /// Shards that are low on disk space, including those that are full.
+    ShardsLow,
+    WalBytes,
+    /// The total size of the files of all backups.
+    BackupBytes,
+    CacheHits,
+    CacheMisses,
+    /// Connections that are open now.
+    Connections,
+    ConnectionsAccepted,
+    /// Connections rejected because the core already had `CONNECTIONS_PER_CORE_MAX`.
+    ConnectionsRefused,
+    /// Open `/watch` streams and blocking reads.
+    Watches,
+    /// The bytes of unfinished request bodies, unsent responses and TLS sessions, over all connections.
+    HeldBytes,
+    /// Responses with a 4xx status, except a plain "Not Found" for a key.
+    BadRequests,
+    /// Responses with status 503 because a queue was full.
+    RejectedOverload,
+    /// Reads and scans that were started, and failed or were cut off.
+    ReadsFailed,
+    /// Puts, deletions and batches that were accepted and then failed. A false condition (412) is not a failure.
+    WritesFailed,
+    /// The memory of table indexes and filters.
+    MemoryPinned,
+    /// The memory of memtables and log queues.
+    MemoryWriting,
+    /// The memory that [`MemoryUsage`](super::memory::Memory) counts for requests.
+    MemoryRequests,
+    /// The memory of the block cache.
+    MemoryCache,
+    /// Large requests of clients that had to wait for memory.
+    MemoryWaits,
+    /// When the TLS certificate expires, in seconds since 1970; 0 without TLS.
+    CertificateExpiry,
+    /// 1 while a file of tokens or certificates cannot be used.
+    ReloadFailed,
+    /// Requests handed to another core.
+    Forwarded,
+    /// Rows that a replica has missed, and for which this node has stored a hint.
+    HintsKept,
+    /// Hinted rows that have been delivered.
+    HintsReplayed,
+    /// Missed rows for which no hint was kept, so that their slices must be repaired.
+    HintsDropped,
+    /// The bytes of hints that wait to be delivered.
+    HintBytes,
+    /// The slices that wait to be sent to a member in full.
+    DirtySlices,
+    /// The latest epoch.
+    Epoch,
+    /// The bytes streamed to new replicas in this epoch.
+    MovedBytes,
+    /// An estimate of the bytes that are still to be streamed.
+    MovingBytes,
+    /// The bytes of tables that await cleanup.
+    CleaningBytes,
+    /// Rows that anti-entropy has sent to replicas that lacked them.
+    RowsRepaired,
+    /// Anti-entropy passes in which a core compared its shards with all other replicas.
+    RepairPasses,
+    /// Anti-entropy passes in which a core could not compare them all.
+    RepairPassesIncomplete,
+    /// Key ranges that cannot be read on this node, because blocks are corrupt.
+    Gaps,
+    /// Rows that other replicas have sent to fill those ranges.
+    RowsRefilled,
+    /// Shards that are not served because they are corrupt.
+    ShardsClosed,
+}
+
+/// The number of metrics: one more than the last.
+pub(crate) const METRICS: usize = Metric::ShardsClosed as usize + 1;
+
+/// One in this many reads of a core is timed, from the first.
+pub(crate) const READS_PER_TIMED: u64 = 16;
+
+/// The kind of a write request. Each kind has its own success message and its own latency histogram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    Put,
+    Delete,
+    Batch,
+}
+
+/// The counters of one core, shared by everything that runs on it.
+pub(crate) struct Counters {
+    values: [Cell<u64>; METRICS],
+    /// By [`WriteKind`].
+    writes: RefCell<[LatencyHistogram; 3]>,
+    reads: Cell<LatencyHistogram>,
+}
+
+impl Default for Counters {
+    fn default() -> Counters {
+        Counters {
+            values: [const { Cell::new(0) }; METRICS],
+            writes: RefCell::default(),
+            reads: Cell::default(),
+        }
+    }
+}
+
+impl Counters {
+    pub(crate) fn count(&self, metric: Metric) {
+        self.add(metric, 1);
+    }
+
+    pub(crate) fn add(&self, metric: Metric, by: u64) {
+        self.values[metric as usize].update(|value| value + by);
+    }
+
+    /// Sets a gauge.
+    pub(crate) fn set(&self, metric: Metric, value: u64) {
+        self.values[metric as usize].set(value);
+    }
+
+    /// Records the latency of a successful write. `took` is measured between the starts of two loop iterations, because
+    /// an iteration reads the clock only once. It is accurate to a few microseconds on an idle core, and to
+    /// `LOOP_ITERATION_BUDGET` on a busy one.
+    pub(crate) fn add_write(&self, written: WriteKind, took: Duration) {
+        self.writes.borrow_mut()[written as usize].add(took);
+    }
+
+    /// True if the next read is sampled for its latency, which costs two clock reads.
+    pub(crate) fn should_time_read(&self) -> bool {
+        self.values[Metric::Reads as usize]
+            .get()
+            .is_multiple_of(READS_PER_TIMED)
+    }
+
+    /// Records the latency of a sampled read that was answered, whether or not it found a value.
+    pub(crate) fn add_read(&self, took: Duration) {
+        let mut reads = self.reads.get();
+        reads.add(took);
+        self.reads.set(reads);
+    }
+
+    /// A copy of what was counted so far.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            values: self.values.each_ref().map(Cell::get),
+            writes: *self.writes.borrow(),
+            reads: self.reads.get(),
+            wal_syncs: LatencyHistogram::default(),
+        }
+    }
+}
+
+/// The values of all metrics and the latency histograms, for one core or summed over several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Snapshot {
+    values: [u64; METRICS],
+    /// The time from request to response, for each [`WriteKind`].
+    pub writes: [LatencyHistogram; 3],
+    /// The latencies of one in [`READS_PER_TIMED`] reads.
+    pub reads: LatencyHistogram,
+    /// The latencies of durable writes to the write-ahead logs.
+    pub wal_syncs: LatencyHistogram,
+}
+
+impl Snapshot {
+    pub(crate) fn add(&mut self, metric: Metric, by: u64) {
+        self.values[metric as usize] += by;
+    }
+
+    pub(crate) fn get(&self, metric: Metric) -> u64 {
+        self.values[metric as usize]
+    }
+
+    /// All values, in the order of [`Metric`].
+    pub(crate) fn values(&self) -> &[u64; METRICS] {
+        &self.values
+    }
+
+    pub(crate) fn merge(&mut self, other: &Snapshot) {
+        for (mine, theirs) in self.values.iter_mut().zip(other.values) {
+            *mine += theirs;
+        }
+        for (mine, theirs) in self.writes.iter_mut().zip(&other.writes) {
+            mine.merge(theirs);
+        }
+        self.reads.merge(&other.reads);
+        self.wal_syncs.merge(&other.wal_syncs);
+    }
+
+    /// Adds what one shard reports about itself.
+    pub(crate) fn add_shard(&mut self, stats: &Stats) {
+        self.add(Metric::Compactions, stats.compactions);
+        self.add(Metric::Flushes, stats.flushes);
+        self.add(Metric::WalSyncs, stats.wal.syncs);
+        self.add(Metric::WalBytes, stats.wal.bytes);
+        self.wal_syncs.merge(&stats.wal.sync_times);
+        self.add(Metric::L0Files, stats.l0_files);
+        self.add(Metric::Sstables, stats.tables);
+        self.add(Metric::SstableBytes, stats.table_bytes);
+        self.add(Metric::Tombstones, stats.tombstones);
+        self.add(Metric::IndexBytes, stats.index_bytes);
+        self.add(Metric::MemtableBytes, stats.memtable_bytes);
+        self.add(Metric::FrozenMemtables, stats.frozen_memtables);
+        self.add(Metric::MemoryPinned, stats.index_bytes);
+        let writing = stats.memtable_bytes + stats.log_queue_bytes;
+        self.add(Metric::MemoryWriting, writing);
+        self.add(Metric::ShardsFull, u64::from(stats.full));
+        self.add(Metric::Gaps, stats.gaps);
+        let is_low = stats.full || stats.room > DiskSpace::Ample;
+        self.add(Metric::ShardsLow, u64::from(is_low));
+    }
+}

@@ -1,0 +1,55 @@
+//! Pure. The messages between the cores of a node during a membership change. Core 0 directs the others.
+
+use serde::{Deserialize, Serialize};
+
+use std::collections::BTreeMap;
+
+use crate::base::slices::Slices;
+use crate::cluster::epoch::Epoch;
+
+/// A message between cores about an epoch.
+#[derive(Clone, Debug)]
+pub(crate) enum EpochMsg {
+    /// From core 0: this epoch has been persisted. The flag is true if the data directory is rolled back.
+    Adopt(Epoch, bool),
+    /// From core 0: refuse requests that were routed by an epoch before this one.
+    Fence(u64),
+    /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in `streamed`,
+    /// and clean up the slices in `to_clean`.
+    StartStreaming {
+        number: u64,
+        streamed: BTreeMap<u16, StreamProgress>,
+        to_clean: Box<Slices>,
+    },
+    /// To core 0: the sender's progress.
+    CoreEpochStatus(CoreEpochStatus),
+    /// To core 0: the node with this name seems to be in another epoch.
+    EpochMismatch(String),
+}
+
+/// The progress of one core through a membership change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CoreEpochStatus {
+    /// The core's own requests are routed by this epoch or a later one.
+    pub outbound_epoch: u64,
+    /// The requests that peers send to the core are routed by this epoch or a later one.
+    pub inbound_epoch: u64,
+    /// The core refuses requests from before this epoch, and has finished those that it had accepted.
+    pub drained_epoch: u64,
+    /// The epoch of the latest `EpochMsg::StartStreaming`, to which `CoreEpochStatus::streamed` and `CoreEpochStatus::cleanup_bytes` belong.
+    pub streaming_epoch: Option<u64>,
+    pub streamed: BTreeMap<u16, StreamProgress>,
+    /// The bytes of the tables that await cleanup, because they may hold rows of slices that the node no longer
+    /// replicates.
+    pub cleanup_bytes: u64,
+    pub data_bytes: u64,
+}
+
+/// The streaming progress of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StreamProgress {
+    /// All rows up to this key are durable on their new replicas. Empty if none are.
+    pub after: Vec<u8>,
+    pub bytes: u64,
+    pub is_done: bool,
+}

@@ -1,0 +1,386 @@
+//! The messages between the cores of a node. A message owns its bytes: nothing points into the sender's memory.
+//!
+//! A core that needs another core's shard sends an [`Ask`] with a ticket. The owning core reads or writes its shard,
+//! and sends exactly one [`Reply`] with the same ticket.
+//!
+//! The other kinds of [`Msg`] take all cores through startup and shutdown together (see `node::event_loop`), and share
+//! what one core has learned about the other members.
+
+use std::time::Duration;
+
+use super::backup_files::{BackupRequest, BackupResult};
+use super::cluster_view::{ClusterView, Connectivity, RollbackState};
+use super::counters::Snapshot;
+use super::epoch_msg::EpochMsg;
+use super::purge_status::PurgeMessage;
+use super::send_buffer::SendBuffer;
+use crate::base::changefeed::{FeedRequest, FeedResponse};
+use crate::base::condition::Proposal;
+use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::member::NodeId;
+use crate::base::record::{OwnedEntry, OwnedRow};
+use crate::base::version::Version;
+use crate::cluster::change;
+use crate::cluster::quorum::RequiredAcks;
+use crate::rt::Rt;
+use crate::rt::memory_pool::Grant;
+use crate::rt::mesh::Port;
+use crate::rt::net::Detached;
+use crate::store::completions::WriteFailure;
+use crate::store::{Page, ScanRange, Store, WriteRejected};
+use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
+use crate::wire::proof::HandshakeContext;
+
+/// One message between cores. It is opaque outside `node`: the command line only creates the mesh.
+pub struct Msg(pub(crate) MsgKind);
+
+/// The kinds of [`Msg`].
+pub(crate) enum MsgKind {
+    Request {
+        ticket: u64,
+        request: CoreRequest,
+    },
+    Reply {
+        ticket: u64,
+        reply: Reply,
+    },
+    /// To core 0: the sender has finished opening its shards, and this many of them are open.
+    Opened(Started, usize),
+    /// From core 0: all cores have opened their shards, so start to accept connections.
+    Listen,
+    /// The sender accepts connections, and reports how many of the other members it has reached.
+    Connectivity(Connectivity),
+    /// An inbound peer connection that the receiving core is to serve.
+    ConnectionTransfer(ConnectionTransfer),
+    /// From core 0: the member with this name has this UUID.
+    MemberIdentity(String, u128),
+    /// From core 0: the state of rollback detection.
+    Rollback(RollbackState),
+    Purge(Box<PurgeMessage>),
+    /// The sender's current view of the cluster.
+    ViewChanged(ClusterView),
+    /// A message about a change of epoch.
+    Epoch(Box<EpochMsg>),
+    /// The sender has no pending requests and will send no more. Its clock has reached this version.
+    Drained(Version),
+}
+
+/// A request to another core, usually because that core owns the shard.
+pub(crate) enum CoreRequest {
+    /// Coordinate a read of this key.
+    Get {
+        key: Box<[u8]>,
+        hash: KeyHash,
+        needed: RequiredAcks,
+        after: Version,
+    },
+    /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
+    /// core assigns the version.
+    Write {
+        shard: u16,
+        rows: Vec<OwnedRow>,
+        needed: RequiredAcks,
+        /// The epoch in which the rows were found to share their replicas.
+        epoch: u64,
+    },
+    /// Execute a compare-and-set.
+    Cas(Box<CasRequest>),
+    /// Read or write only the local replica.
+    Local(LocalRequest),
+    /// Return the counters of the receiving core and its shards.
+    Snapshot,
+    /// To core 0: describe the cluster.
+    ClusterStatus,
+    /// To core 0: start a membership change or, with `None`, cancel the one in progress.
+    Change(Option<Box<change::ChangeRequest>>),
+    /// Execute a backup operation.
+    Backup(Box<BackupRequest>),
+}
+
+/// An operation on the local replica that involves no other replica.
+pub(crate) enum LocalRequest {
+    /// Read one key.
+    Fetch {
+        key: Box<[u8]>,
+        hash: KeyHash,
+        promise_check: PromiseCheck,
+    },
+    /// Return a version that none of these keys exceeds.
+    Newest {
+        shard: u16,
+        keys: Vec<Box<[u8]>>,
+        horizon: Version,
+        bootstrapping: bool,
+    },
+    /// Paxos prepare: promise `ballot`, and return the key's row.
+    Promise {
+        key: Box<[u8]>,
+        ballot: Version,
+        only_adds_data: bool,
+    },
+    /// Store rows that already have their versions.
+    Apply {
+        promise_check: PromiseCheck,
+        shard: u16,
+        rows: Vec<OwnedRow>,
+    },
+    /// Read one page of a scan.
+    Scan {
+        shard: u16,
+        range: ScanRange,
+        rows_max: usize,
+    },
+    /// Compare a key range with a peer's, for anti-entropy.
+    Compare(Box<CompareRequest>),
+    /// Read a shard's change feed.
+    Changes(Box<FeedRequest>),
+}
+
+/// A compare-and-set request on its way to the proposer's queue for its key.
+pub(crate) struct CasRequest {
+    pub key: Box<[u8]>,
+    pub proposal: Proposal,
+    /// The member that forwarded the request, if any. A forwarded request is not forwarded again.
+    pub forwarded_by: Option<NodeId>,
+}
+
+/// Whether a read or write of the local replica checks Paxos promises, and reports them as [`Failure::Preempted`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PromiseCheck {
+    /// Ignore promises.
+    Ignore,
+    /// Report any promise above the row.
+    Enforce,
+    /// Succeed only if the open promise is this ballot, which is the requester's own.
+    OwnBallot(Version),
+}
+
+impl PromiseCheck {
+    /// Fails if a promise invalidates the row that was just read for `key`. `newest` is the version of that row.
+    pub(crate) fn check(
+        self,
+        store: &Store,
+        key: &[u8],
+        newest: Option<Version>,
+    ) -> Result<(), Failure> {
+        let own = match self {
+            PromiseCheck::Ignore => return Ok(()),
+            PromiseCheck::Enforce if injected_bugs::is_active(Bug::ShownUnderPromise) => {
+                return Ok(());
+            }
+            PromiseCheck::Enforce => None,
+            PromiseCheck::OwnBallot(ballot) => Some(ballot),
+        };
+        let newest = newest.unwrap_or_default();
+        match store.promised_above(key, newest) {
+            promised if promised == own => Ok(()),
+            promised => Err(Failure::Preempted(promised.unwrap_or(newest))),
+        }
+    }
+}
+
+/// A replica's reply to a query for its newest version: no queried key has a version above this one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct VersionBound {
+    pub version: Version,
+    /// True if the replica is bootstrapping.
+    pub bootstrapping: bool,
+}
+
+/// The reply to an [`Ask`], or the result of a task.
+pub(crate) enum Reply {
+    /// The newest entry of a key, which may be a tombstone.
+    Got(Result<Option<OwnedEntry>, Failure>),
+    /// The version under which a write is durable, or why it failed.
+    Written(Result<Version, Failure>),
+    /// Whether rows that already had their versions are durable on this node.
+    Applied(Result<(), Failure>),
+    VersionBound(Result<VersionBound, Failure>),
+    Page(Result<Page, Failure>),
+    Changes(Result<Box<FeedResponse>, Failure>),
+    Compared(Result<CompareResult, Failure>),
+    Snapshot(Box<Snapshot>),
+    /// The status of this node for a peer, or of the cluster for a client.
+    Json(String),
+    /// The response to a membership RPC, or `None` if the request is to be refused.
+    EpochRpc(Option<Vec<u8>>),
+    Changed(Box<ChangeResult>),
+    Backup(Box<BackupResult>),
+    /// The memory for a large request, or `None` if none became free in time.
+    Memory(Option<Grant>),
+}
+
+/// The result of a request for a membership change: whether a new epoch was decided, and the plan as JSON.
+pub(crate) type ChangeResult = Result<(bool, String), change::ChangeError>;
+
+/// Why a request for data failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// A queue is full; nothing happened. The client may try again soon.
+    Busy,
+    /// The disk is full or failing, so there is no space for the write; nothing happened. Reads continue.
+    Full(FreeSpace),
+    /// The store is closing or its log has failed; nothing happened.
+    Closed,
+    /// The log failed during the write, which may or may not be present after a restart.
+    Unknown,
+    /// Too few replicas are alive; the write was not even sent.
+    NotApplied { alive: u16, needed: u16 },
+    /// Too few replicas have confirmed the write in time; it may still appear.
+    Uncertain { acks: u16, needed: u16 },
+    /// Too few replicas can be read or, if `alive` is sufficient, too few of them can store the newest value.
+    Unavailable { alive: u16, needed: u16 },
+    /// Too few replicas answered the read in time.
+    TimedOut { answered: u16, needed: u16 },
+    /// No readable replica has a version as new as the one that the client has seen.
+    Stale,
+    /// A peer was lost in the middle of a scan.
+    Lost,
+    /// Data is corrupt or unreadable. This must never be reported as "not found".
+    Unreadable,
+    /// The shard is closed because the file named in the text is corrupt. Nothing happened.
+    Damaged(&'static str),
+    /// The condition is false for the current version, which is zero if the key was never written. Nothing happened.
+    ConditionFailed(Version),
+    /// Too many conditional writes compete for this key; nothing happened.
+    Contended,
+    /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
+    Undecided,
+    /// The replica has promised this ballot, so the row that it holds or has just stored does not count. Never reported
+    /// to clients.
+    Preempted(Version),
+}
+
+/// The free space of a disk that rejects puts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FreeSpace {
+    Bytes(u64),
+    /// There are free bytes, but no file can be created.
+    NoInodes,
+    /// The free space is not known, for example because the disk is another member's.
+    Unknown,
+}
+
+impl Failure {
+    /// Whether a write that failed in this way may have been applied nevertheless.
+    pub(crate) fn may_have_applied(self) -> bool {
+        matches!(
+            self,
+            Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Lost
+        )
+    }
+}
+
+impl From<WriteRejected> for Failure {
+    fn from(refused: WriteRejected) -> Failure {
+        match refused {
+            WriteRejected::Busy => Failure::Busy,
+            WriteRejected::Full => Failure::Full(FreeSpace::Unknown),
+            WriteRejected::Closed => Failure::Closed,
+        }
+    }
+}
+
+impl From<WriteFailure> for Failure {
+    fn from(failed: WriteFailure) -> Failure {
+        match failed {
+            WriteFailure::Unknown => Failure::Unknown,
+            WriteFailure::Full => Failure::Full(FreeSpace::Unknown),
+        }
+    }
+}
+
+/// A peer's anti-entropy request for one key range, as the core that owns the shard receives it.
+#[derive(Clone, Debug)]
+pub(crate) struct CompareRequest {
+    pub shard: u16,
+    /// Restricts the comparison to the keys of one of the peer's shards.
+    pub shard_filter: ShardFilter,
+    pub row_filter: RepairFilter,
+    /// The peer's checksum of the range.
+    pub digest: RangeDigest,
+    pub range: ScanRange,
+    /// The maximum number of rows in one page.
+    pub page_rows: usize,
+    /// The reply ends with the page in which it reaches this many key versions.
+    pub versions_max: usize,
+}
+
+/// Selects the keys that belong to shard `part` on a node with `shard_count` shards.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ShardFilter {
+    pub shard_count: u16,
+    pub shard: u16,
+}
+
+impl ShardFilter {
+    pub(crate) fn contains(self, hash: KeyHash) -> bool {
+        hash.shard(self.shard_count) == self.shard
+    }
+}
+
+/// The result of comparing a key range with the local rows.
+#[derive(Debug)]
+pub(crate) enum CompareResult {
+    Same,
+    Differs {
+        versions: Vec<KeyVersion>,
+        /// The last key that was examined, or `None` if the whole range was.
+        resume: Option<Box<[u8]>>,
+    },
+}
+
+/// An inbound peer connection, passed from the core that accepted it to the core that serves it.
+pub(crate) struct ConnectionTransfer {
+    pub connection: Detached,
+    pub peer: InboundPeer,
+}
+
+/// The peer that opened an inbound connection, and the state of that connection.
+pub(crate) struct InboundPeer {
+    pub name: String,
+    /// The peer's core that opened the connection, or `None` if its release does not send that.
+    pub core: Option<u16>,
+    /// True if the peer runs a release that would misread rows with metadata.
+    pub is_legacy: bool,
+    /// True if the connection carries a single membership RPC. The caller need not be a member.
+    pub is_rpc: bool,
+    /// The nonces and ids of the handshake.
+    pub handshake: HandshakeContext,
+    /// The unsent output, which begins with the `101` response. Later replies are appended.
+    pub unsent: SendBuffer,
+    /// Received bytes that have not been processed, at first those that followed the upgrade request.
+    pub input: Vec<u8>,
+}
+
+/// What startup found on disk, summed over all cores. The times are those of the slowest core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Started {
+    pub tables: u64,
+    pub tables_time: Duration,
+    pub wal_entries: u64,
+    pub wal_time: Duration,
+    /// No clock of the node starts above this version.
+    pub newest: Version,
+}
+
+impl Started {
+    /// Adds another core's figures. Counts are summed, and times take the maximum, because cores start in parallel.
+    pub(crate) fn merge(&mut self, other: &Started) {
+        self.tables += other.tables;
+        self.tables_time = self.tables_time.max(other.tables_time);
+        self.wal_entries += other.wal_entries;
+        self.wal_time = self.wal_time.max(other.wal_time);
+        self.newest = self.newest.max(other.newest);
+    }
+}
+
+/// Sends the same message to every other core.
+pub(crate) fn broadcast(rt: &Rt, port: &mut Port<Msg>, kind: impl Fn() -> MsgKind) {
+    for core in (0..port.cores()).filter(|&core| core != rt.core()) {
+        port.send(core, Msg(kind()));
+    }
+    port.ship();
+}

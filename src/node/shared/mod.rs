@@ -1,0 +1,13 @@
+//! Types that all modules of the node use, and the messages between cores.
+
+pub(crate) mod backup_files;
+pub(super) mod cluster_view;
+pub(super) mod counters;
+pub(crate) mod epoch_msg;
+pub(super) mod logging;
+pub(super) mod mailbox;
+pub(super) mod memory;
+pub(super) mod mesh;
+pub(super) mod purge_status;
+pub(super) mod send_buffer;
+mod tar;

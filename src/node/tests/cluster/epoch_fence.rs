@@ -1,0 +1,218 @@
+//! Tests of how a member treats a coordinator that lags behind a membership change, and of its membership votes. The
+//! test impersonates the lagging member on its own link. Each guarantee is also shown to break when the matching bug is
+//! injected.
+
+use std::time::Duration;
+
+use super::membership::{ADD_C, two_members};
+use super::{A, B, C, SETTLE_TIME, TestCluster, address, handshake_request};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::record::{Entry, Row, State};
+use crate::base::version::Version;
+use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
+use crate::cluster::vote::Ballot;
+use crate::node::tests::single::{Client, get};
+use crate::wire::epochs::{EpochMessage, put_epoch, put_rpc};
+use crate::wire::frame;
+use crate::wire::message::{Message, RefusalReason};
+use crate::wire::paxos::PaxosMessage;
+
+/// The membership change that moves all rows of A to C.
+const REPLACE_A: &str = r#"{"replace":{"a:1":"c:1"}}"#;
+/// A delay during which requests of the old epoch are still accepted.
+const LAG: Duration = Duration::from_secs(3);
+
+/// A link to A, opened under the name of B.
+struct Link<'t> {
+    cluster: &'t TestCluster,
+    client: Client,
+}
+
+impl<'t> Link<'t> {
+    fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
+        // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
+        let (mut client, mut head) = (
+            Client::connect(&cluster.client, address(A), 0),
+            handshake_request(cluster).into_bytes(),
+        );
+        put_epoch(&mut head, cluster.metric(B, "epoch"));
+        if is_rpc {
+            put_rpc(&mut head);
+        }
+        assert_eq!(
+            cluster.world.run(
+                &cluster.client,
+                client.request(str::from_utf8(&head).unwrap())
+            ),
+            "101 "
+        );
+        Link { cluster, client }
+    }
+
+    fn send(&mut self, message: &Message<'_>) {
+        let mut bytes = Vec::new();
+        frame::put(&mut bytes, 1, message);
+        self.cluster
+            .world
+            .run(&self.cluster.client, self.client.send(&bytes));
+    }
+
+    fn request<T>(&mut self, message: &Message<'_>, read: impl FnOnce(Message<'_>) -> T) -> T {
+        self.send(message);
+        let response = self.cluster.world.run(
+            &self.cluster.client,
+            self.client.receive_for(Duration::from_millis(200)),
+        );
+        read(
+            frame::next(&response)
+                .unwrap()
+                .expect("an answer")
+                .0
+                .message,
+        )
+    }
+
+    /// Sends a write of `key`. Returns true if A stores it, and false if A rejects it as outdated.
+    fn write(&mut self, key: &str) -> bool {
+        let entry = Entry {
+            version: Version::at_ms(self.cluster.client.wall_ms()),
+            state: State::text("late"),
+        };
+        let rows = vec![Row {
+            key: key.as_bytes(),
+            entry,
+        }];
+        self.request(&Message::Write { rows }, |response| match response {
+            Message::Written => true,
+            other => {
+                assert_eq!(
+                    other,
+                    Message::Refused {
+                        why: RefusalReason::Outdated
+                    }
+                );
+                false
+            }
+        })
+    }
+}
+
+/// Asserts that `promise` holds normally, and fails when `bug` is injected.
+fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
+    for seed in 0..2 {
+        injected_bugs::inject(None);
+        assert!(guarantee(seed), "seed {seed}");
+        injected_bugs::inject(Some(bug));
+        assert!(!guarantee(seed), "seed {seed}: {bug:?} is not noticed");
+    }
+}
+
+#[test]
+fn a_request_of_an_old_epoch_is_eventually_fenced() {
+    assert_broken_only_by(Bug::DoorOpen, |seed| {
+        let cluster = two_members(seed, 2);
+        cluster.request_change(A, ADD_C);
+        cluster.world.run_for(SETTLE_TIME);
+        let mut link = Link::open(&cluster, false);
+        !link.write("k")
+    });
+}
+
+#[test]
+fn writes_that_a_leaving_replica_accepts_before_the_fence_are_streamed() {
+    assert_broken_only_by(Bug::PassBeforeDoor, |seed| {
+        let cluster = two_members(seed, 2);
+        let mut link = Link::open(&cluster, false);
+        cluster.request_change(A, REPLACE_A);
+        cluster.world.run_for(LAG);
+        assert!(link.write("k"));
+        cluster.world.run_for(SETTLE_TIME);
+        cluster.request(C, &get("/get?key=k&r=2")) == "200 late"
+    });
+}
+
+#[test]
+fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
+    assert_broken_only_by(Bug::EmptyAnswers, |seed| {
+        let cluster = two_members(seed, 2);
+        let mut link = Link::open(&cluster, false);
+        let keys = || (0..12).map(|n| format!("k{n}"));
+        assert!(keys().all(|key| link.write(&key)));
+        link.send(&Message::Epochs(EpochMessage::Mark {
+            oldest: 1,
+            newest: 1,
+        }));
+        cluster.request_change(A, ADD_C);
+        cluster.world.run_for(LAG);
+        assert_eq!(cluster.metric(A, "epoch"), 2);
+        keys().all(|key| {
+            let read = Message::Read {
+                key: key.as_bytes(),
+                digest_only: false,
+            };
+            link.request(&read, |response| {
+                matches!(response, Message::Got { entry: Some(_) })
+            })
+        })
+    });
+}
+
+#[test]
+fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
+    assert_broken_only_by(Bug::PromisesLeft, |seed| {
+        let cluster = two_members(seed, 2);
+        let ballot = Version::at_ms(cluster.client.wall_ms()).with_meta(true);
+        let promise = Message::Order(PaxosMessage::Promise {
+            key: b"k",
+            ballot,
+            adds: true,
+        });
+        let mut link = Link::open(&cluster, false);
+        assert!(link.request(&promise, |response| response
+            == Message::Got { entry: None }));
+        link.send(&Message::Epochs(EpochMessage::Mark {
+            oldest: 2,
+            newest: 0,
+        }));
+        cluster.request_change(A, REPLACE_A);
+        cluster.world.run_for(SETTLE_TIME);
+        assert_eq!(cluster.metric(C, "epoch"), 2);
+        // C must have received a row that is newer than the ballot, so anything that the promised round sent has no
+        // effect.
+        cluster.metric(C, "memtable_bytes") > two_members(seed, 2).metric(C, "memtable_bytes")
+    });
+}
+
+#[test]
+fn a_membership_vote_survives_a_restart() {
+    assert_broken_only_by(Bug::VoteForgotten, |seed| {
+        let cluster = two_members(seed, 2);
+        let epoch = cluster.config(A).cluster.unwrap().first_epoch(0, |_| None);
+        let promised = |round| {
+            let epoch_request = EpochRequest {
+                epoch: epoch.clone(),
+                wish: EpochOp::Vote(Ballot { round, chance: 0 }, None),
+            };
+            let request_json = serde_json::to_vec(&epoch_request).unwrap();
+            Link::open(&cluster, true).request(
+                &Message::Epochs(EpochMessage::Ask(&request_json)),
+                |response| match response {
+                    Message::Epochs(EpochMessage::Answer(json)) => {
+                        serde_json::from_slice::<Report>(json)
+                            .unwrap()
+                            .vote
+                            .unwrap()
+                            .promised
+                            .round
+                    }
+                    other => panic!("{other:?}"),
+                },
+            )
+        };
+        assert_eq!(promised(5), 5);
+        cluster.world.crash(super::ip_of(A));
+        cluster.boot(A);
+        promised(3) == 5
+    });
+}

@@ -1,0 +1,328 @@
+//! Tests of membership changes. Rows move to their new replicas, the stored epoch overrides the flags, and no node
+//! serves from an outdated data directory.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{A, B, C, SETTLE_TIME, TestCluster, address, fill, ip_of};
+use crate::http::request::Method;
+use crate::node::tests::single::{Client, get, post, put};
+use crate::rt::sim::disk::Fault;
+
+pub(super) const KEYS: usize = 400;
+pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
+
+pub(super) type Files = Vec<(PathBuf, Vec<u8>)>;
+
+/// Starts a cluster in which A and B are members with this replication factor, and C waits to be added.
+pub(super) fn two_members(seed: u64, replication_factor: usize) -> TestCluster {
+    let mut cluster = TestCluster::new(seed);
+    (cluster.members, cluster.replication_factor, cluster.quorum) =
+        (2, replication_factor, replication_factor.min(2) as u16);
+    (A..=C).for_each(|node| cluster.boot(node));
+    (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+    cluster
+}
+
+impl TestCluster {
+    /// Submits a membership change, and asserts that it is accepted.
+    pub(super) fn request_change(&self, node: u16, request_change: &str) {
+        let response = self.request(node, &post("/cluster", request_change));
+        assert!(
+            response.starts_with("202 "),
+            "{}: {request_change}: {response}",
+            self.seed()
+        );
+    }
+
+    /// Submits a membership change, and waits until it has completed.
+    pub(super) fn apply_change(&self, node: u16, change_json: &str) {
+        let before = self.metric(node, "epoch");
+        self.request_change(node, change_json);
+        self.world.run_for(SETTLE_TIME);
+        assert_eq!(
+            self.metric(node, "epoch"),
+            before + 2,
+            "{}: {change_json}",
+            self.seed()
+        );
+    }
+
+    /// Asserts that a scan through `node`, with the consistency parameter `level`, returns all `KEYS` keys.
+    pub(super) fn assert_has_all_keys(&self, node: u16, level: &str) {
+        let scan = self.request(node, &get(&format!("/scan?prefix=k&{level}")));
+        assert_eq!(
+            scan.matches("\"k").count(),
+            KEYS,
+            "{} node {node}: {scan:.200}",
+            self.seed()
+        );
+    }
+
+    /// Asserts that `node` is not ready, and rejects reads and writes with a 503 that contains `expected_text`.
+    pub(super) fn assert_refuses(&self, node: u16, expected_text: &str) {
+        for request in [get("/get?key=k1&r=1"), get("/scan?r=1"), put("k1", "new")] {
+            let response = self.request(node, &request);
+            assert!(
+                response.starts_with("503 ") && response.contains(expected_text),
+                "{} node {node}: {response:.200}",
+                self.seed()
+            );
+        }
+        assert!(self.request(node, &get("/ready")).starts_with("503 "));
+    }
+
+    pub(super) fn stop_and_snapshot(&self, node: u16) -> Files {
+        self.stop(node);
+        self.snapshot(node)
+    }
+
+    /// Returns the node's files as a power loss at this moment would leave them.
+    pub(super) fn snapshot(&self, node: u16) -> Files {
+        let disk = self.world.disk(ip_of(node));
+        let files = disk
+            .files()
+            .into_iter()
+            .filter_map(|(path, _)| Some((path.clone(), disk.read_durable(&path)?)));
+        files.collect()
+    }
+
+    /// Kills the node, and replaces its data directory with `files`.
+    pub(super) fn replace_files(&self, node: u16, files: &Files) {
+        self.wipe(node, self.setup(node).uuid.get());
+        files
+            .iter()
+            .for_each(|(path, bytes)| self.world.disk(ip_of(node)).write(path, bytes));
+    }
+
+    pub(super) fn restore(&self, node: u16, files: &Files) {
+        self.replace_files(node, files);
+        self.boot(node);
+    }
+}
+
+#[test]
+fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
+    for seed in 0..4 {
+        let mut cluster = two_members(seed, 1);
+        cluster.assert_refuses(C, "waits to be taken in");
+        fill(&cluster, A, "w=1", KEYS);
+        let bytes = |cluster: &TestCluster| {
+            (A..=C)
+                .map(|node| {
+                    cluster.metric(node, "sstable_bytes") + cluster.metric(node, "memtable_bytes")
+                })
+                .collect::<Vec<_>>()
+        };
+        let before = bytes(&cluster);
+        cluster.apply_change(B, ADD_C);
+        let after = bytes(&cluster);
+        assert!(
+            after[2] > before[2] && after[0] < before[0] && after[1] < before[1],
+            "{before:?} {after:?}"
+        );
+        (A..=C).for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
+        cluster.apply_change(A, r#"{"remove":["b:1"]}"#);
+        cluster.assert_refuses(B, "is no member");
+        // The flags list the original members, or no peers at all.
+        for members in [2, 1] {
+            cluster.members = members;
+            [A, C].into_iter().for_each(|node| cluster.boot(node));
+            cluster.wait_for_health(A, "\"status\":\"ok\"");
+            assert!(cluster.logged(A, "epoch 4 counts, not the flags: members=a:1,c:1"));
+            [A, C]
+                .into_iter()
+                .for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
+        }
+    }
+}
+
+/// One core splits a batch by replica set, and another writes the parts. The two cores learn of a new epoch at
+/// different times.
+#[test]
+fn batches_in_flight_during_an_epoch_change_are_written_completely() {
+    const BATCHES: usize = 200;
+    const ITEMS: usize = 24;
+    let batch = |at: usize| {
+        let items = (0..ITEMS).map(|n| format!(r#"{{"key":"k{at}.{n}","value":"v"}}"#));
+        let items = items.collect::<Vec<_>>().join(",");
+        post("/batch", &format!(r#"{{"items":[{items}]}}"#))
+    };
+    // With these seeds A has two cores.
+    for seed in [1, 3, 5, 7] {
+        let cluster = two_members(seed, 1);
+        let rt = &cluster.client;
+        cluster.world.run(rt, async {
+            let mut operator = Client::connect(rt, address(A), seed);
+            operator.send(post("/cluster", ADD_C).as_bytes()).await;
+            let mut clients = Vec::new();
+            for at in 0..BATCHES {
+                let mut client = Client::connect(rt, address(A), seed);
+                client.send(batch(at).as_bytes()).await;
+                clients.push(client);
+                rt.sleep(Duration::from_micros(100)).await;
+            }
+            assert!(
+                operator
+                    .read_response(Method::Get)
+                    .await
+                    .starts_with("202 ")
+            );
+            for mut client in clients {
+                let response = client.read_response(Method::Get).await;
+                assert_eq!(response, "200 Batch Processed", "SEED={seed}");
+            }
+        });
+        cluster.world.run_for(SETTLE_TIME);
+        assert_eq!(cluster.metric(A, "epoch"), 2, "SEED={seed}");
+        let scan = cluster.request(C, &get("/scan?prefix=k"));
+        assert_eq!(scan.matches("\"k").count(), BATCHES * ITEMS, "SEED={seed}");
+    }
+}
+
+#[test]
+fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
+    for (seed, members) in [(0, 3), (1, 3), (2, 2), (3, 2)] {
+        let mut cluster = TestCluster::new(seed);
+        cluster.members = members;
+        (A..members).for_each(|node| cluster.boot(node));
+        (A..members).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+        fill(&cluster, A, "consistency=all", KEYS);
+        cluster.wipe(B, 201);
+        cluster.boot(B);
+        cluster.assert_refuses(B, "another data directory");
+        let change_response =
+            cluster.request(B, &post("/cluster", r#"{"set":{"virtual_nodes":3}}"#));
+        assert!(
+            change_response.starts_with("409 ask another member"),
+            "{change_response}"
+        );
+        cluster.apply_change(A, r#"{"replace":{"b:1":"b:1"}}"#);
+        [A, C]
+            .into_iter()
+            .for_each(|node| cluster.world.kill(ip_of(node)));
+        cluster.wait_for_health(B, "\"status\":\"degraded\"");
+        cluster.assert_has_all_keys(B, "r=1");
+    }
+}
+
+#[test]
+fn a_directory_from_before_a_membership_change_serves_nothing() {
+    for seed in 0..4 {
+        let cluster = TestCluster::running(seed);
+        fill(&cluster, A, "w=3", KEYS);
+        let (old_b, old_c) = (cluster.stop_and_snapshot(B), cluster.stop_and_snapshot(C));
+        (B..=C).for_each(|node| cluster.boot(node));
+        cluster.wait_for_health(A, "\"status\":\"ok\"");
+        cluster.apply_change(A, r#"{"remove":["c:1"]}"#);
+        cluster.apply_change(A, r#"{"set":{"virtual_nodes":3}}"#);
+        for (node, old, expected_text) in [(C, old_c, "is no member"), (B, old_b, "old copy")] {
+            cluster.restore(node, &old);
+            cluster.assert_refuses(node, "");
+            cluster.world.run_for(Duration::from_secs(2));
+            cluster.assert_refuses(node, expected_text);
+        }
+    }
+}
+
+/// If the write of the epoch file fails after the rename, the new file is on the disk although the node does not know
+/// that.
+#[test]
+fn a_change_dropped_after_disk_errors_does_not_reappear_after_a_restart() {
+    let mut dropped = 0;
+    for op in 0..30 {
+        let cluster = TestCluster::running(op);
+        cluster.apply_change(A, r#"{"set":{"virtual_nodes":3}}"#);
+        let before = cluster.metric(A, "epoch");
+        let disks = [A, B, C].map(|node| cluster.world.disk(ip_of(node)));
+        for disk in &disks {
+            disk.fail_at(disk.ops() + op, Fault::Io);
+        }
+        let response = cluster.request(A, &post("/cluster", r#"{"set":{"virtual_nodes":5}}"#));
+        disks.iter().for_each(|disk| disk.heal());
+        cluster.world.run_for(SETTLE_TIME);
+        if !response.contains("not known yet") || cluster.metric(A, "epoch") != before {
+            continue;
+        }
+        dropped += 1;
+        (A..=C).for_each(|node| cluster.boot(node));
+        cluster.world.run_for(SETTLE_TIME);
+        assert_eq!(cluster.metric(A, "epoch"), before, "SEED={op}");
+    }
+    assert!(dropped > 0);
+}
+
+#[test]
+fn a_node_with_a_different_member_list_serves_nothing() {
+    for seed in 0..4 {
+        let mut cluster = two_members(seed, 1);
+        fill(&cluster, A, "w=1", KEYS);
+        cluster.world.kill(ip_of(C));
+        // Only B is started with a third member in its flags, twice.
+        cluster.members = 3;
+        for _ in 0..2 {
+            cluster.boot(B);
+            cluster.assert_refuses(B, "has another list of members");
+            cluster.world.run_for(SETTLE_TIME);
+        }
+        assert!(
+            !cluster
+                .request(A, &get("/get?key=k1"))
+                .contains("another list")
+        );
+        cluster.members = 2;
+        cluster.boot(B);
+        cluster.world.run_for(SETTLE_TIME);
+        (A..=B).for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
+    }
+}
+
+#[test]
+fn a_member_removed_by_flags_does_not_resurrect_deleted_keys() {
+    let mut cluster = TestCluster::running(0);
+    fill(&cluster, A, "w=3", KEYS);
+    for members in [2, 3] {
+        (A..=C).for_each(|node| cluster.stop(node));
+        cluster.members = members;
+        (A..members).for_each(|node| cluster.boot(node));
+        cluster.world.run_for(SETTLE_TIME);
+    }
+    cluster.assert_refuses(C, "another data directory");
+    assert!(cluster.logged(A, "c:1 was taken out of the list"));
+}
+
+#[test]
+fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
+    let mut cluster = two_members(0, 3);
+    fill(&cluster, A, "w=2", KEYS);
+    cluster.apply_change(A, ADD_C);
+    (B..=C).for_each(|node| cluster.world.kill(ip_of(node)));
+    let refused = cluster.request(
+        A,
+        &post(
+            "/cluster",
+            r#"{"remove":["b:1","c:1"],"lost":["b:1","c:1"]}"#,
+        ),
+    );
+    assert!(
+        refused.starts_with("503 nothing was changed: 1 of 3") && refused.contains("-reform"),
+        "{refused}"
+    );
+    (cluster.members, cluster.reforms) = (1, true);
+    cluster.boot(A);
+    cluster.assert_has_all_keys(A, "r=1");
+    cluster.reforms = false;
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+    assert_eq!([A, C].map(|node| cluster.metric(node, "epoch")), [0, 2]);
+    cluster.wipe(B, 201);
+    cluster.boot(B);
+    cluster.apply_change(A, r#"{"add":["b:1"]}"#);
+    // A `-reform` flag that was left in place does no harm.
+    cluster.reforms = true;
+    cluster.boot(A);
+    assert!(cluster.logged(A, "-reform is ignored"));
+    cluster.world.kill(ip_of(A));
+    cluster.wait_for_health(B, "\"status\":\"degraded\"");
+    cluster.assert_has_all_keys(B, "r=1");
+}

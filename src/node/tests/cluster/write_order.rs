@@ -1,0 +1,129 @@
+//! Tests of the order of writes to one key, of conditional writes, and of expiry.
+
+use super::*;
+
+#[test]
+fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
+    for seed in 0..4 {
+        let cluster = with_majorities(seed);
+        cluster.setup(C).shards.set(SHARDS + 2);
+        cluster.wipe(C, 102);
+        let cluster = cluster.started();
+        cluster.kill_until_clock_forgotten(B);
+        cluster.world.set_skew_ms(ip_of(C), 3_600_000);
+        let keys = || (0..12).map(|n| format!("k{n}"));
+        for key in keys() {
+            assert_eq!(cluster.request(C, &put(&key, "ahead")), "200 OK");
+        }
+        cluster.world.set_skew_ms(ip_of(C), 0);
+        let items: Vec<_> = keys()
+            .map(|key| format!(r#"{{"key":"{key}","value":"later"}}"#))
+            .collect();
+        let batch = post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
+        assert_eq!(cluster.request(A, &batch), "200 Batch Processed");
+        for key in keys() {
+            assert_eq!(cluster.request(C, &get(&format!("/kv/{key}"))), "200 later");
+        }
+        assert_eq!(cluster.request(A, &put("other", "1")), "200 OK");
+        assert_eq!(cluster.request(A, &put_with("w=1", "other", "2")), "200 OK");
+        assert_eq!(cluster.request(A, &get("/kv/other")), "200 2");
+    }
+}
+
+#[test]
+fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
+    for seed in 0..4 {
+        let mut cluster = with_majorities(seed);
+        (cluster.on_disk, cluster.repair_every) = (true, Some(Duration::from_secs(2)));
+        let cluster = cluster.started();
+        assert_eq!(cluster.request(A, &put_with("w=3", "k", "older")), "200 OK");
+        cluster.stop(C);
+        let (value, query) = (
+            "x".repeat(3000),
+            ["ttl=10", "ttl=10&if=present"][seed as usize / 2],
+        );
+        assert_eq!(cluster.request(A, &put_with(query, "k", &value)), "200 OK");
+        assert_eq!(cluster.request(B, &get("/kv/k")), format!("200 {value}"));
+        cluster.world.run_for(2 * SETTLE_TIME);
+        // C receives the value only now, and by its own clock the value has not expired yet.
+        cluster.world.set_skew_ms(ip_of(C), -3_600_000);
+        cluster.boot(C);
+        cluster.world.run_for(SETTLE_TIME);
+        for node in [C, B, A] {
+            assert!(
+                cluster.request(node, &get("/kv/k?r=1")).starts_with("404"),
+                "SEED={seed}"
+            );
+            for target in ["/scan?r=1", "/scan?r=3&reverse=true&limit=1", "/mget?key=k"] {
+                assert_eq!(cluster.request(node, &get(target)).trim_end(), "200 {}");
+            }
+        }
+        let repaired = || [A, B, C].map(|node| cluster.metric(node, "rows_repaired"));
+        let before = repaired();
+        cluster.world.run_for(SETTLE_TIME);
+        assert_eq!(repaired(), before);
+        assert_eq!(
+            cluster.request(B, &put_with("if=absent", "k", "new")),
+            "200 OK"
+        );
+    }
+}
+
+#[test]
+fn a_down_member_does_not_block_conditional_writes() {
+    let cluster = with_majorities(1);
+    cluster.boot(A);
+    cluster.boot(B);
+    cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
+    cluster.wait_for_health(B, "{\"name\":\"a:1\",\"state\":\"up\"}");
+    // No node has ever been in contact with C.
+    assert_eq!(
+        cluster.request(A, &put_with("if=absent", "k", "1")),
+        "200 OK"
+    );
+    assert!(
+        cluster
+            .request(A, &put_with("if=any&w=1", "k", "2"))
+            .starts_with("400 a conditional write needs a majority")
+    );
+    assert!(
+        cluster
+            .request(A, &put_with("if=any&w=3", "k", "2"))
+            .contains("not_applied")
+    );
+    cluster.boot(C);
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    cluster.stop(C);
+    // A must remember C's protocol version across a restart.
+    cluster.boot(A);
+    cluster.world.run_for(SETTLE_TIME);
+    assert!(
+        cluster
+            .request(A, &put_with("if=absent", "k", "2"))
+            .starts_with("412")
+    );
+}
+
+#[test]
+fn a_conditional_write_is_readable_through_the_same_node() {
+    let cluster = TestCluster::running(3);
+    for n in 0..300 {
+        assert_eq!(
+            cluster.request(n % 3, &put_with("if=absent", &format!("k{n}"), "v")),
+            "200 OK"
+        );
+        assert_eq!(cluster.request(n % 3, &get(&format!("/kv/k{n}"))), "200 v");
+    }
+}
+
+#[test]
+fn an_idempotent_retry_after_expiry_acquires_the_lock_again() {
+    let cluster = with_majorities(0).started();
+    let acquire_lock =
+        put_with("if=absent&ttl=5", "lock", "me").replacen("\r\n", "\r\nIdempotency-Key: 1\r\n", 1);
+    for _ in 0..2 {
+        assert_eq!(cluster.request(A, &acquire_lock), "200 OK");
+        assert_eq!(cluster.request(B, &get("/kv/lock")), "200 me");
+        cluster.world.run_for(SETTLE_TIME);
+    }
+}

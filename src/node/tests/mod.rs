@@ -1,0 +1,5 @@
+//! Tests that run complete nodes in the simulator: a standalone node in `single`, and several nodes in `cluster`.
+
+mod cluster;
+mod serialized;
+pub(super) mod single;

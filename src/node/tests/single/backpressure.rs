@@ -1,0 +1,210 @@
+//! Tests of backpressure: clients that read slowly or not at all, and requests that exceed the memory or disk space.
+
+use super::*;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+
+#[test]
+fn a_client_that_does_not_read_is_paused_and_later_gets_all_responses() {
+    for seed in 0..8 {
+        let node = TestNode::new(seed, 2, 2);
+        let value = "v".repeat(100_000);
+        node.client(async |client: &mut Client| {
+            assert_eq!(client.request(&put("big", &value)).await, "200 OK");
+            let count = 100;
+            let mut sent = 0;
+            let request = get("/get?key=big");
+            // Send without reading, for at most half of the write timeout, even if the server stops accepting bytes.
+            let all = request.repeat(count);
+            let until = client.rt.now() + WRITE_TIMEOUT / 2;
+            while client.rt.now() < until && sent < all.len() {
+                if let Ok(taken) = client.net.write(client.token, &all.as_bytes()[sent..]) {
+                    sent += taken;
+                }
+                client.rt.sleep(Duration::from_millis(50)).await;
+            }
+            client.send(&all.as_bytes()[sent..]).await;
+            for n in 0..count {
+                let response = client.read_response(Method::Get).await;
+                assert_eq!(response.len(), value.len() + 4, "SEED={seed}: answer {n}");
+            }
+        });
+    }
+}
+
+/// A client that sends requests without reading makes the node hold a bounded amount of memory, whichever core owns the
+/// values.
+#[test]
+fn pipelined_reads_of_large_values_use_bounded_memory() {
+    let value = "v".repeat(OUTPUT_BYTES_HIGH);
+    for seed in 0..4 {
+        let node = TestNode::new(seed, 2, 2);
+        let server = node.server();
+        let held = node.client(async |client: &mut Client| {
+            for key in ["a", "b", "c", "d"] {
+                assert_eq!(client.request(&put(key, &value)).await, "200 OK");
+            }
+            let mut other = Client::connect(&client.rt, server, seed);
+            let all = ["a", "b", "c", "d"].map(|key| get(&format!("/get?key={key}")));
+            client.send(all.concat().repeat(32).as_bytes()).await;
+            client.rt.sleep(Duration::from_secs(1)).await;
+            let metrics = other.request(&get("/metrics")).await;
+            let (_, held) = metrics.split_once("\"held_bytes\":").expect("a gauge");
+            let (held, _) = held.split_once(',').expect("more gauges");
+            held.parse::<usize>().expect("a number")
+        });
+        // The bound covers unsent output, and the reads that were admitted before the first response revealed the size
+        // of the values.
+        let bound = (2 + OUTPUT_BYTES_HIGH / READ_BYTES_GUESS) * value.len();
+        assert!(
+            held > value.len() / 2 && held <= bound,
+            "SEED={seed}: {held} of {bound}"
+        );
+    }
+}
+
+#[test]
+fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
+    let node = TestNode::new(3, 1, 1);
+    let value = "v".repeat(4 * OUTPUT_BYTES_HIGH);
+    let received_bytes = node.client(async |client: &mut Client| {
+        assert_eq!(client.request(&put("big", &value)).await, "200 OK");
+        client.send(get("/get?key=big").as_bytes()).await;
+        client
+            .rt
+            .sleep(WRITE_TIMEOUT + Duration::from_secs(5))
+            .await;
+        client.until_closed().await;
+        client.input.len()
+    });
+    assert!(
+        received_bytes < value.len(),
+        "cut in the middle, not after everything"
+    );
+}
+
+#[test]
+fn large_scans_stream_and_survive_slow_readers() {
+    for seed in 0..6 {
+        let node = TestNode::new(seed, 2, 3);
+        let value = "v".repeat(10_000);
+        node.client(async |client: &mut Client| {
+            for batch in 0..6 {
+                let items: Vec<String> = (0..50)
+                    .map(|n| {
+                        format!(
+                            "{{\"key\":\"k{:03}\",\"value\":\"{value}\"}}",
+                            batch * 50 + n
+                        )
+                    })
+                    .collect();
+                let body = format!("{{\"items\":[{}]}}", items.join(","));
+                assert_eq!(
+                    client.request(&post("/batch", &body)).await,
+                    "200 Batch Processed"
+                );
+            }
+            client.send(get("/scan").as_bytes()).await;
+            client.send(get("/get?key=none").as_bytes()).await;
+            client.rt.sleep(Duration::from_secs(5)).await;
+            let response = client.read_response(Method::Get).await;
+            let body = response.strip_prefix("200 ").expect("200");
+            let rows: std::collections::BTreeMap<String, String> =
+                serde_json::from_str(body).expect("complete JSON");
+            assert_eq!(rows.len(), 300, "SEED={seed}");
+            assert!(rows.values().all(|got| *got == value), "SEED={seed}");
+            assert_eq!(client.read_response(Method::Get).await, "404 Not Found\n");
+            // The pages of a scan with a limit end at about 1 MB, and each gives the start key of the next.
+            let (mut start, mut rows) = (String::new(), Vec::new());
+            loop {
+                let page = client
+                    .request(&get(&format!("/scan?limit=250&start={start}")))
+                    .await;
+                assert!(page.len() < 1_100_000, "SEED={seed}: {} bytes", page.len());
+                let page = page.strip_prefix("200 ").expect("200");
+                let page: std::collections::BTreeMap<String, String> =
+                    serde_json::from_str(page).expect("complete JSON");
+                rows.extend(page.into_keys());
+                match client.next.take() {
+                    Some(next) => start = next,
+                    None => break,
+                }
+            }
+            assert_eq!(rows.len(), 300, "SEED={seed}");
+            assert!(rows.is_sorted(), "SEED={seed}");
+            client.send(b"HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n").await;
+            assert_eq!(
+                client.read_response(Method::Head).await,
+                "200 ",
+                "SEED={seed}"
+            );
+            assert_eq!(
+                client.request(&get("/get?key=none")).await,
+                "404 Not Found\n"
+            );
+        });
+        assert!(node.stop(Duration::from_secs(3)), "SEED={seed}");
+    }
+}
+
+/// Sends twelve concurrent puts of 1 MiB to a node with little memory. Returns how many are rejected.
+fn rejected_concurrent_puts(seed: u64) -> usize {
+    let node = TestNode::new(seed, 1, 1);
+    node.world.widen_sockets();
+    let cores = node.world.boot(SERVER, 1);
+    cores[0].memory_pool().resize(8 << 20);
+    let announced = start(cores, || config(1), &node.log, &node.exited_cores);
+    until_announced(&node.world, &announced);
+    let server = node.server();
+    node.client(async |client: &mut Client| {
+        let request = put("big", &"v".repeat(1 << 20));
+        let request = request.as_bytes();
+        let connect = |n| (Client::connect(&client.rt, server, n), 0);
+        let mut others: Vec<(Client, usize)> = (0..12).map(connect).collect();
+        while others.iter().any(|(_, sent)| *sent < request.len()) {
+            for (other, sent) in &mut others {
+                let taken = other.net.write(other.token, &request[*sent..]);
+                *sent += taken.unwrap_or(0);
+            }
+            client.rt.sleep(POLL_PAUSE_MIN).await;
+        }
+        let mut refused = 0;
+        for (mut other, _) in others {
+            refused += usize::from(other.read_response(Method::Post).await != "200 OK");
+        }
+        refused
+    })
+}
+
+#[test]
+fn large_requests_wait_for_memory_instead_of_being_refused() {
+    for seed in 0..4 {
+        assert_eq!(rejected_concurrent_puts(seed), 0, "SEED={seed}");
+    }
+    injected_bugs::inject(Some(Bug::BodyUncounted));
+    assert!(rejected_concurrent_puts(0) > 0);
+    injected_bugs::inject(None);
+}
+
+#[test]
+fn a_disk_full_error_states_the_remaining_space() {
+    let node = TestNode::new(5, 1, 1);
+    let disk = node.world.disk(SERVER);
+    let used: u64 = disk.files().iter().map(|(_, bytes)| bytes).sum();
+    disk.set_capacity(used + (20 << 20));
+    let value = "v".repeat(1_000_000);
+    let refused = node.client(async |client: &mut Client| {
+        for at in 0..100 {
+            let response = client.request(&put(&format!("k{at}"), &value)).await;
+            if response != "200 OK" {
+                return response;
+            }
+        }
+        "never".to_owned()
+    });
+    let left = refused
+        .strip_prefix("507 the disk has no room for writes: the ")
+        .and_then(|rest| rest.split_once(" MiB that are left are kept for deletions"));
+    let (mib, _) = left.expect(&refused);
+    assert!((1..20).contains(&mib.parse().expect("a number")), "{mib}");
+}

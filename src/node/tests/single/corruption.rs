@@ -1,0 +1,43 @@
+//! Tests of a standalone node that has a flipped bit on its disk.
+
+use std::time::Duration;
+
+use super::{SERVER, TestNode, get, put};
+
+#[test]
+fn a_corrupt_block_is_reported_and_other_keys_are_served() {
+    const KEYS: usize = 60;
+    let node = TestNode::new(3, 1, 1);
+    let read =
+        |at: usize| node.client(async |client| client.request(&get(&format!("/kv/k{at}"))).await);
+    let health = || node.client(async |client| client.request(&get("/health")).await);
+    let value = "v".repeat(40_000);
+    for at in 0..KEYS {
+        node.client(async |client| client.request(&put(&format!("k{at}"), &value)).await);
+    }
+    node.world.run_for(Duration::from_secs(1));
+    let disk = node.world.disk(SERVER);
+    let is_table = |path: &&std::path::PathBuf| path.extension().is_some_and(|of| of == "sst");
+    let files: Vec<_> = disk.files().into_iter().map(|(path, _)| path).collect();
+    let table = files.iter().find(is_table).expect("a table");
+    assert!(disk.flip(table, 100, 1));
+    assert!(health().starts_with("200 ") && health().contains("\"ok\""));
+    node.stop(Duration::from_secs(5));
+    node.boot(1);
+    let lost: Vec<usize> = (0..KEYS)
+        .filter(|at| !read(*at).starts_with("200 "))
+        .collect();
+    assert!(
+        lost.len() == 1 && read(lost[0]).starts_with("500 "),
+        "{lost:?}"
+    );
+    node.world.run_for(Duration::from_secs(30));
+    assert!(health().starts_with("503 ") && health().contains("\"damaged\""));
+    let ready = node.client(async |client| client.request(&get("/ready")).await);
+    assert!(ready.starts_with("200 "), "{ready}");
+    assert!(read(lost[0]).starts_with("500 "));
+    // A lost key becomes readable when it is written again.
+    node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);
+    assert!(read(lost[0]).ends_with("new"));
+    assert!((0..KEYS).all(|at| read(at).starts_with("200 ")));
+}

@@ -1,0 +1,413 @@
+//! The watches of one core. Each watch pulls first the current state of its keys, and then their changes, from the
+//! shards that hold them.
+//!
+//! A watch's [`WatchState`] sends requests to its sources, which are local shards or shards of peers. There,
+//! `shards::subscribers` answers them from the store's change feed. The state machine turns the replies into events,
+//! which `node::api` sends to the client.
+//!
+//! A watch sends requests only while its client reads. Long-poll requests get small replies. Other requests may return
+//! a page, and thus a value of 8 MiB, so a core has only a few of them in flight. After any failure of a source, the
+//! watch chooses all its sources again.
+
+mod expiry_queue;
+pub(crate) mod resume_token;
+mod sources;
+pub(crate) mod state_machine;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use self::resume_token::ResumeToken;
+use self::state_machine::{CursorStep, ExpiryContext, SourceCursor, WatchEvent, WatchState};
+use super::coordinator::Coordinator;
+use super::coordinator::scan::page_request;
+use super::peer::link::peers::NotSent;
+use super::peer::link::state::{PeerResponse, RequestKind};
+use super::shared::counters::Metric;
+use super::shared::mailbox::ReplyTo;
+use super::shared::mesh::{Failure, Reply};
+use crate::base::changefeed::WatchedKeys;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{FEED_WAIT, SCAN_PAGE_ROWS, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
+use crate::base::member::NodeId;
+use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::cluster::PeerState;
+use crate::rt::net::Token;
+use crate::store::Page;
+use crate::wire::message::{Message, RefusalReason};
+use crate::wire::watch::WatchMessage;
+
+/// The interval at which watches are polled for timeouts, expired values and retries, while any watch exists.
+const TICK: Duration = Duration::from_millis(250);
+
+pub(super) struct Watches {
+    all: BTreeMap<u64, Box<Watch>>,
+    last_id: u64,
+    requests: Slab<SourceRequest>,
+    /// The number of requests in flight that may return a page.
+    large_requests: usize,
+    /// The watches that wait because that number is at its limit.
+    queue: VecDeque<u64>,
+    /// The memory that the watches hold for expiries.
+    expiry_bytes: usize,
+    pub tick_at: Option<Instant>,
+}
+
+struct Watch {
+    state: WatchState,
+    connection: Token,
+    /// The time from which the connection is woken even if nothing has happened.
+    until: Option<Instant>,
+    /// When the client is next sent its position, as a heartbeat.
+    heartbeat_at: Instant,
+    /// The nodes that have refused a request since the last heartbeat, where `None` is this node.
+    excluded: Vec<(Option<NodeId>, Failure)>,
+    /// True if the watch sends no requests before the next tick.
+    is_paused: bool,
+    is_queued: bool,
+    /// This watch's share of the memory counters: the bytes of its events, and of its expiries.
+    accounted_bytes: (usize, usize),
+}
+
+/// A request to a source that has not been answered.
+struct SourceRequest {
+    watch: u64,
+    cursor: usize,
+    is_large: bool,
+}
+
+impl Watches {
+    pub(super) fn new() -> Watches {
+        Watches {
+            all: BTreeMap::new(),
+            last_id: 0,
+            requests: Slab::new(),
+            large_requests: 0,
+            queue: VecDeque::new(),
+            expiry_bytes: 0,
+            tick_at: None,
+        }
+    }
+
+    fn finish(&mut self, ticket: u64) -> Option<SourceRequest> {
+        let request = self.requests.remove(ticket)?;
+        self.large_requests -= usize::from(request.is_large);
+        Some(request)
+    }
+}
+
+impl Coordinator {
+    /// Starts a watch and returns its id, or `None` if there are too many. Without `after`, the watch begins at the
+    /// present. The connection is added to [`Coordinator::writable`] when there are events, and from `until` on.
+    ///
+    /// A watch with `until` serves a blocking read. It tracks the expiry of its one key itself, so that it wakes by the
+    /// same clock that the read uses to test the expiry.
+    pub(crate) fn start_watch(
+        &mut self,
+        connection: Token,
+        keys: WatchedKeys,
+        after: Option<ResumeToken>,
+        until: Option<Instant>,
+    ) -> Option<u64> {
+        let now = self.now();
+        let watches = &mut self.watches;
+        if watches.all.len() >= WATCHES_PER_CORE_MAX {
+            return None;
+        }
+        watches.last_id += 1;
+        let id = watches.last_id;
+        let watch = Watch {
+            state: WatchState::new(keys, after, until.is_none()),
+            connection,
+            until,
+            heartbeat_at: now + WATCH_HEARTBEAT,
+            excluded: Vec::new(),
+            is_paused: false,
+            is_queued: false,
+            accounted_bytes: (0, 0),
+        };
+        watches.all.insert(id, Box::new(watch));
+        watches.tick_at.get_or_insert(now + TICK);
+        self.shards
+            .counters
+            .set(Metric::Watches, watches.all.len() as u64);
+        self.advance_watch(id);
+        Some(id)
+    }
+
+    /// Removes a watch, if it still exists. Replies that arrive for it later are dropped.
+    pub(crate) fn end_watch(&mut self, id: u64) {
+        if let Some(watch) = self.watches.all.remove(&id) {
+            let (events, expiries) = watch.accounted_bytes;
+            self.shards
+                .memory
+                .scans
+                .update(|sum| sum - events - expiries);
+            self.watches.expiry_bytes -= expiries;
+            self.shards
+                .counters
+                .set(Metric::Watches, self.watches.all.len() as u64);
+        }
+    }
+
+    /// Takes the oldest event of a watch. If there is none, more data is requested.
+    pub(crate) fn next_watch_event(&mut self, id: u64) -> Option<WatchEvent> {
+        let state = &mut self.watches.all.get_mut(&id)?.state;
+        let event = state.next_event(self.shards.now_ms());
+        if event.is_none() {
+            self.advance_watch(id);
+        }
+        event
+    }
+
+    /// Makes all watches of this core choose their sources again, as they must after the ring has changed. A watch that
+    /// gets different shards or slices sends the state again.
+    pub(crate) fn reset_watch_sources(&mut self) {
+        for watch in self.watches.all.values_mut() {
+            watch.state.close();
+        }
+    }
+
+    /// Sends all requests for which a watch has capacity, and wakes its connection if it has events.
+    fn advance_watch(&mut self, id: u64) {
+        let Some(watch) = self.watches.all.get_mut(&id) else {
+            return;
+        };
+        let state = &mut watch.state;
+        if state.needs_sources() && !watch.is_paused {
+            let members = self.cluster.as_mut().map(|cluster| &mut cluster.members);
+            let chosen = match members
+                .as_ref()
+                .is_none_or(|it| it.may_serve(false).is_ok())
+            {
+                true => sources::choose(
+                    members,
+                    self.shards.owners.shards(),
+                    &state.keys,
+                    &watch.excluded,
+                ),
+                false => Err(Failure::Lost),
+            };
+            match chosen {
+                Ok(sources) => state.open(sources),
+                Err(failure) => state.fail(failure),
+            }
+        }
+        let (events, expiries) = std::mem::replace(
+            &mut watch.accounted_bytes,
+            (state.bytes, state.expiries.bytes),
+        );
+        self.shards
+            .memory
+            .scans
+            .update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
+        self.watches.expiry_bytes = self.watches.expiry_bytes + state.expiries.bytes - expiries;
+        if state.has_events() {
+            self.writable.push(watch.connection);
+        }
+        if !watch.is_paused && !state.is_full() && !self.shards.rt.stop().is_raised() {
+            for at in 0..state.cursors.len() {
+                self.request_from_source(id, at);
+            }
+        }
+    }
+
+    fn may_request_page(&self) -> bool {
+        let memory = &self.shards.memory;
+        self.watches.large_requests < memory.pages_reading_max() && !memory.is_full()
+    }
+
+    /// Sends the next request of a cursor, if it has one.
+    fn request_from_source(&mut self, id: u64, at: usize) {
+        let has_capacity = self.may_request_page();
+        let Some(watch) = self.watches.all.get_mut(&id) else {
+            return;
+        };
+        let cursor = &mut watch.state.cursors[at];
+        let is_large = matches!(cursor.step, CursorStep::Page | CursorStep::CatchUp);
+        if cursor.in_flight.is_some() || cursor.step == CursorStep::Idle {
+            return;
+        }
+        if is_large && !has_capacity {
+            if !std::mem::replace(&mut watch.is_queued, true) {
+                self.watches.queue.push_back(id);
+            }
+            return;
+        }
+        self.watches.large_requests += usize::from(is_large);
+        let ticket = self.watches.requests.insert(SourceRequest {
+            watch: id,
+            cursor: at,
+            is_large,
+        });
+        cursor.in_flight = Some((ticket, self.shards.rt.now()));
+        let (node, shard, step) = (cursor.source.node, cursor.source.shard, cursor.step);
+        let (state, reply_to, request) = (
+            &watch.state,
+            ReplyTo::Watch(ticket),
+            (ticket, RequestKind::Watch),
+        );
+        let hash = node
+            .filter(|_| state.keys.exact)
+            .map(|_| KeyHash::of(&state.keys.prefix));
+        let sent = match (node, step) {
+            (None, CursorStep::Page) => {
+                return self
+                    .shards
+                    .scan(shard, state.range(at), SCAN_PAGE_ROWS, reply_to);
+            }
+            (None, _) => {
+                return self
+                    .shards
+                    .read_changes(state.changes_request(at), reply_to);
+            }
+            (Some(node), CursorStep::Page) => {
+                let range = state.range(at);
+                self.send(
+                    node,
+                    hash,
+                    request,
+                    &page_request(shard, &range, SCAN_PAGE_ROWS),
+                )
+            }
+            (Some(node), _) => {
+                let message = Message::Observe(WatchMessage::Follow(state.changes_request(at)));
+                self.send(node, hash, request, &message)
+            }
+        };
+        let failure = match sent {
+            Ok(()) => return,
+            Err(NotSent::Busy) => Failure::Busy,
+            Err(NotSent::Down) => Failure::Lost,
+        };
+        self.shards
+            .reply_soon(reply_to, Reply::Changes(Err(failure)));
+    }
+
+    pub(super) fn on_watch_response(&mut self, ticket: u64, response: PeerResponse) {
+        let reply = match response {
+            PeerResponse::Page { rows, resume } => Reply::Page(Ok(Page { rows, resume })),
+            PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
+            PeerResponse::Refused(RefusalReason::Busy) => Reply::Changes(Err(Failure::Busy)),
+            PeerResponse::Lost => Reply::Changes(Err(Failure::Lost)),
+            _ => Reply::Changes(Err(Failure::Closed)),
+        };
+        self.on_watch_reply(ticket, reply);
+    }
+
+    pub(super) fn on_watch_reply(&mut self, ticket: u64, reply: Reply) {
+        let Some(request) = self.watches.finish(ticket) else {
+            return;
+        };
+        let (context, at) = (self.expiry_context(), request.cursor);
+        if let Some(watch) = self.watches.all.get_mut(&request.watch)
+            && let Some(cursor) = watch.state.cursors.get_mut(at)
+            && cursor
+                .in_flight
+                .take_if(|in_flight| in_flight.0 == ticket)
+                .is_some()
+        {
+            match reply {
+                Reply::Page(Ok(page)) => watch.state.on_page(at, page, context),
+                Reply::Changes(Ok(answer)) => watch.state.on_changes(at, *answer, context),
+                Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => {
+                    watch.on_failure(at, failure)
+                }
+                _ => {}
+            }
+        }
+        self.serve_watch_queue();
+        self.advance_watch(request.watch);
+    }
+
+    fn serve_watch_queue(&mut self) {
+        while self.may_request_page()
+            && let Some(id) = self.watches.queue.pop_front()
+        {
+            self.watches
+                .all
+                .entry(id)
+                .and_modify(|watch| watch.is_queued = false);
+            self.advance_watch(id);
+        }
+    }
+
+    fn expiry_context(&self) -> ExpiryContext {
+        let bytes_max =
+            self.shards.rt.memory_pool().size() as usize / 8 / self.shards.owners.cores();
+        ExpiryContext {
+            now_ms: self.shards.now_ms(),
+            has_memory: self.watches.expiry_bytes < bytes_max,
+        }
+    }
+
+    /// Handles the timers of all watches. Called once per loop iteration.
+    pub(super) fn poll_watches(&mut self, now: Instant) {
+        if self.watches.tick_at.is_none_or(|at| at > now) {
+            return;
+        }
+        self.watches.tick_at = (!self.watches.all.is_empty()).then_some(now + TICK);
+        if self.read_quorum(ConsistencyLevel::One).is_err() {
+            // This node may not serve reads, so the watches will find no sources, and fail.
+            self.reset_watch_sources();
+        }
+        for ticket in self.timed_out_watch_requests(now) {
+            self.on_watch_reply(ticket, Reply::Changes(Err(Failure::Closed)));
+        }
+        let context = self.expiry_context();
+        for watch in self.watches.all.values_mut() {
+            watch.tick(now, context);
+            if watch.until.is_some_and(|until| until <= now) {
+                self.writable.push(watch.connection);
+            }
+        }
+        self.serve_watch_queue();
+        for id in self.watches.all.keys().copied().collect::<Vec<_>>() {
+            self.advance_watch(id);
+        }
+    }
+
+    /// The tickets of the requests to members that are down or have timed out.
+    fn timed_out_watch_requests(&self, now: Instant) -> Vec<u64> {
+        let lost = |cursor: &SourceCursor| {
+            let members = &self.cluster.as_ref()?.members;
+            let (node, (ticket, since)) = cursor.source.node.zip(cursor.in_flight)?;
+            let is_late = now.since(since) > FEED_WAIT + members.config.timeout;
+            (is_late || members.peers.state(node) == PeerState::Down).then_some(ticket)
+        };
+        self.watches
+            .all
+            .values()
+            .flat_map(|watch| &watch.state.cursors)
+            .filter_map(lost)
+            .collect()
+    }
+}
+
+impl Watch {
+    fn on_failure(&mut self, at: usize, failure: Failure) {
+        self.is_paused = true;
+        match failure {
+            Failure::Busy => return,
+            // The link may be back at once.
+            Failure::Lost => {}
+            _ => self
+                .excluded
+                .push((self.state.cursors[at].source.node, failure)),
+        }
+        self.state.close();
+    }
+
+    fn tick(&mut self, now: Instant, context: ExpiryContext) {
+        self.state.poll_expiries(context);
+        if !std::mem::take(&mut self.is_paused) && self.heartbeat_at <= now {
+            self.excluded.clear();
+        }
+        if self.heartbeat_at <= now {
+            self.heartbeat_at = now + WATCH_HEARTBEAT;
+            self.state.heartbeat();
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Chooses the shards that a watch reads: one replica for each slice, preferably this node. During a membership change,
+//! the replica is one of the old configuration.
+
+use crate::base::changefeed::WatchedKeys;
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::slices::{Slice, Slices};
+use crate::cluster::{PeerState, REPLICAS_MAX};
+use crate::node::coordinator::NO_TARGET;
+use crate::node::coordinator::scan::merge::{ScanSource, ScanSources};
+use crate::node::coordinator::scan::replicas::sources_of_plan;
+use crate::node::peer::membership::Membership;
+use crate::node::shared::mesh::Failure;
+
+/// Chooses the sources for `keys`. `members` is `None` on a standalone node. `excluded` lists the nodes that have failed
+/// this watch, and how.
+pub(super) fn choose(
+    members: Option<&mut Membership>,
+    local_shards: u16,
+    keys: &WatchedKeys,
+    excluded: &[(Option<NodeId>, Failure)],
+) -> Result<Vec<ScanSource>, Failure> {
+    let hash = KeyHash::of(&keys.prefix);
+    let Some(members) = members else {
+        let mut all = ScanSources::standalone(local_shards).source_count;
+        all.retain(|it| !keys.exact || it.shard == hash.shard(local_shards));
+        return excluded
+            .last()
+            .map_or(Ok(all), |(_, failure)| Err(*failure));
+    };
+    let unavailable = Failure::Unavailable {
+        alive: 0,
+        needed: 1,
+    };
+    let (me, peers, placement) = (members.config.me, &members.peers, &members.placement);
+    let is_usable = |node: NodeId| {
+        (node == me || peers.supports_watch(node))
+            && !placement.lost.contains(&node)
+            && excluded.iter().all(|it| it.0.unwrap_or(me) != node)
+    };
+    if keys.exact {
+        let (slice, mut replicas) = (Slice::of(hash.token()), [NO_TARGET; REPLICAS_MAX]);
+        let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
+        let replicas = replicas[..count].iter().filter(|it| {
+            it.state != PeerState::Down
+                && is_usable(it.node)
+                && !(is_local_bootstrapping && it.node == me)
+                && placement.ring.is_replica(slice, it.node)
+        });
+        let node = replicas
+            .min_by_key(|it| it.state != PeerState::Up)
+            .ok_or(unavailable)?
+            .node;
+        let (node, mut slices) = ((node != me).then_some(node), Slices::NONE);
+        slices.insert(slice);
+        let shards = node.map_or(local_shards, |node| peers.shards(node));
+        return Ok(vec![ScanSource {
+            node,
+            shard: hash.shard(shards),
+            shards,
+            slices: node.map(|_| Box::new(slices)),
+        }]);
+    }
+    let candidates =
+        peers
+            .scan_candidates()
+            .zip(0..)
+            .map(|((state, missing), at)| match is_usable(NodeId(at)) {
+                true => (state, missing),
+                false => (PeerState::Down, missing),
+            });
+    let plan = members.scan_planners[0]
+        .plan(1, candidates)
+        .map_err(|_| unavailable)?
+        .to_vec();
+    Ok(sources_of_plan(members, local_shards, &plan))
+}

@@ -1,0 +1,317 @@
+//! A keep-alive HTTP connection to one server at a time, with one request in flight.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::{RESPONSE_BYTES_MAX, Request, Server};
+use crate::base::version::Version;
+use crate::http::client::{Answer, ParsedResponse, ResponseParser};
+use crate::http::request::Method;
+use crate::rt::threaded::Clock;
+use crate::rt::threaded::net::Sockets;
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// The index of the connection's socket, which is the only one in its `Sockets`.
+const SOCKET: usize = 0;
+
+/// A blocking HTTP client connection, owned by one thread. It connects on demand, and is reused as long as possible.
+pub struct Connection {
+    clock: Clock,
+    sockets: Sockets,
+    /// The server to which the connection is open, if any.
+    server: Option<Server>,
+    parser: ResponseParser,
+    input: Vec<u8>,
+    buffer: Vec<u8>,
+    /// In streaming mode, extracts the part of an incomplete response that can be returned already. If `None`, only
+    /// complete responses are returned.
+    take_chunk: Option<fn(&mut ResponseParser) -> Vec<u8>>,
+    /// True if the last result was a chunk of a streamed response, so that more of that response follows.
+    is_mid_response: bool,
+}
+
+/// A response, with the headers that clients of kvstore use.
+#[derive(Debug)]
+pub struct Response {
+    pub status: u16,
+    /// The value of `X-KV-Version`.
+    pub version: Option<Version>,
+    /// True if the `Server` header identifies a kvstore node.
+    pub ours: bool,
+    /// The key at which a scan continues, encoded for a query. `None` if the scan is complete.
+    pub next: Option<String>,
+    pub body: Vec<u8>,
+}
+
+/// The failure of a request that got no response.
+#[derive(Debug)]
+pub struct ClientError {
+    /// True if any part of the request was written to the socket, so that the server may have executed it.
+    pub sent: bool,
+    /// The cause. `InvalidData` means that the response is not valid HTTP.
+    pub error: io::Error,
+}
+
+impl Connection {
+    pub fn new(clock: Clock) -> io::Result<Connection> {
+        Ok(Connection {
+            clock,
+            sockets: Sockets::new()?,
+            server: None,
+            parser: ResponseParser::new(RESPONSE_BYTES_MAX),
+            input: Vec::new(),
+            buffer: vec![0; BUFFER_BYTES],
+            take_chunk: None,
+            is_mid_response: false,
+        })
+    }
+
+    /// Closes the connection, and discards any partial response.
+    pub fn close(&mut self) {
+        self.sockets.close(SOCKET);
+        self.server = None;
+        self.input.clear();
+        self.parser = ResponseParser::new(RESPONSE_BYTES_MAX);
+    }
+
+    /// Switches to streaming mode, in which [`Connection::send`] returns as soon as the first lines of an NDJSON response have
+    /// arrived. Call [`Connection::close`] before the next request.
+    pub fn stream(&mut self) {
+        self.take_chunk = Some(ResponseParser::take_lines);
+    }
+
+    /// Like [`Connection::stream`], for a response of arbitrary bytes.
+    pub(crate) fn stream_download(&mut self) {
+        self.take_chunk = Some(ResponseParser::take_download);
+    }
+
+    /// True if more chunks of the streamed response follow.
+    pub(crate) fn is_mid_response(&self) -> bool {
+        self.is_mid_response
+    }
+
+    /// True if the next request to `server` would reuse the open connection. Otherwise closes the connection, for
+    /// example because the server has closed its end.
+    pub(crate) fn is_open_to(&mut self, server: &Server) -> bool {
+        let is_open = self.server.as_ref() == Some(server)
+            && (self.sockets.read(SOCKET, &mut self.buffer))
+                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        if !is_open {
+            self.close();
+        }
+        is_open
+    }
+
+    /// Waits for the next chunk of a streamed response.
+    pub fn more_lines(&mut self, timeout: Duration) -> io::Result<Vec<u8>> {
+        if self.server.is_none() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        Ok(self.exchange(Method::Get, &[], &mut 0, timeout)?.0.body)
+    }
+
+    /// Waits for `pause`, or less if the server closes the connection meanwhile.
+    pub fn wait_idle(&mut self, pause: Duration) -> io::Result<()> {
+        self.sockets.wait(pause, &mut Vec::new())
+    }
+
+    /// Sends one request, and waits at most `timeout` for the response.
+    pub fn send(
+        &mut self,
+        server: &Server,
+        request: &Request,
+        timeout: Duration,
+    ) -> Result<Response, ClientError> {
+        let mut written = 0;
+        let (method, bytes) = (request.method, request.bytes(&server.host));
+        let outcome = self
+            .connect(server)
+            .and_then(|()| self.exchange(method, &bytes, &mut written, timeout));
+        match outcome {
+            Ok((response, keep_alive)) => {
+                if !keep_alive {
+                    self.close();
+                }
+                Ok(response)
+            }
+            Err(error) => {
+                self.close();
+                let sent = written > 0;
+                Err(ClientError { sent, error })
+            }
+        }
+    }
+
+    /// Reuses the open connection, or opens a new one. Replacing a connection that the server has closed is safe,
+    /// because no request was in flight on it.
+    fn connect(&mut self, server: &Server) -> io::Result<()> {
+        if self.is_open_to(server) {
+            return Ok(());
+        }
+        super::open(&mut self.sockets, SOCKET, &server.host, server.address)?;
+        self.server = Some(server.clone());
+        Ok(())
+    }
+
+    /// Writes `request` from offset `written` on, and waits for a response. Also returns whether the connection can be
+    /// kept open.
+    fn exchange(
+        &mut self,
+        method: Method,
+        request: &[u8],
+        written: &mut usize,
+        timeout: Duration,
+    ) -> io::Result<(Response, bool)> {
+        let deadline = self.clock.now() + timeout;
+        loop {
+            while *written < request.len() {
+                match self.sockets.write(SOCKET, &request[*written..]) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    wrote => *written += wrote?,
+                }
+            }
+            if let Some(response) = self.receive(method)? {
+                return Ok(response);
+            }
+            let left = deadline - self.clock.now();
+            if left.is_zero() {
+                return Err(ErrorKind::TimedOut.into());
+            }
+            self.sockets.wait(left, &mut Vec::new())?;
+            if let Some(error) = self.sockets.error(SOCKET) {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Reads until the socket would block, or until a response or a streamed chunk is available.
+    fn receive(&mut self, method: Method) -> io::Result<Option<(Response, bool)>> {
+        self.is_mid_response = false;
+        loop {
+            let read = match self.sockets.read(SOCKET, &mut self.buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+                read => read?,
+            };
+            self.input.extend_from_slice(&self.buffer[..read]);
+            loop {
+                let (response, more, consumed) = match self.parser.next(&self.input, method) {
+                    ParsedResponse::Answer { answer, consumed } => {
+                        let response = Response::of(&answer).map_err(invalid)?;
+                        (Some((response, answer.keep_alive)), false, consumed)
+                    }
+                    ParsedResponse::Interim { consumed } => (None, true, consumed),
+                    ParsedResponse::NeedMore { consumed } => (None, false, consumed),
+                    ParsedResponse::Bad { text } => return Err(invalid(text)),
+                };
+                drop(self.input.drain(..consumed));
+                if response.is_some() {
+                    return Ok(response);
+                }
+                if !more {
+                    break;
+                }
+            }
+            if let Some(take_chunk) = self.take_chunk {
+                let chunk = Response {
+                    status: 200,
+                    version: None,
+                    ours: true,
+                    next: None,
+                    body: take_chunk(&mut self.parser),
+                };
+                if !chunk.body.is_empty() {
+                    self.is_mid_response = true;
+                    return Ok(Some((chunk, true)));
+                }
+            }
+            if read == 0 {
+                let last = self.parser.closed();
+                let last = last.ok_or(ErrorKind::UnexpectedEof)?;
+                return Ok(Some((Response::of(&last).map_err(invalid)?, false)));
+            }
+        }
+    }
+}
+
+impl Response {
+    /// Converts a parsed HTTP response. Fails if it has an invalid `X-KV-Version`, which no node sends.
+    pub fn of(answer: &Answer<'_>) -> Result<Response, &'static str> {
+        let version = match answer.field("x-kv-version") {
+            None => None,
+            Some(text) => Some(Version::parse(text).ok_or("X-KV-Version is not a valid version")?),
+        };
+        Ok(Response {
+            status: answer.status,
+            version,
+            ours: answer.field("server") == Some(b"kvstore"),
+            next: answer
+                .field("x-kv-next")
+                .map(|next| String::from_utf8_lossy(next).into_owned()),
+            body: answer.body.to_vec(),
+        })
+    }
+}
+
+fn invalid(text: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::sync::mpsc::{Sender, channel};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Answers each request with the number of its connection. Closes each connection after two responses, and then
+    /// signals `closed`.
+    fn serve(listener: &TcpListener, closed: &Sender<()>) {
+        for number in 0..2 {
+            let (mut stream, _) = listener.accept().unwrap();
+            for _ in 0..2 {
+                let mut received = Vec::new();
+                while !received.ends_with(b"\r\n\r\n") {
+                    let mut byte = [0];
+                    stream.read_exact(&mut byte).unwrap();
+                    received.extend(byte);
+                }
+                let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}");
+                stream.write_all(answer.as_bytes()).unwrap();
+            }
+            drop(stream);
+            closed.send(()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_connection_is_kept_until_the_server_closes_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Server {
+            host: "h".to_owned(),
+            address: listener.local_addr().unwrap(),
+        };
+        let get = Request::new(Method::Get, "/");
+        let mut client = Connection::new(Clock::start()).unwrap();
+        let (closed, is_closed) = channel();
+        std::thread::scope(|scope| {
+            scope.spawn(|| serve(&listener, &closed));
+            for connection in [b"0", b"1"] {
+                for _ in 0..2 {
+                    let response = client.send(&server, &get, TIMEOUT).unwrap();
+                    assert_eq!(response.body, connection);
+                }
+                is_closed.recv().unwrap();
+            }
+        });
+        drop(listener);
+        let failure = client.send(&server, &get, TIMEOUT).unwrap_err();
+        assert!(
+            !failure.sent,
+            "the request cannot have been executed: {failure:?}"
+        );
+    }
+}

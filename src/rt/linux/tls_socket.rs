@@ -1,0 +1,285 @@
+//! A TLS layer over a core's sockets. A node without TLS runs none of this code.
+//!
+//! ```text
+//! accepted ─▶ undetected ─ first byte 0x16 ─▶ encrypted ◀─ outgoing
+//!               └─ any other ─▶ plaintext ◀─────┘ TLS is optional and the peer has none: reconnect
+//! ```
+//!
+//! The socket's registered interest can differ from the caller's. During the handshake a writer waits for the peer, not
+//! for buffer space, and TLS has records of its own to send. Decrypted bytes that are still unread make the connection
+//! readable.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
+
+use super::net::{Detached, Net};
+use crate::base::hash::Map;
+use crate::rt::net::{Event, Token};
+use crate::rt::tls::Tls;
+use crate::rt::tls::session::{FIRST_BYTE, SCRATCH_BYTES, Session};
+
+/// The sockets of one core, with the TLS state of each connection.
+pub(in crate::rt) struct TlsNet {
+    pub(in crate::rt) net: Net,
+    /// For new connections; open ones keep their session.
+    pub(in crate::rt) tls: Tls,
+    /// Plain connections have no entry.
+    states: Map<Token, State>,
+    /// The connections that the next `poll` reports as readable, regardless of their sockets.
+    readable: Vec<Token>,
+    scratch: Box<[u8]>,
+}
+
+enum State {
+    /// The connection was accepted and has sent nothing yet, so it is unknown whether it uses TLS.
+    Undetected,
+    TlsConnection(Box<TlsConnection>),
+}
+
+pub(in crate::rt) struct TlsConnection {
+    session: Session,
+    /// The caller's interest: (readable, writable).
+    interest: (bool, bool),
+    /// True if FIN must be sent once `close_notify` has been written.
+    fin_pending: bool,
+    /// Where to connect again, without TLS, if the other end has none.
+    fallback: Option<SocketAddr>,
+}
+
+/// Adapts one connection to `Read` and `Write`, for use by its session.
+struct Socket<'a>(&'a mut Net, Token);
+
+impl TlsNet {
+    pub(in crate::rt) fn new(net: Net, tls: Tls) -> TlsNet {
+        TlsNet {
+            net,
+            tls,
+            states: Map::default(),
+            readable: Vec::new(),
+            scratch: vec![0; SCRATCH_BYTES].into(),
+        }
+    }
+
+    pub(in crate::rt) fn session(&self, token: Token) -> Option<&Session> {
+        match self.states.get(&token)? {
+            State::TlsConnection(it) => Some(&it.session),
+            State::Undetected => None,
+        }
+    }
+
+    /// Whether `poll` has something to report that no socket will wake the core for.
+    pub(in crate::rt) fn has_readable(&self) -> bool {
+        !self.readable.is_empty()
+    }
+
+    pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
+        if self.has_readable() {
+            let should_report_readable = |token: &Token| matches!(self.states.get(token), Some(State::TlsConnection(it)) if it.should_report_readable());
+            self.net
+                .report(self.readable.drain(..).filter(should_report_readable));
+        }
+        let from = events.len();
+        self.net.poll(events)?;
+        for event in &mut events[from..] {
+            if let Event::Ready {
+                token,
+                readable,
+                writable: true,
+            } = event
+            {
+                let flushed = self.with(*token, |it, socket, _| {
+                    it.session.flush(socket);
+                    Ok(it.should_report_readable())
+                });
+                *readable |= flushed
+                    .is_some_and(|should_report_readable| should_report_readable.unwrap_or(true));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::rt) fn accept(&mut self) -> io::Result<Option<(Token, SocketAddr)>> {
+        let accepted = self.net.accept()?;
+        if let Some((token, _)) = accepted {
+            self.states.insert(token, State::Undetected);
+        }
+        Ok(accepted)
+    }
+
+    pub(in crate::rt) fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
+        let mut it = TlsConnection::new(self.tls.dial(authority)?);
+        it.interest = (false, true);
+        it.fallback = (!self.tls.is_required).then_some(to);
+        let token = self.net.connect(to)?;
+        self.states.insert(token, State::TlsConnection(it));
+        Ok(token)
+    }
+
+    pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
+        match self.with(token, |it, socket, scratch| {
+            it.session.read(socket, scratch, buf)
+        }) {
+            Some(Err(error)) if error.kind() == ErrorKind::Unsupported => {
+                self.fall_back(token, error)
+            }
+            Some(read) => read,
+            None if self.states.contains_key(&token) => self.read_first(token, buf),
+            None => self.net.read(token, buf),
+        }
+    }
+
+    fn read_first(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
+        let count = self.net.read(token, buf)?;
+        match buf[..count].first() {
+            None => Ok(0),
+            Some(&FIRST_BYTE) => {
+                let mut it = TlsConnection::new(self.tls.accept()?);
+                it.session.process_records(
+                    &mut Socket(&mut self.net, token),
+                    &buf[..count],
+                    &mut [],
+                );
+                self.states.insert(token, State::TlsConnection(it));
+                self.read(token, buf)
+            }
+            Some(_) => {
+                self.states.remove(&token);
+                match self.tls.is_required {
+                    true => Err(ErrorKind::Unsupported.into()),
+                    false => Ok(count),
+                }
+            }
+        }
+    }
+
+    /// Reconnects without TLS. This is invisible to the caller, because none of its bytes have been accepted yet.
+    fn fall_back(&mut self, token: Token, error: io::Error) -> io::Result<usize> {
+        let Some(State::TlsConnection(it)) = self.states.get(&token) else {
+            return Err(error);
+        };
+        let (to, interest) = (it.fallback.ok_or(error)?, it.interest);
+        self.net.reconnect(token, to)?;
+        self.states.remove(&token);
+        self.net.set_interest(token, interest.0, interest.1)?;
+        Err(ErrorKind::WouldBlock.into())
+    }
+
+    pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
+        self.with(token, |it, socket, _| it.session.write(socket, bytes))
+            .unwrap_or_else(|| self.net.write(token, bytes))
+    }
+
+    pub(in crate::rt) fn set_interest(
+        &mut self,
+        token: Token,
+        readable: bool,
+        writable: bool,
+    ) -> io::Result<()> {
+        let set = self.with(token, |it, _, _| {
+            it.interest = (readable, writable);
+            Ok(())
+        });
+        set.unwrap_or_else(|| self.net.set_interest(token, readable, writable))
+    }
+
+    pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
+        let finished = self.with(token, |it, socket, _| {
+            it.session.finish(socket);
+            it.fin_pending = true;
+            Ok(())
+        });
+        if finished.is_none() {
+            self.net.shutdown_write(token);
+        }
+    }
+
+    /// Removes a connection with its TLS state. The connection must have been read from.
+    pub(in crate::rt) fn detach(
+        &mut self,
+        token: Token,
+    ) -> io::Result<(Detached, Option<Box<TlsConnection>>)> {
+        let socket = self.net.detach(token)?;
+        match self.states.remove(&token) {
+            Some(State::TlsConnection(it)) => Ok((socket, Some(it))),
+            Some(State::Undetected) => Err(ErrorKind::NotConnected.into()),
+            None => Ok((socket, None)),
+        }
+    }
+
+    pub(in crate::rt) fn adopt(
+        &mut self,
+        socket: Detached,
+        encrypted: Option<Box<TlsConnection>>,
+    ) -> io::Result<Token> {
+        let token = self.net.adopt(socket)?;
+        self.states
+            .extend(encrypted.map(|it| (token, State::TlsConnection(it))));
+        self.set_interest(token, true, false)
+            .inspect_err(|_| self.close(token))?;
+        Ok(token)
+    }
+
+    pub(in crate::rt) fn close(&mut self, token: Token) {
+        if let Some(State::TlsConnection(mut it)) = self.states.remove(&token) {
+            it.session.finish(&mut Socket(&mut self.net, token));
+        }
+        self.net.close(token);
+    }
+
+    /// Calls `act` on an encrypted connection, and then updates the interest of its socket. Returns `None` if the
+    /// connection is not encrypted.
+    fn with<T>(
+        &mut self,
+        token: Token,
+        act: impl FnOnce(&mut TlsConnection, &mut Socket<'_>, &mut [u8]) -> io::Result<T>,
+    ) -> Option<io::Result<T>> {
+        let State::TlsConnection(it) = self.states.get_mut(&token)? else {
+            return None;
+        };
+        let outcome = act(it, &mut Socket(&mut self.net, token), &mut self.scratch);
+        let (has_unsent, is_handshaking) = (it.session.has_unsent(), it.session.is_handshaking());
+        if !has_unsent && std::mem::take(&mut it.fin_pending) {
+            self.net.shutdown_write(token);
+        }
+        if it.should_report_readable() {
+            self.readable.push(token);
+        }
+        let writable = has_unsent || it.interest.1 && !is_handshaking;
+        Some(
+            self.net
+                .set_interest(token, it.interest.0, writable)
+                .and(outcome),
+        )
+    }
+}
+
+impl TlsConnection {
+    fn new(session: Session) -> Box<TlsConnection> {
+        Box::new(TlsConnection {
+            session,
+            interest: (true, false),
+            fin_pending: false,
+            fallback: None,
+        })
+    }
+
+    fn should_report_readable(&self) -> bool {
+        self.interest.0 && self.session.is_readable()
+    }
+}
+
+impl Read for Socket<'_> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.0.read(self.1, buf)
+    }
+}
+
+impl Write for Socket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(self.1, bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,78 @@
+//! Long-lived handles on read-only files, of which there may be more than the process can keep open.
+//!
+//! ```text
+//!  descriptors   0 ───────────────────────┬──────────── limit / 4 ┬────── the rest ── limit
+//!                cores, logs, tables      │ + clients             │ + what is open for a moment: flush, compaction,
+//!                                         │                       │   reads of the tables beyond
+//! ```
+//!
+//! The kernel assigns the lowest free descriptor, so a descriptor's number shows how many are in use. A file whose
+//! descriptor is in the first range above stays open. Any other file is opened for each read.
+
+use std::cell::RefCell;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use super::fd_limit::FdPermit;
+use super::file::{File, Mode};
+use super::{Inner, Rt};
+
+/// A handle on a read-only file. The file must not be renamed or removed, because it may be reopened by its path.
+pub struct ReadHandle {
+    rt: Rt,
+    path: PathBuf,
+    len: u64,
+    /// The open file, or `None` if the file is opened for each read.
+    cached: RefCell<Option<Rc<File>>>,
+}
+
+impl Rt {
+    /// Opens `path` for reading, now and later.
+    pub async fn open_reader(&self, path: &Path) -> io::Result<ReadHandle> {
+        let mut reader = ReadHandle {
+            rt: self.clone(),
+            path: path.to_owned(),
+            len: 0,
+            cached: RefCell::default(),
+        };
+        reader.len = reader.file().await?.0.len();
+        Ok(reader)
+    }
+}
+
+impl ReadHandle {
+    /// Length in bytes, as found at open.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.len
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// As [`File::read_at`].
+    pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Vec<u8>> {
+        let (file, _permit) = self.file().await?;
+        file.read_at(pos, len).await
+    }
+
+    /// Returns the open file. If it cannot stay open, also returns the permit that must be held until it is closed.
+    async fn file(&self) -> io::Result<(Rc<File>, Option<FdPermit>)> {
+        if let Some(file) = &*self.cached.borrow() {
+            return Ok((Rc::clone(file), None));
+        }
+        let permit = match &self.rt.0 {
+            Inner::Linux(core) => Some(core.fd_limiter().acquire().await),
+            Inner::Sim(_) => None,
+        };
+        let file = Rc::new(self.rt.open(&self.path, Mode::Read).await?);
+        if file.may_stay_open() {
+            self.cached.replace(Some(Rc::clone(&file)));
+            return Ok((file, None));
+        }
+        Ok((file, permit))
+    }
+}

@@ -1,0 +1,544 @@
+//! The nodes of a simulated cluster, and their life cycle.
+//!
+//! A running node may be killed, lose power, be stopped gracefully, or exit because its disk fails. After some
+//! downtime it is started again. [`SimCluster::poll_nodes`] polls every node, and reports a violation if a node exits without a
+//! reason, or does not exit when it should.
+
+mod node_config;
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::plan::Plan;
+use super::recorder::Recorder;
+use super::{TICK, Violation};
+use crate::base::limits::SHUTDOWN_GRACE;
+use crate::base::time::Instant;
+
+use crate::node::api::auth::access_policy::AccessPolicy;
+
+use crate::node;
+use crate::node::peer::membership::epoch_file;
+use crate::node::{Config, Started};
+use crate::rt::memory_pool::MemoryPool;
+use crate::rt::mesh::mesh;
+use crate::rt::sim::World;
+use crate::rt::sim::disk::{Disk, Fault};
+use crate::store::format::compress::Compression;
+use crate::store::format::{RESERVE, initial_current};
+use crate::store::options::Options;
+
+const PORT: u16 = 8081;
+/// A node that still runs this long after `SHUTDOWN_GRACE` has passed is considered hung.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest time that the simulation may run without becoming idle. Clusters this small often wait for a disk, a
+/// timer or the network, so a longer busy period means that a node spins.
+const BUSY_MAX: Duration = Duration::from_millis(100);
+
+/// The resources of each node's host. `None` means that there is no limit.
+pub(super) struct HostResources {
+    /// The range from which the number of cores is drawn at each start.
+    pub(super) cores: RangeInclusive<usize>,
+    /// The memory budget of all requests together.
+    pub(super) request_bytes: Option<u64>,
+    pub(super) disk_bytes: Option<u64>,
+}
+
+impl HostResources {
+    /// Returns the resources for a plan. Every other seed has so little memory that the queues of logs and links are
+    /// short.
+    pub(super) fn of(plan: &Plan) -> HostResources {
+        HostResources {
+            cores: 1..=plan.cores_max,
+            request_bytes: (plan.seed % 2 == 1).then_some(4 << 20),
+            disk_bytes: None,
+        }
+    }
+}
+
+/// A simulated cluster. Its nodes are numbered from 1, like the hosts of the `World`.
+pub(super) struct SimCluster {
+    pub(super) world: World,
+    plan: Rc<Plan>,
+    host: HostResources,
+    recorder: Rc<Recorder>,
+    rng: fastrand::Rng,
+    nodes: Vec<Node>,
+    /// The node and the UUID of the disk that the operator is to declare lost.
+    pub(super) declared_lost: Option<(u16, u128)>,
+}
+
+struct Node {
+    cores: usize,
+    memory_pool: MemoryPool,
+    /// When the node starts again, or `None` while it runs.
+    down_until: Option<Instant>,
+    /// When the node was asked to stop, or one of its cores failed.
+    stopping_since: Option<Instant>,
+    /// True once the node has announced that it accepts connections.
+    announced: Rc<Cell<bool>>,
+    /// True if the node has left a corrupt shard closed.
+    has_failed_shard: Rc<Cell<bool>>,
+    /// The results of the cores that have exited.
+    exits: CoreExits,
+    /// When the node is resumed, or `None` if it is not paused.
+    paused_until: Option<Instant>,
+    /// True if the node's disk has been made full or faulty, so that the node may exit with an error.
+    may_fail: bool,
+    /// The number of disks that the node had before the current one.
+    disks_lost: u16,
+    /// The peer whose new disk this node is configured to accept, until it has done so.
+    accepts: Option<u16>,
+    /// True if a bit on the disk is to be flipped once the node has stopped gracefully.
+    has_pending_flip: bool,
+    /// True if the node is started with `-join`.
+    is_joining: bool,
+}
+
+/// One entry for each core that has returned.
+type CoreExits = Rc<RefCell<Vec<Result<(), String>>>>;
+
+/// Returns the address at which clients reach the node.
+pub(super) fn address(node: u16) -> SocketAddr {
+    SocketAddr::new(World::ip(node), PORT)
+}
+
+impl SimCluster {
+    pub(super) fn new(plan: &Rc<Plan>, host: HostResources, recorder: &Rc<Recorder>) -> SimCluster {
+        let fresh = |node| Node {
+            is_joining: node > plan.initial_members(),
+            cores: 1,
+            memory_pool: MemoryPool::default(),
+            down_until: None,
+            stopping_since: None,
+            paused_until: None,
+            announced: Rc::default(),
+            has_failed_shard: Rc::default(),
+            exits: Rc::default(),
+            may_fail: false,
+            disks_lost: 0,
+            accepts: None,
+            has_pending_flip: false,
+        };
+        let mut cluster = SimCluster {
+            world: World::new(plan.seed),
+            plan: Rc::clone(plan),
+            host,
+            recorder: Rc::clone(recorder),
+            rng: fastrand::Rng::with_seed(plan.seed ^ 0x746f_776e),
+            nodes: (1..=plan.nodes).map(fresh).collect(),
+            declared_lost: None,
+        };
+        for node in cluster.node_ids() {
+            cluster.init_disk(node);
+            cluster.boot(node);
+        }
+        cluster
+    }
+
+    /// Initialises a new disk with the files that the command line would create.
+    fn init_disk(&self, node: u16) {
+        for (path, bytes) in (0..self.plan.shards).map(initial_current) {
+            self.disk(node)
+                .write(&self.plan.options.dir.join(path), &bytes);
+        }
+    }
+
+    /// Kills a node, which comes back with an empty disk.
+    fn wipe(&mut self, node: u16) {
+        self.terminate(node, false);
+        self.disk(node).empty();
+        self.init_disk(node);
+        self.node_mut(node).disks_lost += 1;
+    }
+
+    /// Kills a node, which comes back with an empty disk. All other nodes are restarted to accept the new disk, unless
+    /// there is an operator to replace the member.
+    pub(super) fn lose_disk(&mut self, node: u16) {
+        self.wipe(node);
+        let is_replaced = self.plan.changes.is_some();
+        for other in self
+            .node_ids()
+            .filter(|other| *other != node && !is_replaced)
+        {
+            self.node_mut(other).accepts = Some(node);
+            if self.is_running(other) {
+                self.terminate(other, false);
+            }
+        }
+    }
+
+    pub(super) fn uuid(&self, node: u16) -> u128 {
+        u128::from(self.plan.seed) << 32
+            | u128::from(self.node(node).disks_lost) << 16
+            | u128::from(node)
+    }
+
+    /// True if `node` has stored the UUID of the new disk of `accepted`. Until then, the flag that accepts the disk
+    /// must stay set.
+    fn has_accepted(&self, node: u16, accepted: u16) -> bool {
+        let members = self.plan.options.dir.join("MEMBERS");
+        let bytes = self.disk(node).read_durable(&members).unwrap_or_default();
+        let uuid = format!("{:032x}", self.uuid(accepted));
+        String::from_utf8_lossy(&bytes).contains(&uuid)
+    }
+
+    pub(super) fn node_ids(&self) -> RangeInclusive<u16> {
+        1..=self.plan.nodes
+    }
+
+    pub(super) fn is_running(&self, node: u16) -> bool {
+        self.node(node).down_until.is_none() && self.node(node).stopping_since.is_none()
+    }
+
+    /// True if every node runs and accepts connections.
+    pub(super) fn all_serve(&self) -> bool {
+        self.node_ids()
+            .all(|node| self.is_running(node) && self.node(node).announced.get())
+    }
+
+    /// Returns the largest amount of memory that the requests of any one node hold.
+    pub(super) fn request_bytes_max(&self) -> u64 {
+        let held = self.nodes.iter().map(|node| node.memory_pool.held());
+        held.max().unwrap_or(0)
+    }
+
+    fn node(&self, node: u16) -> &Node {
+        &self.nodes[usize::from(node) - 1]
+    }
+
+    fn node_mut(&mut self, node: u16) -> &mut Node {
+        &mut self.nodes[usize::from(node) - 1]
+    }
+
+    /// Adds a line to the log of steps, at the current simulated time.
+    pub(super) fn step(&self, text: &str) {
+        self.recorder.step(self.world.now(), text);
+    }
+
+    fn boot(&mut self, node: u16) {
+        if let Some(accepted) = self.node(node).accepts
+            && self.has_accepted(node, accepted)
+        {
+            self.node_mut(node).accepts = None;
+        }
+        if self.rng.u8(..4) > 0 {
+            self.disk(node).heal();
+            self.node_mut(node).may_fail = false;
+        }
+        if let Some(bytes) = self.host.disk_bytes {
+            self.disk(node).set_capacity(bytes);
+        }
+        let cores = self.rng.usize(self.host.cores.clone());
+        self.step(&format!("node {node} starts on {cores} cores"));
+        let (announced, exits) = (Rc::new(Cell::new(false)), CoreExits::default());
+        let has_failed_shard = Rc::new(Cell::new(false));
+        let rts = self.world.boot(node, cores);
+        let memory_pool = rts[0].memory_pool().clone();
+        if let Some(bytes) = self.host.request_bytes {
+            memory_pool.resize(bytes);
+        }
+        for (rt, port) in rts.into_iter().zip(mesh(cores)) {
+            let (announced, exits) = (Rc::clone(&announced), Rc::clone(&exits));
+            let announce = move |_: &Started| announced.set(true);
+            let (recorder, clock) = (Rc::clone(&self.recorder), rt.clone());
+            let has_failed_shard = Rc::clone(&has_failed_shard);
+            let log = move |text: &str| {
+                has_failed_shard.set(
+                    has_failed_shard.get() || text.contains("is closed and the others are served"),
+                );
+                recorder.step(clock.now(), &format!("node {node}: {text}"));
+            };
+            let config = self.config(node, cores);
+            let served = node::run(rt.clone(), port, config, Box::new(announce), Rc::new(log));
+            rt.spawn(async move {
+                let exit = served.await.map_err(|error| format!("{error:?}"));
+                exits.borrow_mut().push(exit);
+            });
+        }
+        let fresh = self.node_mut(node);
+        fresh.cores = cores;
+        fresh.memory_pool = memory_pool;
+        fresh.down_until = None;
+        fresh.stopping_since = None;
+        fresh.paused_until = None;
+        fresh.announced = announced;
+        fresh.has_failed_shard = has_failed_shard;
+        fresh.exits = exits;
+    }
+
+    fn config(&self, node: u16, cores: usize) -> Config {
+        let plan = &self.plan;
+        Config {
+            store: Options {
+                node_uuid: self.uuid(node),
+                ..plan.store_options()
+            },
+            shards: plan.shards,
+            cache_bytes: plan.cache_bytes,
+            table_bytes: 1 << 30,
+            // A restart with another number of cores changes the compression.
+            compression: match cores {
+                1 => plan.compression,
+                _ => Compression::Off,
+            },
+            listen: vec![address(node)],
+            credentials: None,
+            door: AccessPolicy::default(),
+            cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
+        }
+    }
+
+    /// Checks all nodes, and starts or resumes those that are due.
+    pub(super) fn poll_nodes(&mut self) -> Result<(), Violation> {
+        let now = self.world.now();
+        if now.since(self.world.last_idle()) > BUSY_MAX {
+            return Err(Violation("a node spins".to_owned()));
+        }
+        for node in self.node_ids() {
+            if self
+                .node(node)
+                .paused_until
+                .is_some_and(|until| until <= now)
+            {
+                self.resume(node);
+            }
+            match self.node(node).down_until {
+                Some(until) if until <= now => self.boot(node),
+                Some(_) => {}
+                None if !self.world.is_up(node) => {
+                    self.step(&format!("node {node} has lost its power"));
+                    self.recorder.count(|counts| counts.crashes += 1);
+                    self.schedule_restart(node);
+                }
+                None => self.poll_process(node, now)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks whether a node whose process exists has exited, and whether that was allowed.
+    fn poll_process(&mut self, node: u16, now: Instant) -> Result<(), Violation> {
+        let of = self.node(node);
+        let exits = of.exits.borrow().clone();
+        let fault = exits.iter().find_map(|exit| exit.clone().err());
+        if let Some(why) = &fault
+            && !of.may_fail
+        {
+            return Err(Violation(format!("node {node} gave up: {why}")));
+        }
+        if of.stopping_since.is_none() {
+            if exits.is_empty() {
+                return Ok(());
+            }
+            if fault.is_none() {
+                // The failing core asks the others to stop, and may be the last to exit.
+                if exits.len() < of.cores {
+                    return Ok(());
+                }
+                return Err(Violation(format!("node {node} ended without being asked")));
+            }
+            self.node_mut(node).stopping_since = Some(now);
+            return Ok(());
+        }
+        if exits.len() == of.cores {
+            self.step(&format!("node {node} has ended: {exits:?}"));
+            if fault.is_none() && std::mem::take(&mut self.node_mut(node).has_pending_flip) {
+                self.flip_at_rest(node);
+            }
+            self.recorder
+                .count(|counts| counts.failures += u64::from(fault.is_some()));
+            self.terminate(node, false);
+        } else if let Some(since) = of.stopping_since
+            && now.since(since) > SHUTDOWN_GRACE + EXIT_TIMEOUT
+        {
+            return Err(Violation(format!("node {node} does not end: {exits:?}")));
+        }
+        Ok(())
+    }
+
+    /// Terminates the process, by a power loss or by SIGKILL.
+    pub(super) fn terminate(&mut self, node: u16, power_lost: bool) {
+        match power_lost {
+            true => self.world.crash(node),
+            false => self.world.kill(node),
+        }
+        self.schedule_restart(node);
+    }
+
+    /// Kills the process, and keeps the node down for `span`.
+    pub(super) fn keep_down(&mut self, node: u16, span: Duration) {
+        self.terminate(node, false);
+        self.node_mut(node).down_until = Some(self.world.now() + span);
+    }
+
+    /// Marks the node as down, and draws the time of its restart.
+    fn schedule_restart(&mut self, node: u16) {
+        let downtime_ms = match self.rng.u8(..4) {
+            0 => self.rng.u64(1..4_000),
+            1 => 1,
+            _ => self.rng.u64(1..200),
+        };
+        let until = self.world.now() + Duration::from_millis(downtime_ms);
+        self.node_mut(node).down_until = Some(until);
+        self.node_mut(node).paused_until = None;
+    }
+
+    /// Stops all nodes gracefully and, once the last has exited, starts them again almost simultaneously.
+    pub(super) fn restart_all(&mut self) -> Result<(), Violation> {
+        self.step("all nodes are restarted at once");
+        let never = Instant(u64::MAX);
+        for node in self.node_ids() {
+            self.stop(node);
+        }
+        while self
+            .node_ids()
+            .any(|node| self.node(node).down_until != Some(never))
+        {
+            self.world.run_for(TICK);
+            for node in self.node_ids() {
+                match self.node(node).down_until {
+                    Some(_) => self.node_mut(node).down_until = Some(never),
+                    None => self.poll_process(node, self.world.now())?,
+                }
+            }
+        }
+        for node in self.node_ids() {
+            let until = self.world.now() + Duration::from_millis(self.rng.u64(1..300));
+            self.node_mut(node).down_until = Some(until);
+        }
+        Ok(())
+    }
+
+    pub(super) fn stop(&mut self, node: u16) {
+        self.world.stop(node);
+        self.node_mut(node).stopping_since = Some(self.world.now());
+    }
+
+    pub(super) fn pause(&mut self, node: u16, span: Duration) {
+        self.world.pause(node);
+        self.node_mut(node).paused_until = Some(self.world.now() + span);
+    }
+
+    fn resume(&mut self, node: u16) {
+        if self.node_mut(node).paused_until.take().is_none() {
+            return;
+        }
+        self.step(&format!("node {node} goes on"));
+        self.world.resume(node);
+    }
+
+    pub(super) fn disk(&self, node: u16) -> Disk {
+        self.world.disk(node)
+    }
+
+    /// Limits the disk's capacity to its current content plus `free_bytes`.
+    pub(super) fn limit_disk(&mut self, node: u16, free_bytes: u64) {
+        let used: u64 = self.disk(node).files().iter().map(|file| file.1).sum();
+        self.disk(node).set_capacity(used + free_bytes);
+        self.node_mut(node).may_fail = true;
+    }
+
+    /// Makes the disk fail after `operations` more operations: once or, if `lasting`, from then on.
+    pub(super) fn fail_disk(&mut self, node: u16, operations: u64, lasting: bool) {
+        let disk = self.disk(node);
+        let at = disk.ops() + operations;
+        match lasting {
+            true => disk.fail_from(at, Fault::Io),
+            false => disk.fail_at(at, Fault::Io),
+        }
+        self.node_mut(node).may_fail = true;
+    }
+
+    /// Flips a bit in one of every `one_in` reads of tables. The node may exit, because it needs all its tables.
+    pub(super) fn rot_disk(&mut self, node: u16, one_in: u32) {
+        self.disk(node).rot_reads("/sst/", one_in);
+        self.node_mut(node).may_fail = true;
+    }
+
+    /// Flips a bit in the first block of a random table of the node. Returns false if there is no table.
+    pub(super) fn flip_bit(&self, node: u16, rng: &mut fastrand::Rng) -> bool {
+        let disk = self.disk(node);
+        let files = disk.files().into_iter().map(|(path, _)| path);
+        let data = |path: &PathBuf| {
+            path.starts_with("/data/shards") && path.extension() == Some("sst".as_ref())
+        };
+        let table = rng.choice(files.filter(data).collect::<Vec<_>>());
+        table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
+    }
+
+    /// Stops a node gracefully, and then flips a bit that one of its shards needs in order to open. The stop must be
+    /// graceful, because corruption at the end of an unsealed log would look like an unfinished write.
+    pub(super) fn stop_and_flip(&mut self, node: u16) {
+        self.node_mut(node).has_pending_flip = true;
+        self.stop(node);
+    }
+
+    fn flip_at_rest(&mut self, node: u16) {
+        let disk = self.disk(node);
+        let mut files = disk.files();
+        // A node that has not joined yet is spared, because no other node would refill its shard.
+        if self.is_joining(node)
+            && !files
+                .iter()
+                .any(|(path, _)| path.ends_with(epoch_file::FILE))
+        {
+            return;
+        }
+        files.retain(|(path, bytes)| {
+            path.starts_with("/data/shards") && *bytes > 0 && !path.ends_with(RESERVE)
+        });
+        let Some((path, bytes)) = self.rng.choice(files) else {
+            return;
+        };
+        let at = match path.extension().and_then(|it| it.to_str()) {
+            Some("sst") => bytes - 1,
+            // The header and the first group.
+            _ => self.rng.u64(..bytes.min(4096 + 40)),
+        };
+        disk.flip(&path, at, 1 << self.rng.u8(..8));
+        let path = path.display();
+        self.step(&format!("node {node}: a bit of {path} at {at} has changed"));
+        self.recorder.count(|counts| counts.flips += 1);
+    }
+
+    pub(super) fn end_rot(&self) {
+        for node in self.node_ids() {
+            self.disk(node).end_rot();
+        }
+    }
+
+    pub(super) fn rotten_reads(&self) -> u64 {
+        self.node_ids()
+            .map(|node| self.disk(node).rotten_reads())
+            .sum()
+    }
+
+    /// Removes the capacity limit of every disk.
+    pub(super) fn unlimit_disks(&self) {
+        for node in self.node_ids() {
+            self.disk(node).set_capacity(u64::MAX);
+        }
+    }
+
+    /// Heals all faults.
+    pub(super) fn heal(&mut self) {
+        self.step("all is healed");
+        self.world.heal();
+        self.declared_lost = None;
+        for node in self.node_ids() {
+            self.resume(node);
+            self.world.set_skew_ms(node, 0);
+            self.disk(node).heal();
+            // A node with a closed shard is restarted, as its operator would do once the disk is healthy again.
+            if self.node(node).has_failed_shard.get() && self.is_running(node) {
+                self.terminate(node, false);
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The names of the simulated nodes, and the cluster settings that they are started with. An initial member always gets
+//! the initial member list, whatever has been decided since.
+
+use std::time::Duration;
+
+use super::{PORT, SimCluster, address};
+use crate::cluster::epoch::Epoch;
+use crate::cluster::ring::{Member, Topology};
+use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::rt::resolve::AddressCache;
+use crate::wire::proof::Secret;
+
+impl SimCluster {
+    /// Returns the member name of a node. All names have the same length, so that they sort like the numbers.
+    pub(in crate::sim) fn name(&self, node: u16) -> String {
+        let digits = self.plan.nodes.to_string().len();
+        format!("node{node:0digits$}:{PORT}")
+    }
+
+    /// True if the node is started with `-join`, instead of with the initial member list.
+    pub(in crate::sim) fn is_joining(&self, node: u16) -> bool {
+        self.node(node).is_joining
+    }
+
+    /// Kills a node, which comes back with an empty disk and waits to be added.
+    pub(in crate::sim) fn restart_as_joining(&mut self, node: u16) {
+        self.step(&format!("node {node} is emptied to be added"));
+        self.wipe(node);
+        self.node_mut(node).is_joining = true;
+    }
+
+    /// Isolates a node, so that the operator declares its disk lost although the node is still running.
+    pub(in crate::sim) fn isolate_as_lost(&mut self, node: u16) {
+        self.declared_lost = Some((node, self.uuid(node)));
+        for other in self.node_ids().filter(|other| *other != node) {
+            self.world.partition(node, other);
+            self.world.partition(other, node);
+        }
+    }
+
+    fn topology(&self, nodes: &[u16]) -> Topology {
+        let member = |node: &u16| Member {
+            name: self.name(*node),
+            zone: match self.plan.zones {
+                true => ["east", "west"][usize::from(node % 2)].to_owned(),
+                false => String::new(),
+            },
+        };
+        let members = nodes.iter().map(member).collect();
+        Topology::new(
+            members,
+            usize::from(self.plan.copies),
+            self.plan.virtual_nodes,
+        )
+        .expect("plans are possible")
+    }
+
+    fn initial_members(&self) -> Vec<u16> {
+        (1..=self.plan.initial_members()).collect()
+    }
+
+    pub(in crate::sim) fn first_epoch(&self) -> Epoch {
+        let node = |name: &str| {
+            self.node_ids()
+                .find(|node| self.name(*node) == name)
+                .map(|node| self.uuid(node))
+        };
+        Epoch::first(
+            0,
+            &self.topology(&self.initial_members()),
+            self.plan.copies,
+            node,
+        )
+    }
+
+    pub(super) fn cluster_config(&self, node: u16) -> ClusterConfig {
+        let (plan, is_joining) = (&self.plan, self.is_joining(node));
+        let listed = if is_joining {
+            vec![node]
+        } else {
+            self.initial_members()
+        };
+        let topology = self.topology(&listed);
+        let addresses: AddressCache = listed.iter().map(|other| vec![address(*other)]).collect();
+        for other in self.node_ids() {
+            addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
+        }
+        let accepted = self
+            .node(node)
+            .accepts
+            .and_then(|node| topology.find(&self.name(node)));
+        // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
+        // keys.
+        let page_rows = plan.short_grace().map_or(3, |_| 16);
+        ClusterConfig {
+            me: topology
+                .find(&self.name(node))
+                .expect("it is in its own list"),
+            topology,
+            addresses,
+            write_quorum: plan.write_quorum,
+            read_quorum: plan.read_quorum,
+            timeout: plan.timeout,
+            comparing: AntiEntropyConfig {
+                every: plan.repair_every,
+                age_min: Duration::from_secs(1),
+                rows: page_rows,
+                heads_max: page_rows + 1,
+            },
+            gc_grace: plan.store_options().gc_grace,
+            secret: plan
+                .secret
+                .then(|| Secret::new(b"known to all members").expect("long enough")),
+            accept: accepted.into_iter().collect(),
+            changes: ReconfigOptions {
+                copies: plan.copies,
+                waits: is_joining,
+                move_rate: plan.changes.map_or(1, |it| it.move_rate),
+                ..ReconfigOptions::default()
+            },
+        }
+    }
+}

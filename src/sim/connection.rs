@@ -1,0 +1,243 @@
+//! A simulated client's HTTP connection, to one node at a time. Requests are pipelined, and responses arrive in order.
+//!
+//! A request that was written to the socket but not answered, because the connection broke or timed out, may have been
+//! applied: [`Reply::Lost`]. A request of which no byte was sent is [`Reply::Unasked`].
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use super::cluster;
+use crate::base::time::Instant;
+use crate::checker::response::Reply;
+use crate::http::client::{ParsedResponse, ResponseParser};
+use crate::http::request::Method;
+use crate::rt::Rt;
+use crate::rt::net::{Net, Token};
+
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// A client's connection, which is opened on demand.
+pub(super) struct Connection {
+    rt: Rt,
+    net: Net,
+    socket: Option<Socket>,
+}
+
+/// An open socket to a node, with the state of its response parser.
+struct Socket {
+    node: u16,
+    token: Token,
+    parser: ResponseParser,
+    input: Vec<u8>,
+}
+
+/// The replies so far, each with its arrival time.
+type Replies = Vec<(Reply, Instant)>;
+
+impl Connection {
+    pub(super) fn new(rt: &Rt) -> Connection {
+        Connection {
+            rt: rt.clone(),
+            net: rt.net(&[]).expect("a simulated client gets its sockets"),
+            socket: None,
+        }
+    }
+
+    /// Sends the requests to `node`, and waits at most `timeout` for the responses. Returns one reply for each
+    /// request.
+    pub(super) async fn send(
+        &mut self,
+        node: u16,
+        requests: &[Vec<u8>],
+        timeout: Duration,
+    ) -> Replies {
+        if self
+            .socket
+            .as_ref()
+            .is_some_and(|socket| socket.node != node)
+        {
+            self.close();
+        }
+        let mut replies = Vec::new();
+        let mut sent = 0;
+        let deadline = self.rt.now() + timeout;
+        let bytes = requests.concat();
+        let is_complete = loop {
+            match self.poll_io(node, &bytes, &mut sent, requests.len(), &mut replies) {
+                PollResult::Done => break true,
+                PollResult::Broken => break false,
+                PollResult::Wait(_) if self.rt.now() >= deadline => break false,
+                PollResult::Wait(token) => {
+                    let wants = self.net.set_interest(token, true, sent < bytes.len());
+                    let parked = self.net.park(Some(deadline), &mut |_| false).await;
+                    if wants.is_err() || parked.is_err() {
+                        break false;
+                    }
+                }
+            }
+        };
+        if !is_complete {
+            self.close();
+        }
+        let mut starts = requests.iter().scan(0, |at, request| {
+            *at += request.len();
+            Some(*at - request.len())
+        });
+        let unanswered = starts.by_ref().skip(replies.len());
+        let missing: Vec<Reply> = unanswered
+            .map(|start| match start < sent {
+                true => Reply::Lost,
+                false => Reply::Unasked,
+            })
+            .collect();
+        replies.extend(missing.into_iter().map(|reply| (reply, self.rt.now())));
+        replies
+    }
+
+    /// Returns the lines that an endless response delivers within `span`. The request is sent only if no connection is
+    /// open.
+    pub(super) async fn listen(&mut self, node: u16, request: &[u8], span: Duration) -> Vec<u8> {
+        let (deadline, mut lines) = (self.rt.now() + span, Vec::new());
+        let mut sent = if self.is_open() { request.len() } else { 0 };
+        while let PollResult::Wait(token) =
+            self.poll_io(node, request, &mut sent, 1, &mut Vec::new())
+        {
+            lines.extend(
+                self.socket
+                    .iter_mut()
+                    .flat_map(|socket| socket.parser.take_lines()),
+            );
+            let is_sent = sent == request.len();
+            match self.rt.now() >= deadline {
+                true if is_sent => return lines,
+                true => break,
+                false => {}
+            }
+            let wants = self.net.set_interest(token, true, !is_sent);
+            if wants
+                .and(self.net.park(Some(deadline), &mut |_| false).await)
+                .is_err()
+            {
+                break;
+            }
+        }
+        self.close();
+        if self.rt.now() < deadline {
+            self.rt.sleep(deadline - self.rt.now()).await;
+        }
+        lines
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.socket.is_some()
+    }
+
+    /// Writes as much as the socket accepts, and reads whatever has arrived.
+    fn poll_io(
+        &mut self,
+        node: u16,
+        bytes: &[u8],
+        sent: &mut usize,
+        expected: usize,
+        replies: &mut Replies,
+    ) -> PollResult {
+        if self.socket.is_none() {
+            let Ok(token) = self.net.connect(cluster::address(node)) else {
+                return PollResult::Broken;
+            };
+            self.socket = Some(Socket {
+                node,
+                token,
+                parser: ResponseParser::new(ANSWER_BYTES_MAX),
+                input: Vec::new(),
+            });
+        }
+        let Some(socket) = &mut self.socket else {
+            return PollResult::Broken;
+        };
+        let mut broken = false;
+        while *sent < bytes.len() {
+            match self.net.write(socket.token, &bytes[*sent..]) {
+                Ok(taken) => *sent += taken,
+                Err(error) => {
+                    broken = error.kind() != ErrorKind::WouldBlock;
+                    break;
+                }
+            }
+        }
+        let mut buf = [0; 16 << 10];
+        loop {
+            match self.net.read(socket.token, &mut buf) {
+                Ok(0) => broken = true,
+                Ok(read) => {
+                    socket.input.extend_from_slice(&buf[..read]);
+                    continue;
+                }
+                Err(error) => broken |= error.kind() != ErrorKind::WouldBlock,
+            }
+            break;
+        }
+        while replies.len() < expected {
+            let Some((reply, keep_alive)) = socket.next() else {
+                break;
+            };
+            broken |= !keep_alive;
+            replies.push((reply, self.rt.now()));
+        }
+        match broken {
+            true => PollResult::Broken,
+            false if replies.len() == expected => PollResult::Done,
+            false => PollResult::Wait(socket.token),
+        }
+    }
+
+    pub(super) fn close(&mut self) {
+        if let Some(socket) = self.socket.take() {
+            self.net.close(socket.token);
+        }
+    }
+}
+
+/// Builds a request for the path `/kv/` followed by `rest`. `value` is called only for a put.
+pub(super) fn plain_request(
+    method: Method,
+    suffix: &str,
+    value: impl FnOnce() -> Vec<u8>,
+) -> Vec<u8> {
+    let body = match method {
+        Method::Put => value(),
+        _ => Vec::new(),
+    };
+    let (method, bytes) = (method.name(), body.len());
+    let head =
+        format!("{method} /kv/{suffix} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
+    [head.into_bytes(), body].concat()
+}
+
+/// The result of one round of socket I/O.
+enum PollResult {
+    Wait(Token),
+    /// All requests are answered.
+    Done,
+    /// No more responses will arrive on this connection.
+    Broken,
+}
+
+impl Socket {
+    /// Returns the next reply, and whether the connection stays open after it.
+    fn next(&mut self) -> Option<(Reply, bool)> {
+        let (next, consumed) = match self.parser.next(&self.input, Method::Get) {
+            ParsedResponse::NeedMore { consumed } => (None, consumed),
+            ParsedResponse::Interim { consumed } => {
+                let reply = Reply::Nonsense("100 without being asked".to_owned());
+                (Some((reply, false)), consumed)
+            }
+            ParsedResponse::Answer { answer, consumed } => {
+                (Some((Reply::from(&answer), answer.keep_alive)), consumed)
+            }
+            ParsedResponse::Bad { text } => (Some((Reply::Nonsense(text.to_owned()), false)), 0),
+        };
+        self.input.drain(..consumed);
+        next
+    }
+}

@@ -1,0 +1,204 @@
+//! Records one simulation: operations for the checker, a log of steps for failure reports, and counters for the tests.
+
+use std::cell::{Cell, Ref, RefCell};
+
+use super::Violation;
+use super::plan::Plan;
+use crate::base::time::Instant;
+use crate::checker::history::{Outcome, Record};
+use crate::checker::linearizability::{Call, CallResult};
+
+/// The number of steps in a failure report.
+const STEPS_REPORTED: usize = 80;
+
+/// The counts of what happened in a simulation. Tests use them to show that they exercised something.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
+    pub acked: u64,
+    /// Writes that were certainly not applied.
+    pub not_applied: u64,
+    /// Writes with an unknown outcome.
+    pub unknown: u64,
+    /// Conditional writes that were applied.
+    pub decided: u64,
+    /// Conditional writes whose condition was false.
+    pub unmet: u64,
+    /// Conditional writes with an unknown outcome.
+    pub undecided: u64,
+    pub gets: u64,
+    pub scans: u64,
+    /// Reads that got an error or no response.
+    pub unread: u64,
+    /// Reads of a single replica that must have received all its hints.
+    pub healed: u64,
+    /// Network partitions between two hosts.
+    pub cuts: u64,
+    /// Connections that were reset.
+    pub resets: u64,
+    /// Processes that were killed.
+    pub kills: u64,
+    /// Power losses.
+    pub crashes: u64,
+    /// Graceful shutdowns.
+    pub stops: u64,
+    /// Processes that were paused.
+    pub pauses: u64,
+    /// Wall clocks that were set to a wrong time.
+    pub skews: u64,
+    /// Nodes that came back with a new disk.
+    pub new_disks: u64,
+    /// Bits that were permanently flipped on a disk.
+    pub flips: u64,
+    /// Membership changes that were completed.
+    pub changes: u64,
+    /// Membership changes that were cancelled.
+    pub cancelled: u64,
+    /// Nodes that were restarted in a rolling restart.
+    pub rolled: u64,
+    /// Responses with status 507, which means that the disk was full.
+    pub full: u64,
+    /// Nodes that exited by themselves because their disk failed.
+    pub failures: u64,
+    /// Reads of tables that returned a flipped bit.
+    pub rotten: u64,
+    /// A hash of the whole run, which is the same in every replay of a seed.
+    pub trace: u64,
+}
+
+impl Report {
+    /// Adds the counts of `other`. The trace hash is not changed.
+    pub fn add(&mut self, other: &Report) {
+        self.acked += other.acked;
+        self.not_applied += other.not_applied;
+        self.unknown += other.unknown;
+        self.decided += other.decided;
+        self.unmet += other.unmet;
+        self.undecided += other.undecided;
+        self.gets += other.gets;
+        self.scans += other.scans;
+        self.unread += other.unread;
+        self.healed += other.healed;
+        self.cuts += other.cuts;
+        self.resets += other.resets;
+        self.kills += other.kills;
+        self.crashes += other.crashes;
+        self.stops += other.stops;
+        self.pauses += other.pauses;
+        self.skews += other.skews;
+        self.new_disks += other.new_disks;
+        self.flips += other.flips;
+        self.changes += other.changes;
+        self.cancelled += other.cancelled;
+        self.rolled += other.rolled;
+        self.full += other.full;
+        self.failures += other.failures;
+        self.rotten += other.rotten;
+    }
+}
+
+struct Step {
+    now: Instant,
+    /// The key of an operation, or `None` for any other step.
+    key: Option<u16>,
+    text: String,
+}
+
+/// The record of one simulation, shared by its clients and its cluster.
+#[derive(Default)]
+pub(super) struct Recorder {
+    records: RefCell<Vec<Record>>,
+    pub(super) calls: RefCell<Vec<Call>>,
+    steps: RefCell<Vec<Step>>,
+    counts: RefCell<Report>,
+    violation: RefCell<Option<Violation>>,
+    last_value: Cell<u64>,
+    /// The number of clients that have not finished.
+    pub(super) busy: Cell<usize>,
+    /// True during a rolling restart. The clients keep working until it is over.
+    pub(super) rolling: Cell<bool>,
+    /// The nodes that are members both before and after the current membership change.
+    pub(super) stable_members: RefCell<Vec<u16>>,
+    /// The time until which a membership change may be in progress, or not yet known to all members.
+    pub(super) changing_until: Cell<Instant>,
+}
+
+impl Recorder {
+    pub(super) fn record(&self, record: Record) {
+        let (key, text) = (Some(record.key), record.to_string());
+        self.add_step(record.complete, key, text);
+        self.records.borrow_mut().push(record);
+    }
+
+    pub(super) fn call(&self, call: Call) {
+        self.add_step(call.complete, Some(call.key), call.to_string());
+        self.calls.borrow_mut().push(call);
+        if call.write.is_some_and(|change| change.condition.is_some()) {
+            self.count(|counts| match call.told {
+                CallResult::Wrote(Outcome::Acked(_)) => counts.decided += 1,
+                CallResult::Wrote(Outcome::Unknown) => counts.undecided += 1,
+                CallResult::Unmet(_) => counts.unmet += 1,
+                CallResult::Wrote(Outcome::NotApplied) | CallResult::Saw(..) => {}
+            });
+        }
+    }
+
+    pub(super) fn records(&self) -> Ref<'_, [Record]> {
+        Ref::map(self.records.borrow(), Vec::as_slice)
+    }
+
+    pub(super) fn step(&self, now: Instant, text: &str) {
+        self.add_step(now, None, text.to_owned());
+    }
+
+    fn add_step(&self, now: Instant, key: Option<u16>, text: String) {
+        let step = Step { now, key, text };
+        self.steps.borrow_mut().push(step);
+    }
+
+    /// Formats the last steps. With a `key`, operations on other keys are left out.
+    pub(super) fn steps(&self, key: Option<u16>) -> String {
+        let steps = self.steps.borrow();
+        let is_relevant = |step: &&Step| key.is_none() || step.key.is_none() || step.key == key;
+        let shown: Vec<&Step> = steps.iter().filter(is_relevant).collect();
+        let shown = &shown[shown.len().saturating_sub(STEPS_REPORTED)..];
+        let line = |step: &&Step| format!("  {:>9} us  {}\n", step.now.0 / 1_000, step.text);
+        shown.iter().map(line).collect()
+    }
+
+    pub(super) fn count(&self, count: impl FnOnce(&mut Report)) {
+        count(&mut self.counts.borrow_mut());
+    }
+
+    pub(super) fn counts(&self) -> Report {
+        *self.counts.borrow()
+    }
+
+    /// Records a violation that was found without the checker. Only the first is reported.
+    pub(super) fn report_violation(&self, text: String) {
+        self.violation.borrow_mut().get_or_insert(Violation(text));
+    }
+
+    /// Returns the node that gets a request meant for `node`. In plans where no request may fail, that is a node that
+    /// remains a member.
+    pub(super) fn target_node(&self, plan: &Plan, node: u16) -> u16 {
+        let stable_members = self.stable_members.borrow();
+        match stable_members.len() {
+            count @ 1.. if plan.faults.are_none() && !stable_members.contains(&node) => {
+                stable_members[usize::from(node) % count]
+            }
+            _ => plan.target_node(node),
+        }
+    }
+
+    /// Returns the first recorded violation, if there is one.
+    pub(super) fn check(&self) -> Result<(), Violation> {
+        self.violation.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns a value number that has not been used before.
+    pub(super) fn next_value(&self) -> u64 {
+        self.last_value.set(self.last_value.get() + 1);
+        self.last_value.get()
+    }
+}

@@ -1,0 +1,21 @@
+//! The released names of `sim` that have since changed. They keep older programs compiling, and no code of this
+//! repository uses them.
+
+pub mod wide {
+    pub use crate::sim::scenarios::scale::{ScaleCluster as Wide, *};
+}
+
+pub(crate) mod in_plan {
+    pub use crate::checker::client::OpMix as Odds;
+}
+
+mod methods {
+    use crate::sim::plan::Plan;
+
+    impl Plan {
+        #[doc(hidden)]
+        pub fn asked(&self, node: u16) -> u16 {
+            self.target_node(node)
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Cleanup: removes the rows of slices that this node no longer replicates. Every compaction omits these rows, and each
+//! table from before the cleanup is rewritten once.
+//!
+//! The state is not persisted: after a restart, the node names the slices again. During cleanup a key may show an older
+//! value, so these slices must not be read.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use super::picker;
+use super::picker::{Compaction, PickerPolicy};
+use crate::base::slices::Slices;
+use crate::store::memtable::Memtable;
+use crate::store::{State, Store};
+
+/// The state of a running cleanup.
+pub(in crate::store) struct Cleanup {
+    /// The slices whose rows are removed.
+    pub slices: Rc<Slices>,
+    /// The newest memtable that may contain rows of the slices.
+    memtable: Weak<RefCell<Memtable>>,
+    /// Tables with this id or a higher one have no rows of the slices. `None` while such tables may still be created.
+    clean_from: Option<u64>,
+}
+
+impl Store {
+    /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
+    pub(in crate::store) fn start_cleanup(&self, slices: &Slices) {
+        let mut new_slices = slices.clone();
+        new_slices.subtract(
+            self.cleanup
+                .borrow()
+                .as_ref()
+                .map_or(&Slices::NONE, |it| &it.slices),
+        );
+        if !new_slices.is_empty() {
+            self.freeze();
+            let memtable = self
+                .state
+                .borrow()
+                .frozen
+                .back()
+                .map(Rc::downgrade)
+                .unwrap_or_default();
+            let slices = Rc::new(slices.clone());
+            self.cleanup.replace(Some(Cleanup {
+                slices,
+                memtable,
+                clean_from: None,
+            }));
+        }
+    }
+
+    /// Returns the slices whose rows compactions must omit.
+    pub(super) fn cleanup_slices(&self) -> Option<Rc<Slices>> {
+        self.cleanup
+            .borrow()
+            .as_ref()
+            .map(|it| Rc::clone(&it.slices))
+    }
+
+    /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.
+    #[must_use]
+    pub fn cleanup_pending_bytes(&self) -> u64 {
+        let Some(Cleanup { clean_from, .. }) = *self.cleanup.borrow() else {
+            return 0;
+        };
+        let levels = self.levels();
+        let tables = levels.with_levels().map(|(_, table)| table.meta());
+        tables
+            .filter(|table| clean_from.is_none_or(|id| table.id < id))
+            .map(|table| table.bytes)
+            .sum::<u64>()
+            .max(1)
+    }
+
+    /// Returns the next compaction of the cleanup, and ends the cleanup if none is left. It may be called only while no
+    /// compaction of this shard runs.
+    pub(super) fn next_cleanup_job(
+        &self,
+        state: &State,
+        policy: &PickerPolicy,
+    ) -> Option<Compaction> {
+        let mut cleanup = self.cleanup.borrow_mut();
+        let Cleanup {
+            memtable,
+            clean_from,
+            ..
+        } = cleanup.as_mut()?;
+        if state
+            .frozen
+            .iter()
+            .any(|frozen| Rc::as_ptr(frozen) == memtable.as_ptr())
+        {
+            return None;
+        }
+        let clean_from = *clean_from.get_or_insert(self.next_table_id.get());
+        let job = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
+        if job.is_none() {
+            *cleanup = None;
+        }
+        job
+    }
+}

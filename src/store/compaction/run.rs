@@ -1,0 +1,364 @@
+//! Runs a compaction that the picker has chosen: merges the inputs, writes disjoint output tables, and swaps them in.
+//!
+//! Of several rows with the same key, only the one with the highest version is written, regardless of its source. A
+//! tombstone is purged only if it is older than GC_GRACE, every replica has it (`Shared::limit_purging`), and no table
+//! or memtable outside the inputs may hold an older version of its key. An expired value first becomes a tombstone with
+//! the same version.
+//!
+//! If the disk has no space for the whole result beside the inputs, the result is installed incrementally:
+//!
+//! ```text
+//!  upper   |a ......... m ............ z|     stays until the end, so its merged rows exist twice
+//!  lower   |a .. f|g .. m|n .. s|t .. z|
+//!  result  |a .. f|g .. m|                    the merge has passed m: two lower tables are removed, which frees space
+//! ```
+//!
+//! Until the end, readers search the upper tables first. A tombstone is therefore also kept if one of them has an older
+//! version of its key. An interruption between two steps leaves a valid tree, and a later compaction does the rest.
+
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+
+use super::in_flight::InFlight;
+use super::pace::Pace;
+use super::picker::Compaction;
+use super::scheduler::{COMPRESSED_FROM, JobError, NewTables};
+use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::record::{Entry, OwnedEntry};
+use crate::base::slices::Slice;
+use crate::base::version::Version;
+use crate::store::Store;
+use crate::store::format::compress::Compression;
+use crate::store::format::edit::{Edit, LEVELS, TableMeta};
+use crate::store::merge::{LevelCursor, Merge, Source};
+use crate::store::space::disk_space::DiskSpace;
+use crate::store::table::Table;
+use crate::store::table::writer::TableWriter;
+
+impl Store {
+    /// Runs one compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
+    /// were installed.
+    pub(crate) async fn compact(
+        &self,
+        job: &Compaction,
+        pace: &Pace,
+        new_tables: &NewTables,
+    ) -> Result<(), JobError> {
+        if job.is_trivial_move && !self.should_rewrite_to_compress(job) {
+            let tables = self.tables_of(&job.upper);
+            self.replace_tables(job, &job.upper, &[], tables).await?;
+        } else {
+            self.merge_tables(job, pace, new_tables).await?;
+        }
+        self.counters.compactions.update(|count| count + 1);
+        Ok(())
+    }
+
+    /// Returns true if a table that could simply be moved should be rewritten, because it enters the compressed levels
+    /// and there is enough disk space.
+    fn should_rewrite_to_compress(&self, job: &Compaction) -> bool {
+        let enters = job.from < COMPRESSED_FROM && job.to >= COMPRESSED_FROM;
+        let compresses = self.shared.compression() != Compression::Off;
+        enters && compresses && self.space_state.get() == DiskSpace::Ample
+    }
+
+    /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
+    async fn replace_tables(
+        &self,
+        job: &Compaction,
+        upper: &[u64],
+        lower: &[u64],
+        added: Vec<Rc<Table>>,
+    ) -> Result<(), JobError> {
+        let to = u8::try_from(job.to).expect("a tree has five levels");
+        let from = u8::try_from(job.from).expect("a tree has five levels");
+        let removed = upper.iter().map(|id| (from, *id));
+        let edit = Edit {
+            added: added
+                .iter()
+                .map(|table| (to, table.meta().clone()))
+                .collect(),
+            removed: removed.chain(lower.iter().map(|id| (to, *id))).collect(),
+            ..self.empty_edit()
+        };
+        self.commit_edit(edit).await?;
+        let removed: Vec<u64> = upper.iter().chain(lower).copied().collect();
+        let added = added.into_iter().map(|table| (to, table)).collect();
+        self.install_tables(&removed, added, |_| {});
+        Ok(())
+    }
+
+    /// Returns the tables with these ids, in the order of their level.
+    fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
+        let levels = self.levels();
+        let chosen = levels.with_levels().map(|(_, table)| table);
+        chosen
+            .filter(|table| ids.contains(&table.meta().id))
+            .cloned()
+            .collect()
+    }
+
+    async fn merge_tables(
+        &self,
+        job: &Compaction,
+        pace: &Pace,
+        new_tables: &NewTables,
+    ) -> Result<(), JobError> {
+        let mut outputs = Outputs {
+            store: self,
+            new_tables,
+            level: job.to,
+            writer: None,
+            done: Vec::new(),
+            finishing: None,
+            below: self.tables_below(job.to),
+            passed: 0,
+            overlap_bytes: 0,
+        };
+        let cleanup_slices = self.cleanup_slices();
+        let (purge_before, expired_ms) = (self.purge_before(), self.expired_ms());
+        let mut lower = LowerInputs::new(&self.tables_of(&job.lower));
+        // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
+        let mut may_install_steps = true;
+        let may_not_fit = self.claim_output_space(job);
+        let mut merge = Merge::seek(self.compaction_inputs(job), b"").await?;
+        let mut steps = 0u32;
+        let is_cleaned_up = |key: &[u8]| {
+            cleanup_slices
+                .as_ref()
+                .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
+        };
+        while let Some((key, stored)) = merge.head() {
+            let is_low_on_space = may_not_fit || self.space_state.get() > DiskSpace::Ample;
+            if may_install_steps
+                && is_low_on_space
+                && outputs.is_worth_a_step()
+                && lower.is_between(key)
+            {
+                let tables = outputs.take().await?;
+                self.replace_tables(job, &[], &lower.take_passed(key), tables)
+                    .await?;
+                self.unlink_obsolete().await;
+            }
+            let expired = stored.entry.expiry_tombstone(expired_ms);
+            let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
+            let purges = self.may_purge(key, &entry, purge_before, job)
+                || expired.is_some() && injected_bugs::is_active(Bug::EndedDropped);
+            let needed = purges && merge.has_older_in(job.upper.len());
+            if purges && !(needed && is_low_on_space) {
+                may_install_steps &= !needed;
+            } else if !is_cleaned_up(key) {
+                outputs.add(key, entry, stored.late).await?;
+            }
+            if !merge.step()? {
+                merge.advance().await?;
+            }
+            steps += 1;
+            if steps.is_multiple_of(16) {
+                self.yield_if_due(pace).await?;
+            }
+        }
+        drop(merge);
+        let tables = outputs.take().await?;
+        self.replace_tables(job, &job.upper, &lower.take_all(), tables)
+            .await
+    }
+
+    /// Accounts for the disk space that the output of `job` needs. Returns true if the whole output may not fit beside
+    /// the inputs.
+    fn claim_output_space(&self, job: &Compaction) -> bool {
+        let bytes = |ids| -> u64 {
+            let tables = self.tables_of(ids);
+            tables.iter().map(|table| table.meta().bytes).sum()
+        };
+        let (upper, lower) = (bytes(&job.upper), bytes(&job.lower));
+        let may_not_fit = upper + lower > self.spare_bytes(&self.state.borrow());
+        self.compaction_pending_bytes
+            .set(if may_not_fit { upper } else { upper + lower });
+        may_not_fit
+    }
+
+    /// The tables of the first level below `level` that has any.
+    fn tables_below(&self, level: usize) -> Vec<Rc<Table>> {
+        let levels = self.levels();
+        let mut below = (level + 1..LEVELS).map(|level| levels.level(level));
+        let below = below.find(|tables| !tables.is_empty());
+        below.unwrap_or_default().to_vec()
+    }
+
+    fn compaction_inputs(&self, job: &Compaction) -> Vec<Source> {
+        let levels = self.levels();
+        let upper = levels
+            .level(job.from)
+            .iter()
+            .filter(|table| job.upper.contains(&table.meta().id));
+        let mut sources: Vec<Source> = upper
+            .map(|table| Source::Table(table.cursor(None).with_expected_rows(usize::MAX)))
+            .collect();
+        let lower = levels
+            .level(job.to)
+            .iter()
+            .filter(|table| job.lower.contains(&table.meta().id));
+        sources.push(Source::Level(LevelCursor::new(lower.cloned().collect())));
+        sources
+    }
+
+    /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
+    fn may_purge(
+        &self,
+        key: &[u8],
+        entry: &Entry<'_>,
+        purge_before: Version,
+        job: &Compaction,
+    ) -> bool {
+        if !entry.is_deletion() || entry.version >= purge_before {
+            return false;
+        }
+        let state = self.state.borrow();
+        let in_memory = state.memtables().any(|memtable| {
+            let memtable = memtable.borrow();
+            let stored = memtable.get(key);
+            stored.is_some_and(|stored| stored.entry.version < entry.version)
+        });
+        let is_input = |id: u64| job.upper.contains(&id) || job.lower.contains(&id);
+        let in_tables = state.levels.overlapping(key).any(|table| {
+            let meta = table.meta();
+            !is_input(meta.id) && meta.min_version < entry.version
+        });
+        !in_memory && !in_tables && !state.gaps.may_hold_older(key, entry.version)
+    }
+}
+
+/// An output table ends when it overlaps this many times its target size in the level below. Otherwise a few tombstones
+/// spread over a wide key range would make a small table whose compaction rewrites a whole level at once.
+const OVERLAP_MAX: u64 = 25;
+/// Once an output table has reached its target size divided by this number, it ends where a table of the level below
+/// ends. Its own compaction then does not rewrite a table there for only a few keys at its edge.
+const ALIGN_SIZE_DIVISOR: u64 = 3;
+
+/// The output tables of a compaction, which are written one after the other.
+struct Outputs<'a> {
+    store: &'a Store,
+    new_tables: &'a NewTables,
+    level: usize,
+    writer: Option<TableWriter>,
+    done: Vec<TableMeta>,
+    /// The previous table, which is being finished while the merge continues.
+    finishing: Option<InFlight<io::Result<TableMeta>>>,
+    /// The tables of the level below, in key order.
+    below: Vec<Rc<Table>>,
+    /// The number of tables in `below` that end before the current key.
+    passed: usize,
+    /// The size of the tables in `below` that the current output table overlaps.
+    overlap_bytes: u64,
+}
+
+impl Outputs<'_> {
+    async fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) -> Result<(), JobError> {
+        let target = self.store.table_bytes_target();
+        let passed_before = self.passed;
+        while let Some(table) = self.below.get(self.passed)
+            && table.meta().largest.as_slice() < key
+        {
+            self.overlap_bytes += table.meta().bytes;
+            self.passed += 1;
+        }
+        let is_aligned = self.passed > passed_before;
+        let enough = if is_aligned {
+            target / ALIGN_SIZE_DIVISOR
+        } else {
+            target
+        };
+        let should_cut = |writer: &TableWriter| {
+            writer.bytes() >= enough || self.overlap_bytes > OVERLAP_MAX * target
+        };
+        if self.writer.as_ref().is_some_and(should_cut) {
+            self.cut().await?;
+        }
+        if self.writer.is_none() {
+            self.overlap_bytes = 0;
+            self.writer = Some(self.store.new_table(self.level, self.new_tables).await?);
+        }
+        let writer = self.writer.as_mut().expect("a writer was just created");
+        writer.add(key, entry, late);
+        if writer.is_full() {
+            if !self.store.has_space_for_flushes() {
+                return Err(JobError::Disk(io::ErrorKind::StorageFull.into()));
+            }
+            let written = writer.drain().await.map_err(JobError::Disk)?;
+            let pending = &self.store.compaction_pending_bytes;
+            pending.update(|left| left.saturating_sub(written));
+        }
+        Ok(())
+    }
+
+    /// Returns true if an incremental step now would leave tables of at least half the target size, on average.
+    fn is_worth_a_step(&self) -> bool {
+        let half = self.store.table_bytes_target() / 2;
+        let written = self.writer.as_ref().map_or(0, TableWriter::bytes);
+        written >= half || self.finishing.is_some() || !self.done.is_empty()
+    }
+
+    /// Starts to finish the current table, after waiting for the previous one.
+    async fn cut(&mut self) -> Result<(), JobError> {
+        if let Some(writer) = self.writer.take() {
+            self.await_finishing().await?;
+            self.finishing = Some(self.store.finish_table(writer, self.new_tables));
+        }
+        Ok(())
+    }
+
+    /// Waits for the table that is being finished.
+    async fn await_finishing(&mut self) -> Result<(), JobError> {
+        if let Some(finishing) = self.finishing.take() {
+            self.done
+                .push(finishing.join().await.map_err(JobError::Disk)?);
+        }
+        Ok(())
+    }
+
+    /// Finishes and opens the tables that have been written since the last call.
+    async fn take(&mut self) -> Result<Vec<Rc<Table>>, JobError> {
+        self.cut().await?;
+        self.await_finishing().await?;
+        let mut tables = Vec::new();
+        for meta in self.done.drain(..) {
+            tables.push(self.store.open_table(meta).await?);
+        }
+        Ok(tables)
+    }
+}
+
+/// The input tables of the lower level that have not been replaced yet, in key order.
+struct LowerInputs(VecDeque<TableMeta>);
+
+impl LowerInputs {
+    fn new(tables: &[Rc<Table>]) -> LowerInputs {
+        LowerInputs(tables.iter().map(|table| table.meta().clone()).collect())
+    }
+
+    /// Returns the number of tables that end before `key`.
+    fn passed(&self, key: &[u8]) -> usize {
+        self.0
+            .partition_point(|table| table.largest.as_slice() < key)
+    }
+
+    /// Returns true if a merge at `key` has passed at least one table, and is not in the middle of the next one.
+    fn is_between(&self, key: &[u8]) -> bool {
+        let passed = self.passed(key);
+        let next = self.0.get(passed);
+        passed > 0 && next.is_none_or(|next| next.smallest.as_slice() >= key)
+    }
+
+    fn take_passed(&mut self, key: &[u8]) -> Vec<u64> {
+        let passed = self.passed(key);
+        self.0.drain(..passed).map(|table| table.id).collect()
+    }
+
+    fn take_all(&mut self) -> Vec<u64> {
+        self.0.drain(..).map(|table| table.id).collect()
+    }
+}

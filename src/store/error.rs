@@ -1,0 +1,102 @@
+//! The error for a file of the store that could not be read, and its conversion into one line that names the file.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+use super::{OpenError, ReadError};
+
+/// An error in reading a WAL segment, a manifest or a table.
+#[derive(Debug)]
+pub struct FileError {
+    pub file: PathBuf,
+    /// The offset of the corruption, or of the start of the read.
+    pub offset: u64,
+    /// The kind of the I/O error, after which the data may be intact. `None` means that the data is corrupt, missing or
+    /// belongs to another shard or node. At startup an operator must then decide, because starting anyway would lose
+    /// data. Later the request fails, and is never answered with "not found".
+    pub io: Option<io::ErrorKind>,
+    pub why: String,
+}
+
+impl FileError {
+    pub(crate) fn corrupt(file: &Path, offset: u64, why: impl Into<String>) -> FileError {
+        FileError {
+            file: file.to_path_buf(),
+            offset,
+            io: None,
+            why: why.into(),
+        }
+    }
+
+    /// Returns a function for `map_err` that wraps an I/O error on `file`.
+    pub(crate) fn io(file: &Path) -> impl FnOnce(io::Error) -> FileError {
+        |error| FileError {
+            file: file.to_path_buf(),
+            offset: 0,
+            io: Some(error.kind()),
+            why: error.to_string(),
+        }
+    }
+
+    /// Returns the error for a file from a newer version of the program, whose integrity this version cannot check.
+    /// `why` names what is unknown.
+    pub(crate) fn from_newer_version(file: &Path, why: &str) -> FileError {
+        FileError::io(file)(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("written by a newer version of kvstore: {why}"),
+        ))
+    }
+
+    /// Makes the path relative to the data directory `dir`. Such a path is short, and still names the shard.
+    pub(crate) fn relative_to(mut self, dir: &Path) -> FileError {
+        if let Ok(short) = self.file.strip_prefix(dir) {
+            self.file = short.to_path_buf();
+        }
+        self
+    }
+}
+
+impl fmt::Display for FileError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FileError {
+            file, offset, why, ..
+        } = self;
+        match self.io {
+            Some(_) => write!(f, "{}: {why}", file.display()),
+            None => write!(f, "{} at offset {offset}: {why}", file.display()),
+        }
+    }
+}
+
+impl std::error::Error for FileError {}
+
+impl From<FileError> for ReadError {
+    fn from(error: FileError) -> ReadError {
+        ReadError {
+            file: error.file.display().to_string(),
+            why: match error.io {
+                Some(_) => error.why,
+                None => format!("damaged at byte {}: {}", error.offset, error.why),
+            },
+            upto: None,
+        }
+    }
+}
+
+impl From<FileError> for OpenError {
+    fn from(error: FileError) -> OpenError {
+        OpenError(error.to_string(), error.io)
+    }
+}
+
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.file, self.why)
+    }
+}

@@ -1,0 +1,315 @@
+//! The change feed of a shard: the keys that were most recently written or have expired. It exists only while there are
+//! watchers.
+//!
+//! The feed holds only keys. Their values are looked up when they are sent, so a row that arrives late or twice never
+//! makes a watcher see an older value.
+
+mod expiries;
+mod scan;
+
+use std::cell::RefMut;
+use std::collections::{BTreeSet, VecDeque};
+
+use self::expiries::ExpiryIndex;
+use super::{Lookup, ReadError, Store};
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
+use crate::base::hash::{KeyHash, Map};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::limits::{
+    CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
+};
+use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::time::Instant;
+use crate::base::version::Version;
+
+/// The entry that is sent for a key that has no row, because its tombstone has been purged.
+const PURGED: Entry<'static> = Entry {
+    version: Version::ZERO,
+    state: State::Deleted,
+};
+
+/// A feed ends when the clock is set back by more than this, because values that it has reported as expired become
+/// visible again. A smaller step is within the clock skew that is allowed between members.
+const CLOCK_STEP_BACK_MAX_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
+
+/// A ring buffer of keys, numbered in the order in which their rows became visible.
+#[derive(Default)]
+pub(crate) struct Feed {
+    /// The position of the oldest key.
+    first: FeedPosition,
+    /// The concatenated keys, without the first `dropped` bytes that the feed has ever held.
+    bytes: Vec<u8>,
+    dropped: usize,
+    /// The offset of each key, counted from the first byte that the feed has ever held.
+    starts: VecDeque<usize>,
+    bytes_max: usize,
+    expiries: ExpiryIndex,
+    /// Empty unless [`Bug::LateRowShown`] is planted.
+    last_written: Map<Box<[u8]>, OwnedEntry>,
+}
+
+impl Feed {
+    pub(super) fn push(&mut self, row: Row<'_>) {
+        if row.entry.is_promise() {
+            return;
+        }
+        if injected_bugs::is_active(Bug::LateRowShown) {
+            self.last_written
+                .insert(row.key.into(), row.entry.to_owned());
+        }
+        if self.expiries.bytes() > 0 {
+            self.expiries.on_write(row);
+        }
+        self.push_key(row.key);
+    }
+
+    fn push_key(&mut self, key: &[u8]) {
+        // Half of the memory is left for evicted keys, whose bytes are removed only occasionally.
+        let needed = |feed: &Feed| {
+            feed.bytes.len() - feed.start(0) + key.len() + feed.starts.len() * size_of::<usize>()
+        };
+        while (self.starts.len() >= FEED_KEYS_MAX || needed(self) > self.bytes_max / 2)
+            && self.starts.pop_front().is_some()
+        {
+            self.first.number += 1;
+        }
+        let evicted = self.start(0);
+        if evicted > self.bytes.len() / 2 {
+            self.bytes.drain(..evicted);
+            self.dropped += evicted;
+        }
+        self.starts.push_back(self.dropped + self.bytes.len());
+        self.bytes.extend_from_slice(key);
+    }
+
+    /// Starts or renews the subscription of a request to expiries. Returns the time against which expiry is evaluated,
+    /// or `None` if there is no memory for the subscription. If the feed may lack expiries since the request's
+    /// position, that position is reset.
+    pub(crate) fn subscribe(&mut self, follow: &mut FeedRequest, now: Instant) -> Option<u64> {
+        let next_number = self.end().number;
+        let since = self.expiries.subscribe(&follow.keys, next_number, now);
+        if since.is_none_or(|since| follow.from.number < since) {
+            follow.from = FeedPosition::default();
+        }
+        since.map(|_| self.expiries.clock_ms)
+    }
+
+    /// Ends the subscriptions that no stream has renewed recently.
+    pub(crate) fn drop_idle_subscriptions(&mut self, now: Instant) {
+        if self.expiries.drop_idle_ranges(now) {
+            // An empty key is a placeholder and not a change. It puts all earlier positions before any later
+            // subscription.
+            self.push_key(b"");
+        }
+    }
+
+    /// Adds at most `keys_max` expired keys as changes. Returns the milliseconds until the next key expires.
+    pub(crate) fn push_expired(&mut self, keys_max: usize) -> Option<u64> {
+        let (mut keys, mut bytes) = (0, 0);
+        while keys < keys_max
+            && bytes < SCAN_PAGE_BYTES
+            && let Some(key) = self.expiries.take_expired()
+        {
+            (keys, bytes) = (keys + 1, bytes + key.len());
+            self.push_key(&key);
+        }
+        let next_ms = self.expiries.next_ms()?;
+        Some(next_ms.saturating_sub(self.expiries.clock_ms))
+    }
+
+    /// Starts the scans that the expiry index needs. Returns true if [`Store::scan_for_expiries`] has work.
+    pub(crate) fn begin_scans(&mut self) -> bool {
+        self.expiries.begin_scans()
+    }
+
+    /// Returns the memory used by the subscriptions and their expiries.
+    pub(crate) fn expiry_bytes(&self) -> usize {
+        self.expiries.bytes()
+    }
+
+    fn start(&self, at: usize) -> usize {
+        self.starts
+            .get(at)
+            .map_or(self.bytes.len(), |start| start - self.dropped)
+    }
+
+    /// Returns the position after the last change.
+    pub(crate) fn end(&self) -> FeedPosition {
+        FeedPosition {
+            number: self.first.number + self.starts.len() as u64,
+            ..self.first
+        }
+    }
+
+    /// Returns the keys from position `from` on, with their numbers, or `None` if the position is unknown or has been
+    /// evicted.
+    pub(crate) fn since(&self, from: FeedPosition) -> Option<impl Iterator<Item = (u64, &[u8])>> {
+        let (first, end) = (self.first.number, self.end().number);
+        let is_known = from.feed == self.first.feed && (first..=end).contains(&from.number);
+        let keys = (from.number..end).map(move |number| {
+            let at = (number - first) as usize;
+            (number, &self.bytes[self.start(at)..self.start(at + 1)])
+        });
+        is_known.then_some(keys.filter(|(_, key)| !key.is_empty()))
+    }
+
+    /// Returns a page of the changed keys that match the request, without duplicates, and a response that has no rows
+    /// yet.
+    pub(crate) fn page(&self, follow: &FeedRequest) -> (Vec<ChangedKey>, FeedResponse) {
+        let (mut keys, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let since = self.since(follow.from);
+        let mut response = FeedResponse {
+            next: self.end(),
+            lost: since.is_none(),
+            ..FeedResponse::default()
+        };
+        for (number, key) in since
+            .into_iter()
+            .flatten()
+            .filter(|(_, key)| follow.wants(key) && seen.insert(*key))
+        {
+            if keys.len() >= SCAN_PAGE_ROWS || bytes >= SCAN_PAGE_BYTES {
+                (response.next.number, response.more) = (number, true);
+                break;
+            }
+            bytes += key.len();
+            keys.push((number, key.into()));
+        }
+        (keys, response)
+    }
+}
+
+/// The most memory that the feed of one shard may take.
+#[derive(Clone, Copy)]
+pub(crate) struct FeedMemory {
+    pub ring_bytes: usize,
+    pub expiry_bytes: usize,
+}
+
+/// The sequence number of a change in the feed, and its key.
+pub(crate) type ChangedKey = (u64, Box<[u8]>);
+
+impl Store {
+    /// Returns the change feed, and creates it if there is none. `now_ms` is the time against which expiry is
+    /// evaluated.
+    pub(crate) fn feed(&self, memory: FeedMemory, now_ms: u64) -> RefMut<'_, Feed> {
+        RefMut::map(self.feed.borrow_mut(), |feed| {
+            let is_set_back =
+                |feed: &Feed| now_ms + CLOCK_STEP_BACK_MAX_MS < feed.expiries.clock_ms;
+            feed.take_if(|feed| feed.expiries.has_ranges() && is_set_back(feed));
+            let feed = feed.get_or_insert_with(|| Feed {
+                first: FeedPosition {
+                    feed: self.rt.entropy() | 1,
+                    number: 0,
+                },
+                bytes_max: memory.ring_bytes,
+                expiries: ExpiryIndex::new(memory.expiry_bytes),
+                ..Feed::default()
+            });
+            if feed.expiries.clock_ms < now_ms || is_set_back(feed) {
+                feed.expiries.clock_ms = now_ms;
+            }
+            feed
+        })
+    }
+
+    /// Returns the latest expiry time that a compaction may erase. A scan must still find later expiries for a
+    /// subscriber.
+    pub(super) fn erasable_expiry_ms(&self) -> u64 {
+        let feed = self.feed.borrow();
+        let from_ms = feed.as_ref().and_then(|it| it.expiries.unindexed_from_ms());
+        from_ms.map_or(u64::MAX, |from_ms| from_ms.saturating_sub(1))
+    }
+
+    pub(crate) fn end_feed(&self) {
+        self.feed.take();
+    }
+
+    /// Completes a [`Feed::page`] with the current rows of its keys. If `is_small` is true, it adds only rows that are
+    /// in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a value that has
+    /// expired by then as a deletion.
+    pub(crate) async fn fill_feed_page(
+        &self,
+        (keys, mut response): (Vec<ChangedKey>, FeedResponse),
+        is_small: bool,
+        clock_ms: Option<u64>,
+    ) -> Result<FeedResponse, ReadError> {
+        for (number, key) in &keys {
+            let (hash, rows) = (KeyHash::of(key), &mut response.rows);
+            let mut add = |entry: Option<Entry<'_>>| {
+                let entry = entry.unwrap_or(PURGED);
+                let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
+                let entry = shown.filter(|it| it.value().is_none()).unwrap_or(entry);
+                let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
+                let fits = match is_small {
+                    true => rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES,
+                    false => rows.byte_len() < SCAN_PAGE_BYTES,
+                };
+                fits.then(|| rows.push(Row { key, entry })).is_some()
+            };
+            let got = match injected_bugs::is_active(Bug::LateRowShown) {
+                true => {
+                    let feed = self.feed.borrow();
+                    let last = feed.as_ref().and_then(|it| it.last_written.get(key));
+                    Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
+                }
+                false => self.get(key, hash, &mut add)?,
+            };
+            let is_added = match got {
+                Lookup::Answer(is_added) => is_added,
+                Lookup::Disk(_) if is_small => false,
+                Lookup::Disk(_) => add(self
+                    .get_from_disk(key, hash)
+                    .await?
+                    .as_ref()
+                    .map(OwnedEntry::as_entry)),
+            };
+            if !is_added {
+                (response.next.number, response.more) = (*number, true);
+                break;
+            }
+        }
+        if let Some(clock_ms) = clock_ms {
+            response.push_clock(clock_ms);
+        }
+        Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feed_stays_within_its_limits_and_rejects_evicted_positions() {
+        for (bytes_max, kept) in [(1300, 50), (usize::MAX, FEED_KEYS_MAX as u64)] {
+            let mut feed = Feed {
+                bytes_max,
+                ..Feed::default()
+            };
+            for number in 0..70_000 {
+                feed.push(Row {
+                    key: number.to_string().as_bytes(),
+                    entry: PURGED,
+                });
+                assert!(feed.bytes.len() <= bytes_max);
+            }
+            let since = |feed_id, number| {
+                feed.since(FeedPosition {
+                    feed: feed_id,
+                    number,
+                })
+            };
+            let right = since(0, 70_000 - kept)
+                .unwrap()
+                .filter(|(number, key)| number.to_string().as_bytes() == *key);
+            assert_eq!(right.count() as u64, kept);
+            assert!(
+                since(0, 69_999 - kept).is_none()
+                    && since(0, 70_001).is_none()
+                    && since(1, 70_000).is_none()
+            );
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Pure. The Paxos promises that a shard has made to the proposers of conditional writes (`cluster::cas`).
+//!
+//! ```text
+//!  made ─▶ open ── a row at least that new is stored ─▶ fulfilled ── a few seconds ─▶ forgotten, covered by the floor
+//! ```
+//!
+//! A promise of ballot g means that no row of the key with a version below g *counts* towards a quorum on this replica
+//! any more. Such rows are still stored, so hints and repairs need not know about promises. But a request that writes
+//! or reads such a row is informed of the promise.
+//!
+//! Open promises are durable: they are in the WAL and, after a flush, in the manifest. Fulfilled promises are
+//! remembered only to make the reply exact. Without them, every write below the floor is reported as preempted, which
+//! is safe and costs its writer a read.
+
+use std::collections::BTreeMap;
+
+use crate::base::hash::KeyHash;
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::Bug;
+use crate::base::limits::PROMISES_OPEN_MAX;
+use crate::base::version::Version;
+use crate::store::format::edit::OpenPromises;
+
+/// The maximum number of fulfilled promises in one generation. When it is reached, the previous generation is forgotten
+/// early.
+const FULFILLED_MAX: usize = 8192;
+/// The maximum number of abandoned promises that one sweep returns.
+const ABANDONED_MAX: usize = 64;
+
+/// The acceptor state of all keys of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Promises {
+    /// The promises for which no row with at least their ballot has been stored yet.
+    open: BTreeMap<Box<[u8]>, OpenPromise>,
+    /// The highest ballot promised for each key hash, for promises that have been fulfilled. There are two generations:
+    /// since the last sweep, and before it.
+    fulfilled: [BTreeMap<u64, Version>; 2],
+    /// An upper bound on the ballots of all forgotten promises.
+    floor: Version,
+    /// An upper bound on the ballots of all promises.
+    highest: Version,
+}
+
+#[derive(Debug)]
+struct OpenPromise {
+    ballot: Version,
+    /// An upper bound on the ballots of all promises ever made for the key.
+    max_promised: Version,
+    /// True if the promise was already open at the last sweep.
+    is_old: bool,
+}
+
+fn key_token(key: &[u8]) -> u64 {
+    KeyHash::of(key).token()
+}
+
+impl Promises {
+    /// Initialises the bounds after a restart, when only the open promises are known. All other promises were fulfilled
+    /// by rows with versions up to `newest`.
+    pub(crate) fn resume(&mut self, newest: Version) {
+        self.highest = self.highest.max(newest);
+        self.floor = self.highest;
+        self.fulfilled = Default::default();
+        for open in self.open.values_mut() {
+            open.max_promised = self.floor;
+        }
+        if injected_bugs::is_active(Bug::PromiseInMemory) {
+            *self = Promises::default();
+        }
+    }
+
+    pub(crate) fn highest(&self) -> Version {
+        self.highest
+    }
+
+    pub(crate) fn has_capacity_for(&self, key: &[u8]) -> bool {
+        self.open.len() < PROMISES_OPEN_MAX || self.open.contains_key(key)
+    }
+
+    /// Records a promise, unless the key has an open promise with at least this ballot.
+    pub(crate) fn record(&mut self, key: &[u8], ballot: Version) {
+        if self.open.get(key).is_none_or(|open| open.ballot < ballot) {
+            let (max_promised, is_old) = (ballot.max(self.max_promised(key)), false);
+            self.open.insert(
+                key.into(),
+                OpenPromise {
+                    ballot,
+                    max_promised,
+                    is_old,
+                },
+            );
+            self.highest = self.highest.max(ballot);
+        }
+    }
+
+    /// Returns an upper bound on the ballots that were ever promised for `key`.
+    fn max_promised(&self, key: &[u8]) -> Version {
+        let fulfilled = || {
+            self.fulfilled
+                .iter()
+                .find_map(|fulfilled| fulfilled.get(&key_token(key)).copied())
+        };
+        let open = self.open.get(key).map(|open| open.max_promised);
+        open.or_else(fulfilled).unwrap_or(self.floor)
+    }
+
+    /// Returns a ballot above `version` that may have been promised for `key`, for a row that is being written now.
+    #[inline]
+    pub(crate) fn preempting_ballot(&self, key: &[u8], version: Version) -> Option<Version> {
+        if version >= self.highest || injected_bugs::is_active(Bug::PromiseIgnored) {
+            return None;
+        }
+        Some(self.max_promised(key)).filter(|max_promised| *max_promised > version)
+    }
+
+    /// Returns the open promise for `key` whose ballot is above `newest`, the version of the key's newest row.
+    pub(crate) fn open_ballot_above(&mut self, key: &[u8], newest: Version) -> Option<Version> {
+        self.on_row_stored(key, newest);
+        let open = self.open.get_mut(key)?;
+        // The newest row has fulfilled every promise that is no longer open.
+        open.max_promised = open.ballot;
+        Some(open.ballot)
+    }
+
+    /// Records that a row is on stable storage, which fulfils an open promise with a ballot up to its version.
+    #[inline]
+    pub(crate) fn on_row_stored(&mut self, key: &[u8], version: Version) {
+        if let Some(open) = self.open.get(key).filter(|open| open.ballot <= version) {
+            let max_promised = self.fulfilled[0].entry(key_token(key)).or_default();
+            *max_promised = open.max_promised.max(*max_promised);
+            self.open.remove(key);
+            if self.fulfilled[0].len() >= FULFILLED_MAX {
+                self.forget();
+            }
+        }
+    }
+
+    /// Forgets the older generation of fulfilled promises, raises the floor to cover it, and starts a new generation.
+    fn forget(&mut self) {
+        self.fulfilled.swap(0, 1);
+        let ballots = std::mem::take(&mut self.fulfilled[0]).into_values();
+        self.floor = ballots.fold(self.floor, Version::max);
+    }
+
+    /// Forgets the promises that were fulfilled before the last sweep. Returns the keys of abandoned promises, which
+    /// were already open at that sweep.
+    pub(crate) fn sweep(&mut self) -> Vec<Box<[u8]>> {
+        self.forget();
+        let mut abandoned = Vec::new();
+        for (key, open) in &mut self.open {
+            let is_reported = open.is_old && abandoned.len() < ABANDONED_MAX;
+            abandoned.extend(is_reported.then(|| key.clone()));
+            open.is_old = !is_reported;
+        }
+        abandoned
+    }
+
+    pub(crate) fn list_open(&self) -> OpenPromises {
+        self.open
+            .iter()
+            .map(|(key, open)| (key.clone(), open.ballot))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_row_below_a_promise_ever_counts() {
+        for seed in 0..300 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut promises = Promises::default();
+            let (mut promised, mut rows) = ([Version::ZERO; 3], [Version::ZERO; 3]);
+            for step in 0..200 {
+                let (at, version) = (rng.usize(..3), Version::at_ms(step + rng.u64(1..20)));
+                let key = &[at as u8];
+                match rng.u8(..10) {
+                    0..3 => {
+                        promises.record(key, version);
+                        promised[at] = promised[at].max(version);
+                    }
+                    3..6 => {
+                        let preempting = promises.preempting_ballot(key, version);
+                        assert!(preempting.unwrap_or(version) >= promised[at], "seed {seed}");
+                        promises.on_row_stored(key, version);
+                        rows[at] = rows[at].max(version);
+                    }
+                    6..8 => {
+                        let open = Some(promised[at]).filter(|it| *it > rows[at]);
+                        assert_eq!(
+                            promises.open_ballot_above(key, rows[at]),
+                            open,
+                            "seed {seed}"
+                        );
+                    }
+                    8 => drop(promises.sweep()),
+                    _ => {
+                        for (key, ballot) in std::mem::take(&mut promises).list_open() {
+                            promises.record(&key, ballot);
+                        }
+                        promises.resume(rows.into_iter().max().unwrap());
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn promises_are_per_key_and_abandoned_ones_are_reported() {
+        let mut promises = Promises::default();
+        promises.record(b"a", Version::at_ms(9));
+        assert_eq!(promises.preempting_ballot(b"b", Version::at_ms(5)), None);
+        assert!(promises.sweep().is_empty());
+        assert_eq!(promises.sweep(), [Box::from(*b"a")]);
+    }
+}

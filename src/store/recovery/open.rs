@@ -1,0 +1,202 @@
+//! Opens a shard by reading its manifest, its tables and then its WAL.
+//!
+//! The manifest lists the tables, and names the last WAL group that they contain (`flushed_seq`). Only later groups are
+//! replayed into memtables. Skipping the earlier ones is necessary for correctness: a replayed value whose tombstone
+//! has been purged would be resurrected. Nothing on disk is changed before everything has been read, so recovery after
+//! a second crash finds the same files.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use super::gaps::Gaps;
+use crate::base::notify::Notify;
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::store::error::FileError;
+use crate::store::format::edit::TableMeta;
+use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, shard_dir, table_id, table_name};
+use crate::store::levels::Levels;
+use crate::store::manifest::{Contents, RecoveredManifest};
+use crate::store::memtable::Memtable;
+use crate::store::options::Options;
+use crate::store::paxos::promises::Promises;
+use crate::store::shared::Shared;
+use crate::store::space::disk_space;
+use crate::store::space::reserve::Reserve;
+use crate::store::table::Table;
+use crate::store::wal::Wal;
+use crate::store::{Counters, OpenError, Opened, State, Store};
+
+impl Store {
+    /// Recovers the shard and starts its commit loop. `shared.completions()` gets the outcomes of its writes.
+    pub async fn open(
+        rt: &Rt,
+        options: Options,
+        shared: &Rc<Shared>,
+    ) -> Result<(Rc<Store>, Opened), OpenError> {
+        let data_dir = options.dir.clone();
+        let opened = Store::recover(rt, options, shared).await;
+        opened.map_err(|error| error.relative_to(&data_dir).into())
+    }
+
+    pub(super) async fn recover(
+        rt: &Rt,
+        options: Options,
+        shared: &Rc<Shared>,
+    ) -> Result<(Rc<Store>, Opened), FileError> {
+        let dir = options.dir.join(shard_dir(options.shard));
+        let (disk, shards) = (rt.space(&dir), shared.shards_on_disk());
+        let (options, started_at) = (disk_space::fit_to_disk(options, disk, shards), rt.now());
+        let owner = Owner {
+            node: options.node_uuid,
+            shard: options.shard,
+        };
+        let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
+        let found = RecoveredManifest::read(rt, &dir, owner).await?;
+        let (gaps, listed) = found.contents.split_gaps_and_tables();
+        let tables = open_tables(rt, &dir, &options, &listed).await?;
+        let tables_done = rt.now();
+        let next_table_id =
+            (largest_table_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
+        let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
+        let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
+        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes);
+        let (replayed, unapplied_wal) = replayed.await?;
+        let unapplied = unapplied_wal
+            .as_ref()
+            .map_or(Version::ZERO, |it| it.max_version);
+        let opened = Opened {
+            tables: state.levels.with_levels().count() as u64,
+            tables_time: tables_done - started_at,
+            wal_entries: replayed.entries,
+            wal_time: rt.now() - tables_done,
+            torn_tail: replayed.torn_tail,
+            max_version: state.max_version().max(unapplied),
+        };
+        let has_row_meta = found.contents.promises.is_some();
+        if has_row_meta {
+            state.promises.get_mut().resume(opened.max_version);
+        }
+        let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
+        let store = Rc::new(Store {
+            rt: rt.clone(),
+            wal: Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve),
+            manifest: found.into_manifest(rt, disk_space::manifest_bytes(disk, shards)),
+            reserve,
+            feed: RefCell::default(),
+            dir,
+            shared: Rc::clone(shared),
+            state: RefCell::new(state),
+            cleanup: RefCell::default(),
+            next_table_id: Cell::new(next_table_id),
+            counters: Counters::default(),
+            jobs: Cell::new(0),
+            backoffs: Default::default(),
+            throttle: Cell::default(),
+            idle_detector: Default::default(),
+            release_due: Cell::new(None),
+            space_state: Cell::default(),
+            logged_space_state: Cell::default(),
+            compaction_pending_bytes: Cell::default(),
+            last_space_check: Cell::default(),
+            flush_is_blocked: Cell::new(false),
+            has_unlink_task: Cell::new(false),
+            has_row_meta: Cell::new(has_row_meta),
+            is_writable: Cell::new(false),
+            wal_ended: Cell::new(false),
+            task_ended: Notify::default(),
+            closing: Cell::new(false),
+            options,
+        });
+        store
+            .become_writable_when_possible(resume, unapplied_wal)
+            .await?;
+        Ok((store, opened))
+    }
+}
+
+impl State {
+    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents) -> State {
+        let mut promises = Promises::default();
+        for (key, ballot) in contents.promises.iter().flatten() {
+            promises.record(key, *ballot);
+        }
+        let in_tables = levels
+            .with_levels()
+            .map(|(_, table)| table.meta().max_version)
+            .max();
+        State {
+            active: Rc::new(RefCell::new(Memtable::default())),
+            frozen: VecDeque::new(),
+            promises: RefCell::new(promises),
+            sealed_max: contents.sealed_max.max(in_tables.unwrap_or(Version::ZERO)),
+            levels: Rc::new(levels),
+            gaps,
+            wal_bytes_before: 0,
+            obsolete: Vec::new(),
+        }
+    }
+
+    pub(in crate::store) fn max_version(&self) -> Version {
+        self.sealed_max.max(self.active.borrow().max_version())
+    }
+
+    /// Returns true if the table is in the tree, or has been replaced and still awaits its unlinking.
+    pub(crate) fn references_table(&self, id: u64) -> bool {
+        let in_levels = self
+            .levels
+            .with_levels()
+            .any(|(_, table)| table.meta().id == id);
+        in_levels || self.obsolete.iter().any(|table| table.meta().id == id)
+    }
+}
+
+async fn open_tables(
+    rt: &Rt,
+    dir: &Path,
+    options: &Options,
+    listed: &BTreeMap<u64, (u8, TableMeta)>,
+) -> Result<Vec<(u8, Rc<Table>)>, FileError> {
+    check_levels_disjoint(dir, listed)?;
+    let mut tables = Vec::new();
+    for (level, meta) in listed.values() {
+        let path = dir.join("sst").join(table_name(meta.id));
+        let table = Table::open(rt, &path, options.shard, meta.clone()).await?;
+        tables.push((*level, table));
+    }
+    Ok(tables)
+}
+
+/// Rejects a manifest in which tables of one level below level 0 overlap. With valid checksums, that can result only
+/// from a bug or from tampering.
+fn check_levels_disjoint(
+    dir: &Path,
+    listed: &BTreeMap<u64, (u8, TableMeta)>,
+) -> Result<(), FileError> {
+    let below_0 = listed.values().filter(|(level, _)| *level > 0);
+    let mut ranges: Vec<_> = below_0
+        .map(|(level, meta)| (level, &meta.smallest, &meta.largest))
+        .collect();
+    ranges.sort_unstable();
+    let disjoint = ranges.is_sorted_by(|a, b| a.0 < b.0 || a.2 < b.1);
+    match disjoint {
+        true => Ok(()),
+        false => {
+            let why = "the manifest lists overlapping tables in one level";
+            Err(FileError::corrupt(&dir.join(CURRENT), 0, why))
+        }
+    }
+}
+
+async fn largest_table_id(rt: &Rt, dir: &Path) -> Result<u64, FileError> {
+    let sst = dir.join("sst");
+    let names = match rt.list(&sst).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(FileError::io(&sst))?,
+    };
+    let id = |name: &String| table_id(name.strip_suffix(TMP_SUFFIX).unwrap_or(name));
+    Ok(names.iter().filter_map(id).max().unwrap_or(0))
+}

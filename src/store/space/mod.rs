@@ -1,0 +1,8 @@
+//! Disk space accounting and write admission: the reserve, preallocation, throttling and write stalls.
+
+mod admission;
+pub mod disk_space;
+pub(super) mod footprint;
+pub(super) mod reserve;
+mod resize;
+pub(super) mod throttle;

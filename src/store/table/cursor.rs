@@ -1,0 +1,402 @@
+//! A cursor that reads a table in key order, with read-ahead.
+//!
+//! The first read covers only the expected rows, because many scans are short. Later reads fetch whole blocks: 32 KiB
+//! at first, doubling with every read up to 256 KiB. A scan that has come that far will probably continue, so from then
+//! on the next read is in flight while the previous one is consumed. `advance_in_block` never waits, so a merge steps
+//! through most entries without suspending:
+//!
+//! ```text
+//! while let Some(head) = cursor.head() { ...; if !cursor.advance_in_block()? { cursor.advance().await?; } }
+//! ```
+//!
+//! The cursor does not filter tombstones or versions. It does not yield either, because a merge paces itself.
+
+use std::rc::Rc;
+
+use super::Table;
+use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
+use crate::base::version::Version;
+use crate::store::compaction::in_flight::InFlight;
+use crate::store::error::FileError;
+use crate::store::format::Corrupt;
+use crate::store::format::block::{Block, BlockCursor, StoredEntry};
+use crate::store::format::table::BlockHandle;
+
+/// Reads one table in key order. It has no current entry before the first `seek` or at the end.
+pub(crate) struct TableCursor {
+    table: Rc<Table>,
+    cache: Option<Rc<Cache>>,
+    at: Option<BlockCursor>,
+    /// The number of the current block.
+    number: usize,
+    /// Size of the first read.
+    first_bytes: u64,
+    ahead: ReadAhead,
+    /// The read that follows `ahead`, if it has been started.
+    next: Option<PendingRead>,
+}
+
+struct PendingRead {
+    start: u64,
+    bytes: InFlight<Result<Vec<u8>, FileError>>,
+}
+
+/// The read-ahead buffer, which holds whole blocks of the file from offset `start` on.
+struct ReadAhead {
+    start: u64,
+    bytes: Vec<u8>,
+    /// Size of the next read.
+    next_bytes: u64,
+}
+
+/// Rows with a total size up to this seldom extend into a second block.
+const SINGLE_BLOCK_BYTES: u64 = BLOCK_BYTES_TYPICAL / 8;
+const AHEAD_BYTES_MIN: u64 = 32 << 10;
+const AHEAD_BYTES_MAX: u64 = 256 << 10;
+
+impl TableCursor {
+    pub(super) fn new(table: Rc<Table>, cache: Option<Rc<Cache>>) -> TableCursor {
+        TableCursor {
+            table,
+            cache,
+            at: None,
+            number: 0,
+            first_bytes: 0,
+            ahead: ReadAhead {
+                start: 0,
+                bytes: Vec::new(),
+                next_bytes: 0,
+            },
+            next: None,
+        }
+    }
+
+    /// Sizes the first read for about this many rows, wherever in the first block they start. A second read would cost
+    /// more than a longer one.
+    pub(in crate::store) fn with_expected_rows(mut self, rows: usize) -> TableCursor {
+        let meta = self.table.meta();
+        let bytes = (meta.bytes / meta.entries.max(1)).saturating_mul(rows as u64);
+        if bytes > SINGLE_BLOCK_BYTES {
+            // The first block and the last are read whole.
+            let bytes = bytes.saturating_add(2 * BLOCK_BYTES_TYPICAL);
+            self.first_bytes = bytes.min(AHEAD_BYTES_MIN);
+        }
+        self
+    }
+
+    /// Starts a seek. If the block is cached, the processor prefetches it while other cursors start their seeks.
+    pub(in crate::store) fn start_seek(&mut self, key: &[u8]) {
+        self.ahead.next_bytes = self.first_bytes;
+        self.next = None;
+        self.number = self.table.index().find(key);
+        self.at = self.cached().map(BlockCursor::new);
+    }
+
+    /// After `start_seek`, goes to the first key >= `key` if that needs no I/O. Returns false if `finish_seek` is needed.
+    pub(in crate::store) fn seek_in_memory(&mut self, key: &[u8]) -> Result<bool, FileError> {
+        let Some(at) = &mut self.at else {
+            return Ok(false);
+        };
+        at.seek(key).map_err(|why| self.damaged(why))
+    }
+
+    /// Finishes a seek that `seek_in_memory` could not. After an error, or if the future is dropped half-way, the cursor has no
+    /// current entry.
+    pub(in crate::store) async fn finish_seek(&mut self, key: &[u8]) -> Result<(), FileError> {
+        if self.at.is_none() {
+            self.at = self.load().await?.map(BlockCursor::new);
+            if self.seek_in_memory(key)? {
+                return Ok(());
+            }
+        }
+        // Every key of this block is smaller than `key`, and the next block starts above it.
+        self.advance().await
+    }
+
+    /// Goes to the first key >= `key`.
+    pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<(), FileError> {
+        self.start_seek(key);
+        match self.seek_in_memory(key)? {
+            true => Ok(()),
+            false => self.finish_seek(key).await,
+        }
+    }
+
+    /// Goes to the next entry, reading where necessary. After an error the cursor must not be used further.
+    pub(crate) async fn advance(&mut self) -> Result<(), FileError> {
+        if self.at.is_none() || self.advance_in_block()? {
+            return Ok(());
+        }
+        let Some(mut at) = self.at.take() else {
+            return Ok(());
+        };
+        self.number += 1;
+        let block = match self.cached() {
+            None => self.load().await?,
+            cached => cached,
+        };
+        if let Some(block) = block {
+            at.enter(block);
+            if !at.step().map_err(|why| self.damaged(why))? {
+                return Err(self.damaged(Corrupt("an empty block")));
+            }
+            self.at = Some(at);
+        }
+        Ok(())
+    }
+
+    /// Goes to the next entry if it is in the current block. Returns false if the cursor has not moved, and `advance`
+    /// is needed.
+    #[inline]
+    pub(crate) fn advance_in_block(&mut self) -> Result<bool, FileError> {
+        let Some(at) = &mut self.at else {
+            return Ok(false);
+        };
+        at.step().map_err(|why| self.damaged(why))
+    }
+
+    /// The current key and entry. `None` at the end.
+    #[inline]
+    pub(crate) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
+        self.at.as_ref()?.head()
+    }
+
+    /// The current key and version.
+    #[inline]
+    pub(in crate::store) fn key(&self) -> Option<(&[u8], Version)> {
+        self.at.as_ref()?.key()
+    }
+
+    /// Returns the current block, if it is in the cache.
+    fn cached(&self) -> Option<Rc<Block>> {
+        let handle = self.table.index().handle(self.number)?;
+        self.cache.as_ref()?.get(self.table.block_id(handle.offset))
+    }
+
+    /// Loads the current block from the read-ahead buffer or from the file. Returns `None` after the last block.
+    async fn load(&mut self) -> Result<Option<Rc<Block>>, FileError> {
+        let Some(handle) = self.table.index().handle(self.number) else {
+            return Ok(None);
+        };
+        if self.ahead.get(handle).is_none() {
+            self.read_ahead(handle).await?;
+        }
+        let bytes = self.ahead.get(handle).unwrap_or_default();
+        let block = self.table.parse(bytes, handle)?;
+        if u64::from(handle.bytes) > AHEAD_BYTES_MAX {
+            // A large value was read alone. Free the buffer, because the block is a copy of it, and a merge holds one
+            // block of each table.
+            self.ahead.bytes = Vec::new();
+        }
+        if let Some(cache) = &self.cache {
+            cache.insert(self.table.block_id(handle.offset), block.clone());
+        }
+        Ok(Some(block))
+    }
+
+    /// Reads `first`, which is block `self.number`, and as many whole blocks after it as fit the window.
+    async fn read_ahead(&mut self, first: BlockHandle) -> Result<(), FileError> {
+        let in_flight = self.next.take().filter(|next| next.start == first.offset);
+        let bytes = match in_flight {
+            Some(next) => next.bytes.join().await?,
+            None => {
+                let len = self.window(self.number, first);
+                self.table.read(first.offset, len).await?
+            }
+        };
+        let end = first.offset + bytes.len() as u64;
+        let is_long = self.ahead.next_bytes >= AHEAD_BYTES_MAX;
+        let next_bytes = (self.ahead.next_bytes * 2).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX);
+        self.ahead = ReadAhead {
+            start: first.offset,
+            bytes,
+            next_bytes,
+        };
+        if is_long {
+            self.begin_next(end);
+        }
+        Ok(())
+    }
+
+    /// Starts to read the next window. A large value is not read in advance, because a merge already holds one of each
+    /// table.
+    fn begin_next(&mut self, start: u64) {
+        let index = self.table.index();
+        let mut number = self.number;
+        while index
+            .handle(number)
+            .is_some_and(|block| block.offset < start)
+        {
+            number += 1;
+        }
+        let next = index.handle(number);
+        if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
+            let bytes = self.table.begin_read(start, self.window(number, block));
+            self.next = Some(PendingRead { start, bytes });
+        }
+    }
+
+    /// The length of block `number` and of as many whole ones after it as fit the window.
+    fn window(&self, number: usize, first: BlockHandle) -> usize {
+        let mut len = u64::from(first.bytes);
+        for number in number + 1.. {
+            match self.table.index().handle(number) {
+                Some(block) if len + u64::from(block.bytes) <= self.ahead.next_bytes => {
+                    len += u64::from(block.bytes);
+                }
+                _ => break,
+            }
+        }
+        len as usize
+    }
+
+    fn damaged(&self, why: Corrupt) -> FileError {
+        let block = self.table.index().handle(self.number);
+        self.table
+            .damaged(block.expect("`at` is in a block of the table"), why)
+    }
+}
+
+impl ReadAhead {
+    fn get(&self, block: BlockHandle) -> Option<&[u8]> {
+        let from = usize::try_from(block.offset.checked_sub(self.start)?).ok()?;
+        self.bytes
+            .get(from..from.checked_add(block.bytes as usize)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::base::record::{Entry, State};
+    use crate::base::version::Version;
+    use crate::rt::sim::World;
+    use crate::store::format::bloom::BloomSize;
+    use crate::store::format::compress::Compression;
+    use crate::store::table::writer::TablePolicy;
+    use crate::store::table::writer::fixture::{Rows, write};
+
+    const POLICY: TablePolicy = TablePolicy {
+        keys_per_block_max: 64,
+        block_bytes_max: 16 << 10,
+        bloom: BloomSize::new(10),
+        compression: Compression::Off,
+    };
+
+    /// Reads a table from start to end. Returns the numbers of rows and of file operations.
+    fn read_all(world: &World, cache: Option<&Rc<Cache>>) -> (usize, u64) {
+        let rt = world.boot(0, 1).remove(0);
+        let entry = Entry {
+            version: Version { hlc: 9, origin: 1 },
+            state: State::Live {
+                value: &[7; 100],
+                text: false,
+            },
+        };
+        let rows: Rows = (0..20_000)
+            .map(|i| {
+                (
+                    format!("user:{i:08}").into_bytes(),
+                    (entry.to_owned(), false),
+                )
+            })
+            .collect();
+        let path = Path::new("/t.sst");
+        world.run(&rt, async {
+            let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            let before = world.disk(0).ops();
+            let mut cursor = table.cursor(cache.cloned());
+            assert!(cursor.head().is_none(), "not before the first seek");
+            cursor.advance().await.unwrap();
+            assert!(cursor.head().is_none());
+            cursor.seek(b"").await.unwrap();
+            let mut count = 0;
+            let mut keys = rows.keys();
+            while let Some((key, _)) = cursor.head() {
+                assert_eq!(Some(key), keys.next().map(Vec::as_slice));
+                count += 1;
+                cursor.advance().await.unwrap();
+            }
+            assert_eq!(count, rows.len());
+            cursor.advance().await.unwrap();
+            assert!(!cursor.advance_in_block().unwrap() && cursor.head().is_none());
+            (count, world.disk(0).ops() - before)
+        })
+    }
+
+    /// A merge has cursors on many tables, so reading a large value ahead in each would use too much memory.
+    #[test]
+    fn long_values_are_read_one_at_a_time() {
+        let world = World::new(6);
+        let rt = world.boot(0, 1).remove(0);
+        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 400 << 10][..]);
+        let state = State::Live { value, text: false };
+        let entry = Entry { version, state };
+        let rows: Rows = (0..8)
+            .map(|key| (vec![key], (entry.to_owned(), false)))
+            .collect();
+        let path = Path::new("/t.sst");
+        world.run(&rt, async {
+            let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            let before = world.disk(0).ops();
+            let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+            cursor.seek(b"").await.unwrap();
+            for read in 1..=rows.len() as u64 {
+                assert!(cursor.head().is_some());
+                rt.sleep(std::time::Duration::from_secs(1)).await;
+                assert_eq!(world.disk(0).ops() - before, read);
+                cursor.advance().await.unwrap();
+            }
+        });
+    }
+
+    #[test]
+    fn expected_rows_take_one_read_wherever_they_begin() {
+        let world = World::new(7);
+        let rt = world.boot(0, 1).remove(0);
+        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
+        let state = State::Live { value, text: false };
+        let entry = Entry { version, state };
+        let rows: Rows = (0..1000u32)
+            .map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false)))
+            .collect();
+        let policy = TablePolicy {
+            block_bytes_max: BLOCK_BYTES_TYPICAL as _,
+            ..POLICY
+        };
+        let path = Path::new("/t.sst");
+        world.run(&rt, async {
+            let meta = write(&rt, path, 1, policy, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            for (from, count) in (0..80u32).flat_map(|from| [(from, 10), (from, 100)]) {
+                let before = world.disk(0).ops();
+                let mut cursor = table.cursor(None).with_expected_rows(count);
+                cursor.seek(&from.to_be_bytes()).await.unwrap();
+                for _ in 0..count {
+                    cursor.advance().await.unwrap();
+                }
+                assert_eq!(world.disk(0).ops() - before, 1, "{count} rows from {from}");
+            }
+        });
+    }
+
+    #[test]
+    fn reads_grow_and_the_cache_replaces_them() {
+        let world = World::new(5);
+        let (rows, reads) = read_all(&world, None);
+        let bytes = world.disk(0).files()[0].1;
+        let fewest = bytes.div_ceil(AHEAD_BYTES_MAX);
+        assert!(rows == 20_000 && fewest >= 8);
+        assert!(
+            (fewest..fewest + 6).contains(&reads),
+            "{reads} reads of {bytes}"
+        );
+        let cache = Rc::new(Cache::new(64 << 20));
+        assert_eq!(read_all(&world, Some(&cache)), (rows, reads));
+        assert_eq!(read_all(&world, Some(&cache)), (rows, 0));
+    }
+}

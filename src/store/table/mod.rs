@@ -1,0 +1,593 @@
+//! An open table (SSTable). It finds the one block that may hold a key, and reads it.
+//!
+//! ```text
+//! may_hold(hash) ─ the filter says no ─▶ not here
+//! probe(key) ─ index: block n ─ in the cache? ─▶ Block      else ─▶ Load(n), the only step that waits
+//! ```
+//!
+//! The index and the Bloom filter stay in memory from `open` on, so a lookup reads at most one block. The file opens
+//! only if it matches the manifest in length, id, key range, counts and versions.
+//!
+//! A table does not decide whether a version that it holds is the newest in the tree, and does not retry a corrupt
+//! block.
+
+pub(super) mod cache;
+pub(super) mod cursor;
+pub(super) mod writer;
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use self::cache::{BlockId, Cache};
+use self::cursor::TableCursor;
+use super::compaction::in_flight::InFlight;
+use super::error::FileError;
+use super::format::block::Block;
+use super::format::bloom::Filter;
+use super::format::edit::TableMeta;
+use super::format::index::SparseIndex;
+use super::format::table::{self, BlockHandle, BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT};
+use super::format::{Corrupt, shard_dir, table_name};
+use crate::base::hash::KeyHash;
+use crate::base::limits::STORED_KEY_BYTES_MAX;
+use crate::base::time::Instant;
+use crate::rt::Rt;
+use crate::rt::read_handle::ReadHandle;
+
+/// The key range that an unreadable block may hold.
+pub(super) struct CorruptRange {
+    pub table: u64,
+    /// The smallest key of the range.
+    pub from: Vec<u8>,
+    /// The greatest key of the range.
+    pub upto: Box<[u8]>,
+}
+
+/// Returns the path of a table relative to the data directory, for use in messages.
+fn relative_path(shard: u16, table: u64) -> PathBuf {
+    [&shard_dir(shard), "sst", &table_name(table)]
+        .iter()
+        .collect()
+}
+
+/// The block that would hold a key, if the table has that key.
+#[derive(Debug)]
+pub(crate) enum Probe {
+    /// The block is in the cache.
+    Block(Rc<Block>),
+    /// The block must be read with `Table::load`.
+    Load(BlockHandle),
+}
+
+/// An open table file.
+pub(crate) struct Table {
+    rt: Rt,
+    file: ReadHandle,
+    shard: u16,
+    meta: TableMeta,
+    index: SparseIndex,
+    filter: Filter,
+    /// True if a read of this table has failed, so that it must be scrubbed.
+    suspect: Cell<bool>,
+    /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
+    corruption: Cell<Option<(u32, Instant)>>,
+}
+
+/// The length of the first read in `open`. It covers the footer and, for most tables, the index too.
+const TAIL_BYTES: u64 = 64 << 10;
+
+impl Table {
+    /// Opens `path`, which must be the file that `meta` describes. `shard` distinguishes the shards of a core in the
+    /// block cache.
+    pub(crate) async fn open(
+        rt: &Rt,
+        path: &Path,
+        shard: u16,
+        meta: TableMeta,
+    ) -> Result<Rc<Table>, FileError> {
+        let name = relative_path(shard, meta.id);
+        let failed = |error| FileError::io(&name)(error);
+        let damaged = |offset, why| match why {
+            UNKNOWN_FORMAT => FileError::from_newer_version(&name, why.0),
+            Corrupt(why) => FileError::corrupt(&name, offset, why),
+        };
+        let file = rt.open_reader(path).await.map_err(failed)?;
+        let bytes = file.len();
+        if bytes != meta.bytes || bytes < FOOTER_BYTES as u64 {
+            return Err(damaged(
+                bytes,
+                Corrupt("the file's length does not match the manifest"),
+            ));
+        }
+        let footer_at = bytes - FOOTER_BYTES as u64;
+        let tail_at = bytes.saturating_sub(TAIL_BYTES);
+        let tail = file.read_at(tail_at, (bytes - tail_at) as usize).await;
+        let mut tail = tail.map_err(failed)?;
+        let page = tail.split_off((footer_at - tail_at) as usize);
+        let footer =
+            Footer::decode(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why))?;
+        let start = footer.index.offset.min(tail_at);
+        if start < tail_at {
+            let head = file.read_at(start, (tail_at - start) as usize).await;
+            let mut head = head.map_err(failed)?;
+            head.append(&mut tail);
+            tail = head;
+        }
+        let payload = |handle: BlockHandle, kind| {
+            let from = (handle.offset - start) as usize;
+            let block = tail.get(from..from + handle.bytes as usize);
+            table::unseal(block.unwrap_or_default(), kind, meta.id, handle.offset)
+                .map_err(|why| damaged(handle.offset, why))
+        };
+        let index = SparseIndex::parse(
+            payload(footer.index, BlockType::Index)?,
+            footer.index.offset,
+        )
+        .map_err(|why| damaged(footer.index.offset, why))?;
+        let filter = Filter::parse(payload(footer.filter, BlockType::Filter)?)
+            .map_err(|why| damaged(footer.filter.offset, why))?;
+        let props = table::decode_props(payload(footer.props, BlockType::Props)?, &footer)
+            .map_err(|why| damaged(footer.props.offset, why))?;
+        if props != meta || index.counts() != (meta.entries, meta.tombstones) {
+            let why = Corrupt("not the table that the manifest describes");
+            return Err(damaged(footer.props.offset, why));
+        }
+        Ok(Rc::new(Table {
+            rt: rt.clone(),
+            file,
+            shard,
+            meta,
+            index,
+            filter,
+            suspect: Cell::new(false),
+            corruption: Cell::new(None),
+        }))
+    }
+
+    /// Returns true if a read of this table has failed, and no scrub has found it healthy since.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.suspect.get()
+    }
+
+    /// Records that the whole table can be read.
+    pub(super) fn mark_healthy(&self) {
+        self.suspect.set(false);
+        self.corruption.set(None);
+    }
+
+    /// Records the fingerprint of the bad blocks, and returns the time since which it has been the same.
+    pub(super) fn suspect_since(&self, fingerprint: u32, now: Instant) -> Instant {
+        let known = self
+            .corruption
+            .get()
+            .filter(|(known, _)| *known == fingerprint);
+        let (_, since) = known.unwrap_or((fingerprint, now));
+        self.corruption.set(Some((fingerprint, since)));
+        since
+    }
+
+    pub(crate) fn meta(&self) -> &TableMeta {
+        &self.meta
+    }
+
+    /// Probes the Bloom filter. Returns false if the key is certainly not in this table.
+    #[inline]
+    pub(crate) fn may_hold(&self, hash: KeyHash) -> bool {
+        self.filter.may_hold(hash)
+    }
+
+    /// Returns the block that would hold `key`, without any I/O or allocation.
+    pub(crate) fn probe(&self, cache: &Cache, key: &[u8]) -> Probe {
+        let handle = self.index.handle(self.index.find(key));
+        let handle = handle.expect("every key has a block");
+        match cache.get(self.block_id(handle.offset)) {
+            Some(block) => Probe::Block(block),
+            None => Probe::Load(handle),
+        }
+    }
+
+    /// Reads a block and puts it into the cache.
+    pub(crate) async fn load(
+        &self,
+        cache: &Cache,
+        block: BlockHandle,
+    ) -> Result<Rc<Block>, FileError> {
+        let bytes = self.read(block.offset, block.bytes as usize).await?;
+        let parsed = self.parse(&bytes, block)?;
+        cache.insert(self.block_id(block.offset), parsed.clone());
+        Ok(parsed)
+    }
+
+    /// Removes the blocks of this table from the cache, after the table has been replaced.
+    pub(crate) fn erase_from(&self, cache: &Cache) {
+        for offset in self.index.offsets() {
+            cache.erase(self.block_id(offset));
+        }
+    }
+
+    /// Returns a cursor in key order. It looks for blocks in `cache` first, and inserts those that it reads.
+    /// Compactions and background scans pass `None` to bypass the cache.
+    pub(crate) fn cursor(self: &Rc<Self>, cache: Option<Rc<Cache>>) -> TableCursor {
+        TableCursor::new(self.clone(), cache)
+    }
+
+    /// Bytes pinned in memory while the table is open.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.index.memory_bytes() + self.filter.memory_bytes()
+    }
+
+    pub(super) fn index(&self) -> &SparseIndex {
+        &self.index
+    }
+
+    pub(super) fn block_id(&self, offset: u64) -> BlockId {
+        BlockId {
+            shard: self.shard,
+            table: self.meta.id,
+            offset,
+        }
+    }
+
+    /// Starts to read part of the file in a separate task.
+    pub(super) fn begin_read(
+        self: &Rc<Self>,
+        offset: u64,
+        len: usize,
+    ) -> InFlight<Result<Vec<u8>, FileError>> {
+        let table = Rc::clone(self);
+        InFlight::start(&self.rt, async move { table.read(offset, len).await })
+    }
+
+    /// Reads part of the file. The range comes from the index, which `open` checked against the length of the file.
+    pub(super) async fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, FileError> {
+        let read = self.file.read_at(offset, len).await;
+        read.map_err(|error| {
+            self.suspect.set(true);
+            FileError {
+                offset,
+                ..FileError::io(&relative_path(self.shard, self.meta.id))(error)
+            }
+        })
+    }
+
+    /// Returns the key range of the unreadable block that `error` names, or `None` if the error is about another table.
+    pub(super) fn corrupt_range(&self, error: &FileError) -> Option<CorruptRange> {
+        if error.file != relative_path(self.shard, self.meta.id) {
+            return None;
+        }
+        let [first, next] = self.index.bounds(error.offset);
+        Some(CorruptRange {
+            table: self.meta.id,
+            from: first.unwrap_or_else(|| self.meta.smallest.clone()),
+            upto: match next {
+                Some(next) => predecessor_key(&next),
+                None => self.meta.largest.as_slice().into(),
+            },
+        })
+    }
+
+    /// Parses the data block that was read from `handle`.
+    pub(super) fn parse(&self, bytes: &[u8], handle: BlockHandle) -> Result<Rc<Block>, FileError> {
+        table::unseal_data(bytes, self.meta.id, handle.offset)
+            .and_then(|payload| Block::new(payload.into()))
+            .map(Rc::new)
+            .map_err(|why| self.damaged(handle, why))
+    }
+
+    /// Marks the table as suspect, and returns the error for its corrupt `block`.
+    pub(super) fn damaged(&self, block: BlockHandle, Corrupt(why): Corrupt) -> FileError {
+        self.suspect.set(true);
+        FileError::corrupt(&relative_path(self.shard, self.meta.id), block.offset, why)
+    }
+
+    /// Adds the file and the offset to an error that `Block::get` found in the block of `key`.
+    pub(crate) fn damaged_at(&self, key: &[u8], why: Corrupt) -> FileError {
+        let handle = self.index.handle(self.index.find(key));
+        self.damaged(handle.expect("every key has a block"), why)
+    }
+}
+
+/// Returns the greatest possible key that is less than `key`.
+pub(super) fn predecessor_key(key: &[u8]) -> Box<[u8]> {
+    let mut below = key.to_vec();
+    if let Some(last @ 1..) = below.pop() {
+        below.push(last - 1);
+        below.resize(STORED_KEY_BYTES_MAX, u8::MAX);
+    }
+    below.into()
+}
+
+/// Returns the smallest possible key that is greater than `key`. A scan resumes there instead of at `key` itself, which
+/// may lie in a block that cannot be read.
+pub(super) fn successor_key(key: &[u8]) -> Vec<u8> {
+    let mut above = key.to_vec();
+    if above.len() >= STORED_KEY_BYTES_MAX
+        && let Some(at) = above.iter().rposition(|byte| *byte < u8::MAX)
+    {
+        above.truncate(at + 1);
+        above[at] += 1;
+    } else {
+        above.push(0);
+    }
+    above
+}
+
+#[cfg(test)]
+mod tests {
+    use fastrand::Rng;
+
+    use super::writer::TablePolicy;
+    use super::writer::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
+    use super::*;
+    use crate::base::record::OwnedEntry;
+    use crate::rt::sim::World;
+    use crate::store::format::compress::Compression;
+
+    #[test]
+    fn predecessor_and_successor_keys_are_adjacent() {
+        for key in [&b"a"[..], b"a\0", b"\0", b"key\x01", b"k\xff"] {
+            let below = predecessor_key(key);
+            assert!(*below < *key);
+            assert_eq!(successor_key(&below), key);
+        }
+        assert_eq!(successor_key(b"a"), b"a\0");
+    }
+
+    /// Looks up a key in the table in the same way as a store does.
+    async fn get(
+        table: &Table,
+        cache: &Cache,
+        key: &[u8],
+    ) -> Result<Option<(OwnedEntry, bool)>, FileError> {
+        if !table.may_hold(KeyHash::of(key)) {
+            return Ok(None);
+        }
+        let block = match table.probe(cache, key) {
+            Probe::Block(block) => block,
+            Probe::Load(handle) => table.load(cache, handle).await?,
+        };
+        let found = block.get(key).map_err(|why| table.damaged_at(key, why))?;
+        Ok(found.map(|found| (found.entry.to_owned(), found.late)))
+    }
+
+    /// Every row of the table, from the first key >= `from`.
+    async fn rows_from(
+        table: &Rc<Table>,
+        cache: Option<Rc<Cache>>,
+        from: &[u8],
+    ) -> Result<Vec<(Vec<u8>, (OwnedEntry, bool))>, FileError> {
+        let mut cursor = table.cursor(cache);
+        cursor.seek(from).await?;
+        let mut rows = Vec::new();
+        while let Some((key, stored)) = cursor.head() {
+            rows.push((key.to_vec(), (stored.entry.to_owned(), stored.late)));
+            if !cursor.advance_in_block()? {
+                cursor.advance().await?;
+            }
+        }
+        Ok(rows)
+    }
+
+    fn neighbours(key: &[u8]) -> Vec<Vec<u8>> {
+        let mut longer = key.to_vec();
+        longer.push(0);
+        let mut all = vec![longer];
+        if let Some((last, head)) = key.split_last() {
+            all.push(head.to_vec());
+            for byte in [last.wrapping_sub(1), last.wrapping_add(1)] {
+                all.push([head, &[byte]].concat());
+            }
+        }
+        all
+    }
+
+    fn some_policy(rng: &mut Rng) -> TablePolicy {
+        let mut policy = SMALL_BLOCKS;
+        policy.keys_per_block_max = *rng.choice([1, 2, 16, 17, 128].iter()).unwrap();
+        policy.block_bytes_max = *rng.choice([1, 200, 4096].iter()).unwrap();
+        policy.bloom = super::super::format::bloom::BloomSize::new(rng.u64(..100));
+        policy.compression = *rng.choice(&[Compression::Off, Compression::Lz4]).unwrap();
+        policy
+    }
+
+    #[test]
+    fn a_table_answers_like_the_map_it_was_made_from() {
+        for seed in 0..60 {
+            let mut rng = Rng::with_seed(seed);
+            let world = World::new(seed);
+            let rt = world.boot(0, 1).remove(0);
+            let count = *rng.choice([1, 2, 30, 1000].iter()).unwrap();
+            let rows = random_rows(&mut rng, count);
+            let policy = some_policy(&mut rng);
+            let cache = Rc::new(Cache::new(rng.u64(..64 << 10)));
+            world.run(&rt, async {
+                let path = PathBuf::from("/t.sst");
+                let meta = write(&rt, &path, seed, policy, &rows).await.unwrap();
+                check_meta(&meta, &rows, seed);
+                let table = Table::open(&rt, &path, 1, meta).await.unwrap();
+                let mut keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
+                keys.extend(rows.keys().flat_map(|key| neighbours(key)));
+                rng.shuffle(&mut keys);
+                for key in &keys {
+                    let got = get(&table, &cache, key).await.unwrap();
+                    assert_eq!(got.as_ref(), rows.get(key), "SEED={seed} {key:?}");
+                }
+                for key in keys.iter().take(100) {
+                    let want = rows
+                        .range(key.clone()..)
+                        .map(|(k, v)| (k.clone(), v.clone()));
+                    let cache = rng.bool().then(|| cache.clone());
+                    let got = rows_from(&table, cache, key).await.unwrap();
+                    assert!(got.into_iter().eq(want), "SEED={seed} from {key:?}");
+                }
+            });
+        }
+    }
+
+    fn check_meta(meta: &TableMeta, rows: &Rows, seed: u64) {
+        let versions = || rows.values().map(|(entry, _)| entry.version);
+        let tombstones = rows
+            .values()
+            .filter(|(e, _)| e.as_entry().value().is_none());
+        let want = TableMeta {
+            thins_ms: None,
+            id: seed,
+            bytes: meta.bytes,
+            smallest: rows.keys().next().unwrap().clone(),
+            largest: rows.keys().last().unwrap().clone(),
+            entries: rows.len() as u64,
+            tombstones: tombstones.count() as u64,
+            min_version: versions().min().unwrap(),
+            max_version: versions().max().unwrap(),
+        };
+        assert_eq!(*meta, want, "SEED={seed}");
+    }
+
+    /// Opens `bytes` as the table, and checks that every row that it returns is correct. Returns true if no read
+    /// failed.
+    fn reads_back_intact(bytes: &[u8], meta: &TableMeta, rows: &Rows) -> bool {
+        let world = World::new(1);
+        let rt = world.boot(0, 1).remove(0);
+        let path = Path::new("/t.sst");
+        world.disk(0).write(path, bytes);
+        let cache = Rc::new(Cache::new(1 << 20));
+        world.run(&rt, async {
+            let Ok(table) = Table::open(&rt, path, 0, meta.clone()).await else {
+                return false;
+            };
+            let mut is_intact = true;
+            for (key, value) in rows {
+                match get(&table, &cache, key).await {
+                    Ok(got) => assert_eq!(got.as_ref(), Some(value), "{key:?}"),
+                    Err(error) if error.io.is_none() => is_intact = false,
+                    Err(error) => panic!("{error}"),
+                }
+            }
+            match rows_from(&table, None, b"").await {
+                Ok(got) => assert!(got.into_iter().eq(rows.clone())),
+                Err(error) if error.io.is_none() => is_intact = false,
+                Err(error) => panic!("{error}"),
+            }
+            is_intact
+        })
+    }
+
+    fn small_table(compression: Compression) -> (Vec<u8>, TableMeta, Rows) {
+        let rows = random_rows(&mut Rng::with_seed(8), 12);
+        let world = World::new(1);
+        let rt = world.boot(0, 1).remove(0);
+        let path = Path::new("/t.sst");
+        let mut policy = SMALL_BLOCKS;
+        policy.keys_per_block_max = 7;
+        policy.compression = compression;
+        let meta = world.run(&rt, write(&rt, path, 77, policy, &rows)).unwrap();
+        (world.disk(0).read(path).unwrap(), meta, rows)
+    }
+
+    #[test]
+    fn every_flipped_bit_is_refused_or_harmless() {
+        flip_every_bit(Compression::Off);
+    }
+
+    #[test]
+    fn every_flipped_bit_of_a_compressed_table_is_refused_or_harmless() {
+        flip_every_bit(Compression::Lz4);
+    }
+
+    fn flip_every_bit(compression: Compression) {
+        let (bytes, meta, rows) = small_table(compression);
+        assert!(reads_back_intact(&bytes, &meta, &rows));
+        let footer_at = bytes.len() - FOOTER_BYTES;
+        let footer = Footer::decode(&bytes[footer_at..], 77, meta.bytes).unwrap();
+        assert_eq!(footer.compressed, compression == Compression::Lz4);
+        let body = footer.props.end().unwrap() as usize;
+        for pos in (0..body).chain(footer_at..bytes.len()) {
+            // One checksum covers the whole footer, so it is enough to sample its zero padding.
+            if pos > footer_at + 100 && !pos.is_multiple_of(97) {
+                continue;
+            }
+            for bit in 0..8 {
+                let mut bad = bytes.clone();
+                bad[pos] ^= 1 << bit;
+                assert!(!reads_back_intact(&bad, &meta, &rows), "byte {pos}");
+            }
+        }
+        let mut padding = bytes.clone();
+        padding[body] ^= 1;
+        assert!(
+            reads_back_intact(&padding, &meta, &rows),
+            "padding is never read"
+        );
+    }
+
+    #[test]
+    fn every_truncation_and_foreign_file_is_refused() {
+        let (bytes, meta, rows) = small_table(Compression::Off);
+        for len in 0..bytes.len() {
+            assert!(!reads_back_intact(&bytes[..len], &meta, &rows), "{len}");
+            let shorter = TableMeta {
+                bytes: len as u64,
+                ..meta.clone()
+            };
+            assert!(!reads_back_intact(&bytes[..len], &shorter, &rows), "{len}");
+        }
+        let other_id = TableMeta {
+            id: 78,
+            ..meta.clone()
+        };
+        let other_count = TableMeta {
+            entries: meta.entries + 1,
+            ..meta.clone()
+        };
+        let other_key = TableMeta {
+            largest: b"zz".to_vec(),
+            ..meta.clone()
+        };
+        for other in [other_id, other_count, other_key] {
+            assert!(!reads_back_intact(&bytes, &other, &rows), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_block_in_the_wrong_place_is_refused() {
+        let (bytes, meta, _) = small_table(Compression::Off);
+        let footer = Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], 77, meta.bytes).unwrap();
+        let (_, index) = bytes.split_at(footer.index.offset as usize);
+        let index = &index[..footer.index.bytes as usize];
+        let payload = table::unseal(index, BlockType::Index, 77, footer.index.offset).unwrap();
+        let index = SparseIndex::parse(payload, footer.index.offset).unwrap();
+        let first = index.handle(0).unwrap();
+        let end = first.bytes as usize;
+        assert!(table::unseal(&bytes[..end], BlockType::Data, 77, 0).is_ok());
+        for (kind, id, offset) in [
+            (BlockType::Data, 78, 0),
+            (BlockType::Data, 77, 4096),
+            (BlockType::Index, 77, 0),
+        ] {
+            assert!(table::unseal(&bytes[..end], kind, id, offset).is_err());
+        }
+    }
+
+    #[test]
+    fn blocks_are_cached_until_they_are_erased() {
+        let (bytes, meta, rows) = small_table(Compression::Off);
+        let world = World::new(1);
+        let rt = world.boot(0, 1).remove(0);
+        let path = Path::new("/t.sst");
+        world.disk(0).write(path, &bytes);
+        let cache = Cache::new(1 << 20);
+        world.run(&rt, async {
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            let key = rows.keys().next().unwrap();
+            get(&table, &cache, key).await.unwrap();
+            let reads = world.disk(0).ops();
+            get(&table, &cache, key).await.unwrap();
+            assert_eq!(world.disk(0).ops(), reads);
+            assert_eq!(cache.stats(), (1, 1));
+            table.erase_from(&cache);
+            let probe = table.probe(&cache, key);
+            assert!(matches!(probe, Probe::Load(_)));
+        });
+    }
+}

@@ -1,0 +1,48 @@
+//! Tests of cleanup: the rows of slices that the node no longer replicates are removed permanently from the memtables
+//! and every level, and all other rows stay.
+
+use std::time::Duration;
+
+use super::{TestShard, options, world};
+use crate::base::hash::KeyHash;
+use crate::base::slices::{Slice, Slices};
+
+#[test]
+fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
+    let dropped_slices: Slices = Slice::all()
+        .filter(|slice| slice.index() % 2 == 0)
+        .collect();
+    let is_kept =
+        |key: &str| !dropped_slices.contains(Slice::of(KeyHash::of(key.as_bytes()).token()));
+    let keys = || (0..600).map(|n| format!("{:04}", n * 7 % 600));
+    for seed in 0..6 {
+        let world = world(seed);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = TestShard::open(&rt, options(), 0).await;
+            for key in keys() {
+                shard.put_pipelined(&key, 100).await.unwrap();
+            }
+            // Compactions are still running, and the last rows are only in memory.
+            shard.wait_for_writes(0).await;
+            shard.shared.start_cleanup(&dropped_slices);
+            let until = rt.now() + Duration::from_secs(10);
+            while shard.store.cleanup_pending_bytes() > 0 {
+                assert!(rt.now() < until, "seed {seed}");
+                rt.sleep(Duration::from_millis(1)).await;
+            }
+        });
+        world.crash(1);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let shard = TestShard::open(&rt, options(), 1000).await;
+            for key in keys() {
+                assert_eq!(
+                    shard.get(&key).await.is_some(),
+                    is_kept(&key),
+                    "seed {seed}, key {key}"
+                );
+            }
+        });
+    }
+}

@@ -1,0 +1,120 @@
+//! Pure. The messages for cluster status and for watches. Releases before 0.6.0 support none of them.
+//!
+//! ```text
+//! 18 Tell                                                           98 Told      varint length, a JSON object
+//! 19 Follow  flags u8, shard u16, position, prefix, [slices 512]    99 Followed  flags u8, position, rows
+//!
+//! position = feed u64, number u64      flags = Follow: 1 EXACT, 2 WAITS, 4 SLICES    Followed: 1 MORE, 2 LOST
+//! ```
+//!
+//! [`crate::base::changefeed`] describes how a `Follow` request subscribes to expiries within this format.
+
+use std::borrow::Cow;
+
+use super::message::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
+use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
+use crate::base::codec::{Cursor, put_prefixed};
+use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX};
+
+/// A status or change feed message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchMessage<'a> {
+    /// Requests the responder's status.
+    Tell,
+    /// The reply to `Tell`: what `GET /cluster` shows about the responder. It is JSON, so that later releases can add
+    /// fields.
+    Told { vitals: &'a [u8] },
+    /// Requests the next changes from the change feed of one shard.
+    Follow(Box<FeedRequest>),
+    /// The reply to a change feed request.
+    Followed(Cow<'a, FeedResponse>),
+}
+
+const TELL: u8 = 0x18;
+const TOLD: u8 = 0x98;
+const FOLLOW: u8 = 0x19;
+const FOLLOWED: u8 = 0x99;
+
+impl<'a> WatchMessage<'a> {
+    pub(super) fn kind(&self) -> u8 {
+        match self {
+            WatchMessage::Tell => TELL,
+            WatchMessage::Told { .. } => TOLD,
+            WatchMessage::Follow(_) => FOLLOW,
+            WatchMessage::Followed(_) => FOLLOWED,
+        }
+    }
+
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            WatchMessage::Tell => {}
+            WatchMessage::Told { vitals } => put_prefixed(out, vitals),
+            WatchMessage::Follow(it) => {
+                out.push(
+                    u8::from(it.keys.exact)
+                        | u8::from(it.waits) << 1
+                        | u8::from(it.slices.is_some()) << 2,
+                );
+                out.extend(it.shard.to_le_bytes());
+                put_position(out, it.from);
+                put_prefixed(out, &it.keys.prefix);
+                if let Some(slices) = &it.slices {
+                    out.extend(slices.to_bytes());
+                }
+            }
+            WatchMessage::Followed(it) => {
+                out.push(u8::from(it.more) | u8::from(it.lost) << 1);
+                put_position(out, it.next);
+                put_rows(out, &it.rows.iter().collect::<Vec<_>>());
+            }
+        }
+    }
+
+    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
+    pub(super) fn read(
+        kind: u8,
+        cursor: &mut Cursor<'a>,
+    ) -> Result<Option<WatchMessage<'a>>, Malformed> {
+        Ok(Some(match kind {
+            TELL => WatchMessage::Tell,
+            TOLD => WatchMessage::Told {
+                vitals: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)?,
+            },
+            FOLLOW => {
+                let flags = read_flags(cursor, 7)?;
+                WatchMessage::Follow(Box::new(FeedRequest {
+                    shard: cursor.u16()?,
+                    from: read_position(cursor)?,
+                    keys: WatchedKeys {
+                        prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(),
+                        exact: flags & 1 != 0,
+                    },
+                    waits: flags & 2 != 0,
+                    slices: read_slices(cursor, flags & 4 != 0)?,
+                }))
+            }
+            FOLLOWED => {
+                let flags = read_flags(cursor, 3)?;
+                WatchMessage::Followed(Cow::Owned(FeedResponse {
+                    next: read_position(cursor)?,
+                    rows: read_rows(cursor)?.into_iter().collect(),
+                    more: flags & 1 != 0,
+                    lost: flags & 2 != 0,
+                }))
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+fn put_position(out: &mut Vec<u8>, position: FeedPosition) {
+    out.extend(position.feed.to_le_bytes());
+    out.extend(position.number.to_le_bytes());
+}
+
+fn read_position(cursor: &mut Cursor<'_>) -> Result<FeedPosition, Malformed> {
+    Ok(FeedPosition {
+        feed: cursor.u64()?,
+        number: cursor.u64()?,
+    })
+}

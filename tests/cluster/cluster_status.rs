@@ -1,0 +1,36 @@
+//! `GET /cluster`: any member reports the status of all members.
+
+use serde_json::Value;
+
+use crate::three_nodes::{ThreeNodes, get, wait_until};
+
+/// Waits until the first node's report on the last node satisfies the predicate.
+fn wait_for_member_status(cluster: &ThreeNodes, what: &str, predicate: impl Fn(&Value) -> bool) {
+    let name = format!("localhost:{}", cluster.port(2));
+    wait_until(what, || {
+        let text = get(cluster.node(0), "/cluster").1;
+        let all: Value = serde_json::from_str(&text).expect("JSON");
+        let members = all["members"].as_array().expect("a list");
+        assert_eq!((members.len(), &all["n"]), (3, &3.into()));
+        members
+            .iter()
+            .any(|it| it["name"] == name && predicate(it))
+            .then_some(())
+            .ok_or(text)
+    });
+}
+
+#[test]
+fn a_member_is_shown_with_its_own_status_or_its_last_one_if_unreachable() {
+    let mut cluster = ThreeNodes::start(&[]);
+    cluster.put(2, "a", "1");
+    wait_for_member_status(&cluster, "counted", |it| {
+        it["state"] == "up" && it["requests"] == 1 && it["cores"] == 1 && it["copies"] == 4096
+    });
+    cluster.node(2).signal("STOP");
+    wait_for_member_status(&cluster, "silent", |it| it["age_ms"].as_u64() > Some(1400));
+    cluster.kill(2);
+    wait_for_member_status(&cluster, "down", |it| {
+        it["state"] == "down" && it["why"] != "" && it["requests"] == 1
+    });
+}

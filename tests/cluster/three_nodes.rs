@@ -1,0 +1,242 @@
+//! A fixture of three nodes on loopback, each with its own directory, that list each other as peers.
+
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+
+use kvstore::checker::live::Plan;
+use tempfile::TempDir;
+
+use crate::client::Connection;
+use crate::process::{Node, scratch};
+
+/// How long a test waits for an expected state before it fails.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Repeats a check until it succeeds. Panics after [`WAIT_TIMEOUT`] with the last error of the check.
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> Result<(), String>) {
+    let since = Instant::now();
+    loop {
+        match condition() {
+            Ok(()) => return,
+            Err(seen) if since.elapsed() > WAIT_TIMEOUT => panic!("not {what}; seen last: {seen}"),
+            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
+/// Returns ports that are free and stay free. They lie below the range that the kernel gives to clients, in which a
+/// dial to a node that is not running could connect to itself (TCP's simultaneous open) and occupy the port.
+pub(crate) fn ports<const N: usize>() -> [u16; N] {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let start = std::process::id() as u16;
+    std::array::from_fn(|_| {
+        loop {
+            let step = NEXT.fetch_add(1, Ordering::Relaxed);
+            let port = 10_240 + start.wrapping_mul(97).wrapping_add(step) % 20_000;
+            if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+                return port;
+            }
+        }
+    })
+}
+
+/// Returns a list of peers, such as `localhost:8081,localhost:8082`.
+pub(crate) fn peer_list(ports: &[u16]) -> String {
+    let names: Vec<String> = ports
+        .iter()
+        .map(|port| format!("localhost:{port}"))
+        .collect();
+    names.join(",")
+}
+
+/// Starts a member whose data is in `<dir>/<name>/data`.
+pub(crate) fn start_member(
+    dir: &Path,
+    name: &str,
+    port: u16,
+    settings: &[(&str, &str)],
+    flags: &[&str],
+) -> Node {
+    let cwd = dir.join(name);
+    std::fs::create_dir_all(&cwd).expect("scratch is writable");
+    match Node::try_start(&cwd, port, settings, flags) {
+        Ok(node) => node,
+        Err(text) => panic!("node {name} does not start:\n{text}"),
+    }
+}
+
+/// What a node has written to its log since its directory was created.
+pub(crate) fn log(node: &Node) -> String {
+    std::fs::read_to_string(node.cwd.join("data/node.log")).expect("a running node has a log")
+}
+
+/// Waits for a line with `text` in the log of a node.
+pub(crate) fn wait_for_log(node: &Node, text: &str) {
+    wait_until(&format!("told: {text}"), || {
+        let log = log(node);
+        log.contains(text).then_some(()).ok_or(log)
+    });
+}
+
+/// The number of consecutive health checks of a node. Each connection reaches one of its cores, and each core has its
+/// own failure detector.
+pub(crate) const HEALTH_POLLS: usize = 12;
+
+/// Waits until all cores of a node answer `/health` with this status code and this status in the body.
+pub(crate) fn wait_for_health(node: &Node, code: u16, status: &str) {
+    wait_until(&format!("{status}: port {}", node.port), || {
+        for _ in 0..HEALTH_POLLS {
+            let answer = node.connect().get("/health").map_err(|e| e.to_string())?;
+            let text = answer.text();
+            if answer.status != code || !text.contains(&format!("\"status\":\"{status}\"")) {
+                return Err(format!("{} {text}", answer.status));
+            }
+        }
+        Ok(())
+    });
+}
+
+/// Writes a key, and expects the answer `OK`.
+pub(crate) fn put(node: &Node, target: &str, key: &str, value: &str) {
+    let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+    let answer = node.connect().post(target, body.as_bytes());
+    let answer = answer.expect("an answer");
+    assert_eq!(
+        (answer.status, answer.text().as_str()),
+        (200, "OK"),
+        "{key}"
+    );
+}
+
+/// Returns status and body of a GET.
+pub(crate) fn get(node: &Node, target: &str) -> (u16, String) {
+    let answer = node.connect().get(target).expect("an answer");
+    (answer.status, answer.text())
+}
+
+/// Returns a workload for the clients of `kvstore verify` with N = 3 and majority quorums, which runs until the test
+/// stops it.
+pub(crate) fn plan(prefix: &str) -> Plan {
+    Plan {
+        clients: 6,
+        keys: 24,
+        copies: 3,
+        write_quorum: 2,
+        read_quorum: 2,
+        seed: 1,
+        duration: Duration::from_secs(600),
+        prefix: prefix.to_owned(),
+        authorization: None,
+    }
+}
+
+pub(crate) struct ThreeNodes {
+    dir: TempDir,
+    ports: [u16; 3],
+    nodes: [Option<Node>; 3],
+    settings: Vec<(String, String)>,
+}
+
+impl ThreeNodes {
+    /// Starts three nodes and waits until they see each other.
+    pub(crate) fn start(settings: &[(&str, &str)]) -> ThreeNodes {
+        let own = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+        let mut cluster = ThreeNodes {
+            dir: scratch(),
+            ports: ports(),
+            nodes: [None, None, None],
+            settings: settings.iter().map(own).collect(),
+        };
+        for at in 0..3 {
+            cluster.start_node(at);
+        }
+        cluster.wait_until_healthy();
+        cluster
+    }
+
+    /// Starts a node that is not running.
+    pub(crate) fn start_node(&mut self, at: usize) {
+        self.start_node_with(at, &[]);
+    }
+
+    /// Starts a node that is not running, with additional flags.
+    pub(crate) fn start_node_with(&mut self, at: usize, more: &[&str]) {
+        let others: Vec<u16> = (0..3)
+            .filter(|other| *other != at)
+            .map(|other| self.ports[other])
+            .collect();
+        let settings: Vec<(&str, &str)> = self
+            .settings
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+        let peers = peer_list(&others);
+        let mut flags = vec!["-peers", &peers];
+        flags.extend(more);
+        // Members may have different numbers of cores.
+        if at == 2 {
+            flags.extend(["-cores", "1"]);
+        }
+        let name = format!("node{}", at + 1);
+        let port = self.ports[at];
+        self.nodes[at] = Some(start_member(
+            self.dir.path(),
+            &name,
+            port,
+            &settings,
+            &flags,
+        ));
+    }
+
+    pub(crate) fn node(&self, at: usize) -> &Node {
+        self.nodes[at].as_ref().expect("it runs")
+    }
+
+    pub(crate) fn port(&self, at: usize) -> u16 {
+        self.ports[at]
+    }
+
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().flatten()
+    }
+
+    /// Kills a node with SIGKILL.
+    pub(crate) fn kill(&mut self, at: usize) {
+        self.nodes[at].take().expect("it runs").kill();
+    }
+
+    /// Sends SIGTERM, and expects exit code 0.
+    pub(crate) fn stop(&mut self, at: usize) {
+        let ended = self.nodes[at].take().expect("it runs").stop();
+        assert_eq!(ended.code(), Some(0));
+    }
+
+    /// Waits until all three nodes see each other as up.
+    pub(crate) fn wait_until_healthy(&self) {
+        for at in 0..3 {
+            wait_for_health(self.node(at), 200, "ok");
+        }
+    }
+
+    /// Waits until the running nodes know that another one is down.
+    pub(crate) fn wait_until_failure_detected(&self) {
+        for node in self.running() {
+            wait_for_health(node, 200, "degraded");
+        }
+    }
+
+    pub(crate) fn connect(&self, at: usize) -> Connection {
+        self.node(at).connect()
+    }
+
+    pub(crate) fn put(&self, at: usize, key: &str, value: &str) {
+        put(self.node(at), "/put", key, value);
+    }
+
+    /// Returns what one node answers with R=1.
+    pub(crate) fn get(&self, at: usize, key: &str) -> (u16, String) {
+        get(self.node(at), &format!("/get?key={key}&r=1"))
+    }
+}

@@ -1,0 +1,277 @@
+//! `kvstore import` with the files that people have: arrays, batches, plain objects and CSV.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use super::{TestNode, rows};
+use crate::commands::{printed, url};
+use crate::process::command;
+use crate::start::refused;
+
+/// Imports the input into an empty node, and returns the rows that it has then.
+fn imported(test_node: &TestNode, flags: &str, input: &str) -> String {
+    let run = test_node.run_with_input(format!("import {flags}").trim_end(), input);
+    assert!(run.status.success(), "{input}: {run:?}");
+    let rows = test_node.run_ok("scan");
+    test_node.run_ok("del -prefix k");
+    rows
+}
+
+#[test]
+fn arrays_batches_objects_and_csv_give_the_same_rows() {
+    let test_node = TestNode::new();
+    let (one, two) = (
+        r#"{"key":"k1","value":"a,;\"b\"]}\né"}"#,
+        r#"{"key":"k2","value":""}"#,
+    );
+    let quoted = "\"a,;\"\"b\"\"]}\né\"";
+    for (flags, input) in [
+        ("", format!("[{one},{two}]")),
+        (
+            "",
+            format!("\u{feff}[\r\n  {one},\r\n  {two},\r\n  {{\"end\":true,\"rows\":2}}\r\n]\r\n"),
+        ),
+        ("", format!("{{\"items\":[{one},{two}]}}")),
+        (
+            "",
+            format!("{{ \"w\": 1,\n \"items\": [{one}] }}\n{{\"items\":[]}}{{\"items\":[{two}]}}"),
+        ),
+        (
+            "-format object",
+            "{\"k1\":\"a,;\\\"b\\\"]}\\né\", \"k2\" : \"\"}\n".to_owned(),
+        ),
+        ("", format!("key,value\nk1,{quoted}\nk2,")),
+        (
+            "",
+            format!("\u{feff}Key;VALUE;\r\nk1;{quoted};\r\n;;\r\n\r\nk2;;\r\n"),
+        ),
+        (
+            "",
+            format!("sep=;\r\n\"Value\";\"Key\"\r\n{quoted};k1\r\n;k2\r\n"),
+        ),
+        (
+            "-format csv",
+            format!("key\tvalue \tbase64\rk1\t{quoted}\t\rk2\t\t\r"),
+        ),
+    ] {
+        assert_eq!(
+            imported(&test_node, flags, &input),
+            format!("{one}\n{two}\n"),
+            "{input}"
+        );
+    }
+    let noted = test_node.run_with_input("import", "key,note,value\nk2,unused,\n");
+    assert!(
+        noted.stderr.starts_with(b"warning: the column \"note\""),
+        "{noted:?}"
+    );
+    assert_eq!(imported(&test_node, "", "[]"), format!("{two}\n"));
+    for (flags, empty) in [
+        ("", "[]"),
+        ("", "{\"items\":[]}"),
+        ("", "key,value\n"),
+        ("-format object", "{}"),
+    ] {
+        assert_eq!(imported(&test_node, flags, empty), "");
+    }
+}
+
+#[test]
+fn a_batch_keeps_its_deletions_and_expiries() {
+    let test_node = TestNode::with("{\"key\":\"k0\",\"value\":\"\"}\n");
+    let items = r#""items":[{"key":"k0","delete":true},{"key":"k1","base64":"/w=="},{"key":"k2","value":"","ends":1}]"#;
+    for input in [
+        format!("{{{items},\"ttl\":\"1h\"}}"),
+        format!("{{\"ttl\":3600,{items}}}"),
+        "key,value,base64,ttl\nk1,,/w==,1h\n".to_owned(),
+    ] {
+        let rows = imported(&test_node, "", &input);
+        assert!(
+            rows.starts_with(r#"{"key":"k1","base64":"/w==","ends":"#) && rows.lines().count() == 1,
+            "{rows}"
+        );
+    }
+    let late = format!(
+        "{{\"items\":[{}],\"ttl\":60}}",
+        rows(1001).trim_end().replace('\n', ",")
+    );
+    assert!(
+        refused(&test_node.run_with_input("import", &late), 3)
+            .0
+            .contains("move it before items")
+    );
+}
+
+/// Expects each input to end with exit code 3 and these words, and only the key `k` to be stored.
+fn assert_refused(test_node: &TestNode, cases: &[(&str, String, &str)]) {
+    for (flags, input, expected) in cases {
+        let (error, hint) = refused(
+            &test_node.run_with_input(format!("import {flags}").trim_end(), input),
+            3,
+        );
+        assert!(
+            format!("{error} {hint}").contains(expected),
+            "{input}: {error}; {hint}"
+        );
+    }
+    assert_eq!(test_node.run_ok("scan -keys"), "k\n");
+}
+
+#[test]
+fn bad_json_is_named_by_line_and_column_and_is_never_taken_for_complete() {
+    let row = r#"{"key":"k","value":"1"}"#;
+    let cases = [
+        ("", String::new(), "the input is empty"),
+        ("", format!("{row}\n"), "cut off after line 1"),
+        ("", r#"{"a":"1"}"#.to_owned(), "-format object"),
+        ("", "a,1\nb,2\n".to_owned(), "the columns key and value"),
+        (
+            "",
+            format!("[{row},\n {{\"key\":\"b\",\"value\":2}}]"),
+            "line 2, column 21: invalid type",
+        ),
+        (
+            "",
+            format!("[{row}"),
+            "line 1, column 25: the file is cut off",
+        ),
+        (
+            "",
+            format!("[{row}{row}]"),
+            "line 1, column 25: expected ','",
+        ),
+        ("", format!("[{row}] x"), "line 1, column 27: expected '['"),
+        (
+            "",
+            format!("[{row},[\"a\",\"b\"]]"),
+            "line 1, column 26: expected {",
+        ),
+        (
+            "",
+            format!("[{row},{{\"end\":true,\"rows\":2}}]"),
+            "had 2 rows",
+        ),
+        ("", format!("{{\"items\":[{row}]"), "cut off"),
+        (
+            "",
+            format!("{{\"items\":[{row}],\"if\":\"absent\"}}"),
+            "unknown field \"if\"",
+        ),
+        ("-format object", String::new(), "cut off"),
+        (
+            "-format object",
+            "{\"k\":\"1\",\n\"b\":null}".to_owned(),
+            "line 2, column 8: invalid type",
+        ),
+    ];
+    assert_refused(&TestNode::new(), &cases);
+}
+
+#[test]
+fn a_bad_csv_row_is_named_and_can_be_skipped() {
+    let test_node = TestNode::new();
+    let cases = [
+        ("-format csv", String::new(), "the file is empty"),
+        (
+            "",
+            "key,value,Expires\n".to_owned(),
+            "line 1, column 3: the column expires",
+        ),
+        (
+            "",
+            "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(),
+            "line 5, column 3: ",
+        ),
+        (
+            "",
+            "key,value\nk,1\nb\n".to_owned(),
+            "line 3, column 2: the row has too few",
+        ),
+        (
+            "",
+            "key,value\nk,\"1\nb,2\n".to_owned(),
+            "line 2, column 2: a quote is not closed",
+        ),
+        (
+            "",
+            "key, value\nk, 1\n".to_owned(),
+            "line 2, column 2: it is unclear",
+        ),
+    ];
+    assert_refused(&test_node, &cases);
+    let csv = "key,value\nk1,1\nbad\nk3,3\n";
+    assert!(
+        refused(&test_node.run_with_input("import", csv), 3)
+            .1
+            .contains("-skip 2 goes on after it")
+    );
+    test_node.run_ok("del -prefix k");
+    assert_eq!(
+        imported(&test_node, "-skip 2", csv),
+        "{\"key\":\"k3\",\"value\":\"3\"}\n"
+    );
+}
+
+#[test]
+fn rows_are_stored_while_the_input_is_still_arriving() {
+    let test_node = TestNode::new();
+    for (flags, opening, row) in [
+        ("-q", "[", r#"{"key":"k#","value":""},"#),
+        ("-q", "{\"items\":[", r#"{"key":"k#","value":""},"#),
+        ("-format=object", "{", r#""k#":"","#),
+        ("-q", "key,value\n", "k#,\n"),
+    ] {
+        let mut import = command(test_node.1.path());
+        import
+            .args(["import", flags, &url(&test_node.0)])
+            .stdin(Stdio::piped())
+            .stderr(Stdio::null());
+        let mut child = import.spawn().expect("it starts");
+        let mut input = child.stdin.take().expect("a pipe");
+        input.write_all(opening.as_bytes()).expect("it reads");
+        let is_stored = (0..200).any(|round| {
+            let rows: String = (0..2000)
+                .map(|n| row.replace('#', &format!("{round}-{n}")))
+                .collect();
+            input.write_all(rows.as_bytes()).expect("it reads");
+            !test_node.run_ok("scan -keys -limit 1").is_empty()
+        });
+        drop(input);
+        child.wait().expect("it is our child");
+        assert!(is_stored, "{opening}");
+        test_node.run_ok("del -prefix k");
+    }
+}
+
+#[test]
+fn a_file_name_is_not_taken_for_a_node() {
+    let (test_node, one) = (TestNode::new(), "{\"key\":\"k\",\"value\":\"1\"}\n");
+    let node = url(&test_node.0);
+    for name in ["rows.CSV", "./dump", "dump"] {
+        std::fs::write(test_node.1.path().join(name), "key,value\nk,1\n").expect("a scratch file");
+        assert_eq!(
+            imported(&test_node, &format!("{node} {name}"), ""),
+            one,
+            "{name}"
+        );
+    }
+    assert_eq!(imported(&test_node, "rows.CSV", ""), one);
+    assert_eq!(imported(&test_node, "-", "key,value\nk,1\n"), one);
+    // When stdin is redirected, an argument that is both a port and a file name is taken as the node.
+    let port = test_node.0.port.to_string();
+    std::fs::write(test_node.1.path().join(&port), "key,value\nk,2\n").expect("a scratch file");
+    assert_eq!(imported(&test_node, &port, "key,value\nk,1\n"), one);
+    for (line, expected) in [
+        (format!("import {node} none.json"), "No such file"),
+        (format!("import {node} rows.CSV ./dump"), "one FILE"),
+        (format!("export {node} all.ndjson"), "> FILE"),
+        (format!("backup nightly {node} /mnt/safe"), "-to DIR"),
+    ] {
+        let (error, hint) = refused(&test_node.run_with_input(&line, ""), 2);
+        assert!(
+            format!("{error} {hint}").contains(expected),
+            "{line}: {error}; {hint}"
+        );
+    }
+    assert_eq!(printed(&test_node.run_with_input("scan", ""), 0), "");
+}

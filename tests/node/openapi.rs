@@ -1,0 +1,259 @@
+//! Checks the API descriptions against a real node: `/openapi.json`, and the example programs in `docs/api.md`.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::client::Answer;
+use crate::process::{Node, scratch};
+use crate::real_clients::{assert_success, is_installed, runs};
+
+/// Requests, their bodies, and the status they get.
+#[rustfmt::skip]
+const REQUESTS: &[(&str, &str, u16)] = &[
+    ("POST /put?w=1", r#"{"key":"a","value":"1"}"#, 200),
+    ("PUT /put", r#"{"key":"b","value":"2","consistency":"all"}"#, 200),
+    ("POST /put", r#"{"key":"a"}"#, 400),
+    ("POST /put", r#"{"key":"f","value":"3","ends":1}"#, 200),
+    ("POST /batch", r#"{"items":[{"key":"c","base64":"/w=="},{"key":"d","delete":true}]}"#, 200),
+    ("POST /batch", r#"{"items":[{"key":1}]}"#, 400),
+    ("PUT /kv/e", "bytes", 200),
+    ("GET /kv/c", "", 200),
+    ("GET /get?key=a", "", 200),
+    ("GET /get?key=d", "", 404),
+    ("GET /mget?key=a&key=b", "", 200),
+    ("GET /mget?key=a&key=c&format=ndjson", "", 200),
+    ("GET /scan?limit=1&reverse=true", "", 200),
+    ("GET /scan?keys=true", "", 200),
+    ("GET /scan?count=true", "", 200),
+    ("GET /scan?format=ndjson", "", 200),
+    ("GET /watch?key=a&prefix=a", "", 400),
+    ("GET /kv/c?wait=1s", "", 200),
+    ("POST /delete", r#"{"key":"a"}"#, 200),
+    ("DELETE /delete?key=b", "", 200),
+    ("DELETE /kv/e", "", 200),
+    ("POST /backup?name=n", "", 200),
+    ("POST /backup?name=n", "", 409),
+    ("POST /backup?name=..", "", 400),
+    ("GET /backup?name=n/shards", "", 400),
+    ("GET /backup", "", 200),
+    ("GET /backup?name=n", "", 200),
+    ("DELETE /backup", "", 400),
+    ("DELETE /backup?name=n", "", 200),
+    ("DELETE /backup?name=n", "", 404),
+    ("GET /metrics", "", 200),
+    ("GET /metrics?format=prometheus", "", 200),
+    ("GET /cluster", "", 200),
+    ("POST /cluster", r#"{"add":["a:1"],"set":{"n":3}}"#, 409),
+    ("POST /cluster", r#"{"ad":["a:1"]}"#, 400),
+    ("DELETE /cluster", "", 409),
+    ("GET /health", "", 200),
+    ("GET /ready", "", 200),
+    ("GET /", "", 200),
+    ("GET /openapi.json", "", 200),
+];
+
+fn send_request(node: &Node, request: &str, body: &str) -> Answer {
+    let fields = format!(
+        "Host: localhost\r\nAccept: application/json\r\nContent-Length: {}",
+        body.len()
+    );
+    let mut client = node.connect();
+    let sent = client.send(format!("{request} HTTP/1.1\r\n{fields}\r\n\r\n{body}").as_bytes());
+    sent.and_then(|()| client.answer()).expect("an answer")
+}
+
+fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+struct OpenApiSpec(Value);
+
+impl OpenApiSpec {
+    fn of(node: &Node) -> OpenApiSpec {
+        OpenApiSpec(
+            serde_json::from_slice(&send_request(node, "GET /openapi.json", "").body)
+                .expect("JSON"),
+        )
+    }
+
+    fn resolve_ref<'a>(&'a self, it: &'a Value) -> &'a Value {
+        let named = |name: &str| self.0.pointer(&name[1..]).expect(name);
+        it["$ref"].as_str().map_or(it, named)
+    }
+
+    /// True if `value` matches `schema`. Only the structural keywords of JSON Schema are checked.
+    fn matches_schema(&self, schema: &Value, value: &Value) -> bool {
+        let schema = self.resolve_ref(schema);
+        let kind = match value {
+            Value::Null => "null",
+            Value::Bool(_) => "boolean",
+            Value::Number(number) if number.is_f64() => "number",
+            Value::Number(_) => "integer",
+            Value::String(_) => "string",
+            Value::Array(_) => "array",
+            Value::Object(_) => "object",
+        };
+        let of = |name| {
+            schema["properties"]
+                .get(name)
+                .unwrap_or(&schema["additionalProperties"])
+        };
+        *schema != Value::Bool(false)
+            && schema
+                .get("type")
+                .is_none_or(|it| it == kind || list(it).any(|it| it == kind))
+            && schema
+                .get("enum")
+                .is_none_or(|all| list(all).any(|it| it == value))
+            && schema
+                .get("anyOf")
+                .is_none_or(|all| list(all).any(|it| self.matches_schema(it, value)))
+            && list(&schema["required"]).all(|name| members(value).any(|(it, _)| name == it))
+            && list(value).all(|item| self.matches_schema(&schema["items"], item))
+            && members(value).all(|(name, it)| self.matches_schema(of(name), it))
+    }
+
+    fn check(&self, operation: &Value, answer: &Answer, request: &str) {
+        let all = &operation["responses"];
+        let documented = self.resolve_ref(
+            all.get(answer.status.to_string())
+                .unwrap_or(&all["default"]),
+        );
+        let kind = answer
+            .field("content-type")
+            .and_then(|it| it.split(';').next());
+        let content = documented["content"]
+            .get(kind.expect(request))
+            .expect(request);
+        let json = |text: &str| serde_json::from_str(text).expect(request);
+        let values: Vec<Value> = match kind {
+            Some("application/json") => vec![json(&answer.text())],
+            Some("application/x-ndjson") => answer.text().lines().map(json).collect(),
+            _ => vec![answer.text().into()],
+        };
+        for value in values {
+            assert!(
+                self.matches_schema(&content["schema"], &value),
+                "{request}: {value}"
+            );
+        }
+        for (name, _) in &answer.fields {
+            let is_documented =
+                members(&documented["headers"]).any(|(it, _)| it.eq_ignore_ascii_case(name));
+            assert!(
+                is_documented || !name.starts_with("x-kv"),
+                "{request}: {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_operation_answers_as_it_is_described() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &[]);
+    let (spec, mut tried) = (OpenApiSpec::of(&node), BTreeSet::new());
+    let paths = &spec.0["paths"];
+    for (request, body, status) in REQUESTS {
+        let words: Vec<&str> = request.split([' ', '?']).collect();
+        let path = if words[1].starts_with("/kv/") {
+            "/kv/{key}"
+        } else {
+            words[1]
+        };
+        let (operation, answer) = (
+            &paths[path][words[0].to_lowercase()],
+            send_request(&node, request, body),
+        );
+        assert_eq!(answer.status, *status, "{request}: {}", answer.text());
+        spec.check(operation, &answer, request);
+        if let Ok(body @ Value::Object(_)) = serde_json::from_str(body) {
+            let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
+            assert_eq!(spec.matches_schema(schema, &body), *status != 400, "{body}");
+        }
+        tried.insert(operation["operationId"].to_string());
+    }
+    let all = members(paths).flat_map(|(_, methods)| members(methods));
+    assert_eq!(tried.len(), all.count());
+}
+
+#[test]
+fn methods_and_parameters_are_those_that_the_node_takes() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    for (path, methods) in members(&OpenApiSpec::of(&node).0["paths"]) {
+        for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
+            let request = format!("{method} {}?odd", path.replace("{key}", "k"));
+            let (operation, answer) = (
+                &methods[method.to_lowercase()],
+                send_request(&node, &request, ""),
+            );
+            assert_eq!(answer.status == 405, operation.is_null(), "{request}");
+            if answer.status == 400 {
+                let in_query = list(&operation["parameters"]).filter(|it| it["in"] == "query");
+                let names: Vec<_> = in_query.filter_map(|it| it["name"].as_str()).collect();
+                let known = format!("known here: {}\"", names.join(", "));
+                assert!(
+                    answer.text().contains(&known),
+                    "{request}: {}",
+                    answer.text()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn mget_has_the_documented_limits() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &[]);
+    let status = |keys: usize| {
+        let query: String = (0..keys).map(|n| format!("key={n}&")).collect();
+        send_request(&node, &format!("GET /mget?{query}"), "").status
+    };
+    assert_eq!([status(100), status(101)], [200, 400]);
+    for (key, bytes) in [8 << 20, 8 << 20, 1].into_iter().enumerate() {
+        assert_eq!(
+            send_request(&node, &format!("PUT /kv/{key}"), &"v".repeat(bytes)).status,
+            200
+        );
+    }
+    assert_eq!([status(2), status(3)], [200, 400]);
+}
+
+#[test]
+fn the_documented_example_programs_run() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));
+    for (language, program, probe, arguments) in [
+        ("python", "python3", &["--version"][..], &["kv.py"][..]),
+        ("js", "node", &["-e", "fetch"], &["kv.mjs"]),
+        ("go", "go", &["version"], &["run", "kv.go"]),
+    ] {
+        let (_, rest) = manual
+            .split_once(&format!("```{language}\n"))
+            .expect(language);
+        let (source, _) = rest.split_once("```").expect("its end");
+        if is_installed(program, runs(program, probe)) {
+            send_request(&node, "DELETE /kv/user:1", "");
+            let file = dir.path().join(arguments[arguments.len() - 1]);
+            std::fs::write(file, source).expect("a scratch file");
+            let mut command = Command::new(program);
+            command
+                .args(arguments)
+                .current_dir(dir.path())
+                .env("no_proxy", "localhost");
+            command.env("GOCACHE", concat!(env!("CARGO_TARGET_TMPDIR"), "/go"));
+            let output = command.output().expect("it was found before");
+            assert_success(&output, language);
+            assert!(output.stdout.starts_with(b"Alice\n"), "{output:?}");
+        }
+    }
+}
