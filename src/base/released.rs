@@ -49,6 +49,11 @@ pub(crate) mod in_limits {
         TIME_QUANTUM as SLICE, WATCH_EXPIRIES_MAX as WATCH_ENDS_MAX, WATCH_HEARTBEAT as WATCH_BEAT,
         WATCH_RESYNC_PAUSE as WATCH_RESTATE_PAUSE, WATCHDOG_TIMEOUT as WATCHDOG_PATIENCE,
     };
+
+    /// A fixed limit of the first release, which the memory budget has replaced.
+    pub const HELD_BYTES_PER_CORE_MAX: usize = 1 << 30;
+    /// A fixed limit of the first release, which the memory budget has replaced.
+    pub const PEER_QUEUE_BYTES_MAX: usize = 96 << 20;
 }
 
 mod methods {

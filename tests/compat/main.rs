@@ -1,8 +1,8 @@
 //! Compatibility with releases: stored data opens in every later version, and a cluster upgrades node by node.
 //!
 //! `stored` opens data directories that released binaries have written. `rolling` replaces the nodes of a released
-//! binary with the current one, under load. `tests/scripts/released_tests.sh` checks that programs written against a
-//! released library still work.
+//! binary with the current one, under load. `api` compiles only while every public item of the released libraries is
+//! intact, and `tests/scripts/released_tests.sh` checks that the tests of those releases still work.
 
 #![expect(
     clippy::disallowed_methods,
@@ -22,6 +22,7 @@ mod test_ca;
 #[expect(dead_code, reason = "tests/cluster has more to ask of three nodes")]
 mod three_nodes;
 
+mod api;
 mod rolling;
 mod stored;
 mod watch;

@@ -67,6 +67,10 @@ fn the_repository_is_tidy() {
     complaints.extend(check_circles(&sources));
     complaints.extend(check_methods(&sources));
     for source in &sources {
+        // These files are generated, with one line for each released item.
+        if source.path.starts_with("tests/compat/api/v") {
+            continue;
+        }
         let exists = |name: &str| root.join(name).exists();
         if source.path.starts_with("src/") {
             complaints.extend(check_layers(&table, source));

@@ -123,7 +123,7 @@ impl Coordinator {
             RequiredAcks::majority(placement.replication_factor()),
         );
         Some(QueryReplies {
-            placement: placement,
+            placement,
             replicas: (targets.map(|it| it.node), count),
             tracker: QuorumTracker::new(quorum),
             queried: 0,
