@@ -1,16 +1,19 @@
 //! Replays the golden scenarios through the sockets of the real binary.
 
+use std::slice::Iter;
+
 use kvstore::http::request::Method;
 
 use crate::scenarios::{Scenario, load};
-use crate::server::{Received, Server};
+use crate::server::{Received, Server, TestConnection};
 
-/// Replays one golden scenario. The parser's events determine what the server must do.
-fn replay(server: &Server, scenario: &Scenario) {
+/// Sends the pieces of a scenario. If the first event is `100 Continue`, consumes it and waits for it before the body.
+fn send_pieces(
+    connection: &mut TestConnection,
+    scenario: &Scenario,
+    events: &mut Iter<'_, String>,
+) {
     let name = &scenario.name;
-    let mut connection = server.connect();
-    let mut events = scenario.want.iter();
-    let bytes: usize = scenario.pieces.iter().map(Vec::len).sum();
     for (n, piece) in scenario.pieces.iter().enumerate() {
         if n > 0
             && scenario
@@ -27,6 +30,15 @@ fn replay(server: &Server, scenario: &Scenario) {
         }
         connection.send(piece);
     }
+}
+
+/// Replays one golden scenario. The parser's events determine what the server must do.
+fn replay(server: &Server, scenario: &Scenario) {
+    let name = &scenario.name;
+    let mut connection = server.connect();
+    let mut events = scenario.want.iter();
+    let bytes: usize = scenario.pieces.iter().map(Vec::len).sum();
+    send_pieces(&mut connection, scenario, &mut events);
     let unfinished = scenario
         .want
         .last()

@@ -87,7 +87,7 @@ fn layers() {
 }
 
 #[test]
-fn doorways_and_purity() {
+fn io_and_purity() {
     let table = layer_table(TABLE);
     for bad in [
         "use std::fs;",
@@ -96,15 +96,8 @@ fn doorways_and_purity() {
         "glommio::x();",
         "let t = Instant::now();",
     ] {
-        assert_eq!(
-            check_doorways(&file("src/store/x.rs", bad)).len(),
-            1,
-            "{bad}"
-        );
-        assert!(
-            check_doorways(&file("src/rt/x.rs", bad)).is_empty(),
-            "{bad}"
-        );
+        assert_eq!(check_io(&file("src/store/x.rs", bad)).len(), 1, "{bad}");
+        assert!(check_io(&file("src/rt/x.rs", bad)).is_empty(), "{bad}");
         assert_eq!(
             check_purity(&table, &file("src/base/x.rs", bad)).len(),
             1,
@@ -116,10 +109,7 @@ fn doorways_and_purity() {
         "// std::fs",
         "#[cfg(test)]\nmod tests { use std::fs; }",
     ] {
-        assert!(
-            check_doorways(&file("src/store/x.rs", good)).is_empty(),
-            "{good}"
-        );
+        assert!(check_io(&file("src/store/x.rs", good)).is_empty(), "{good}");
     }
     for bad in ["async fn f() {}", "f().await;"] {
         assert_eq!(

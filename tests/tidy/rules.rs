@@ -110,7 +110,7 @@ pub(crate) const NET_WORDS: [&str; 7] = [
 ];
 
 /// Returns the places where a file names what only `rt` may touch.
-pub(crate) fn doorways(source: &Source) -> Vec<(usize, String)> {
+pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (at, name) in names_below(&source.code, "std") {
         if matches!(name.as_str(), "fs" | "thread" | "process" | "env") {
@@ -151,9 +151,9 @@ pub(crate) fn doorways(source: &Source) -> Vec<(usize, String)> {
 }
 
 /// Only `rt` names files, sockets, threads and clocks. The command line may use `std::process` and `std::env`.
-pub(crate) fn check_doorways(source: &Source) -> Vec<String> {
+pub(crate) fn check_io(source: &Source) -> Vec<String> {
     let words_of_cli = ["std::process", "std::env"];
-    doorways(source)
+    io_uses(source)
         .into_iter()
         .filter(|(_, name)| match source.layer() {
             "rt" => false,
@@ -177,7 +177,7 @@ pub(crate) fn check_purity(table: &[Layer], source: &Source) -> Vec<String> {
     if !header_says_so && !layer_is {
         return Vec::new();
     }
-    let mut complaints: Vec<String> = doorways(source)
+    let mut complaints: Vec<String> = io_uses(source)
         .into_iter()
         .map(|(at, name)| source.complain(source.line_of(at), format!("a pure file names {name}")))
         .collect();

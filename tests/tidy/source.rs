@@ -15,7 +15,8 @@ impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Source {
         let code = blank(text);
         let lines: Vec<&str> = code.lines().collect();
-        let is_test_file = path.starts_with("tests/") || path.ends_with("tests.rs");
+        let is_test_file =
+            path.starts_with("tests/") || path.ends_with("tests.rs") || path.contains("/tests/");
         let tests_from = if is_test_file {
             0
         } else {
@@ -77,6 +78,15 @@ impl Source {
     pub(crate) fn complain(&self, line: usize, what: impl std::fmt::Display) -> String {
         format!("{}:{line}: {what}", self.path)
     }
+}
+
+pub(crate) fn is_word_char(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+/// Returns the identifier at the start of `text`, which may be empty.
+pub(crate) fn leading_word(text: &str) -> &str {
+    text.split(|c| !is_word_char(c)).next().unwrap_or("")
 }
 
 /// Replaces comments, strings and character literals by spaces, so that rules see code alone.

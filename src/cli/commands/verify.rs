@@ -94,21 +94,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     }
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
-    print_to(
-        out,
-        &format!(
-            "{} nodes, N={} W={} R={}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
-            nodes.len(),
-            plan.copies,
-            plan.write_quorum,
-            plan.read_quorum,
-            plan.clients,
-            plan.keys,
-            show_duration(plan.duration),
-            plan.seed,
-            plan.prefix
-        ),
-    );
+    print_plan(&plan, &nodes, out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
     let mut observations = match options.conditions {
         true => live::work_with_conditions(&plan, &nodes, clock, &stop),
@@ -143,6 +129,25 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         );
     }
     Ok(code)
+}
+
+/// Prints the line that describes the run.
+fn print_plan(plan: &Plan, nodes: &[Node], out: &mut dyn Write) {
+    print_to(
+        out,
+        &format!(
+            "{} nodes, N={} W={} R={}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
+            nodes.len(),
+            plan.copies,
+            plan.write_quorum,
+            plan.read_quorum,
+            plan.clients,
+            plan.keys,
+            show_duration(plan.duration),
+            plan.seed,
+            plan.prefix
+        ),
+    );
 }
 
 /// Converts a failure on this host, as opposed to one of the cluster, into an inconclusive result.
@@ -336,30 +341,7 @@ fn report_results(
             "W + R is not more than N, so reads may miss writes; that is not checked\n",
         );
     }
-    let mut is_consistent = true;
-    for what in &observations.wrong {
-        is_consistent = false;
-        print_to(
-            out,
-            &format!(
-                "a wrong answer: {}\n",
-                crate::cli::server::log::escape(what)
-            ),
-        );
-    }
-    let history_result =
-        plan.check_history_across_changes(&observations.history, members.have_changed);
-    if let Err(unexplained) = check_linearizability(plan, observations, out).and(history_result) {
-        is_consistent = false;
-        let (key, text) = (unexplained.key, unexplained.text);
-        print_to(
-            out,
-            &format!(
-                "a promise was broken, key {}{key:05}:\n{text}\n",
-                plan.prefix
-            ),
-        );
-    }
+    let is_consistent = report_violations(plan, observations, members.have_changed, out);
     report_convergence(members.count, nodes, settled, out);
     if let Some(why) = &observations.refused {
         print_to(out, &format!("{}\n", crate::cli::server::log::escape(why)));
@@ -385,6 +367,39 @@ fn report_results(
             ExitCode::SUCCESS
         }
     }
+}
+
+/// Prints every wrong response and the first violated guarantee. Returns true if there is none.
+fn report_violations(
+    plan: &Plan,
+    observations: &Observations,
+    members_changed: bool,
+    out: &mut dyn Write,
+) -> bool {
+    let mut is_consistent = true;
+    for what in &observations.wrong {
+        is_consistent = false;
+        print_to(
+            out,
+            &format!(
+                "a wrong answer: {}\n",
+                crate::cli::server::log::escape(what)
+            ),
+        );
+    }
+    let history_result = plan.check_history_across_changes(&observations.history, members_changed);
+    if let Err(unexplained) = check_linearizability(plan, observations, out).and(history_result) {
+        is_consistent = false;
+        let (key, text) = (unexplained.key, unexplained.text);
+        print_to(
+            out,
+            &format!(
+                "a promise was broken, key {}{key:05}:\n{text}\n",
+                plan.prefix
+            ),
+        );
+    }
+    is_consistent
 }
 
 /// Checks the history of the keys with conditional writes for linearizability, and prints the number of requests

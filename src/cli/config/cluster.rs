@@ -82,19 +82,7 @@ pub(in crate::cli) fn validate_member(
             notes: Vec::new(),
         });
     }
-    let member = |name: &String| Member {
-        name: name.clone(),
-        zone: zones.get(name).cloned().unwrap_or_default(),
-    };
-    let list = names.iter().map(member).collect();
-    let topology = Topology::new(list, replication_factor as usize, settings.virtual_nodes);
-    let topology = topology.map_err(|why| {
-        let error = format!(
-            "KVSTORE_PEERS ({}): {why}",
-            settings.source("KVSTORE_PEERS")
-        );
-        StartError::new(error, "list each member once, as host:port")
-    })?;
+    let topology = build_topology(settings, &names, &zones, replication_factor)?;
     let me = topology.find(&own_name).unwrap_or(NodeId(0));
     let accepts = settings.accept_member.iter().map(|name| {
         format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
@@ -125,6 +113,28 @@ pub(in crate::cli) fn validate_member(
         replication,
         cluster: Some(cluster),
         notes,
+    })
+}
+
+/// Builds the topology of the members `names`.
+fn build_topology(
+    settings: &Settings,
+    names: &[String],
+    zones: &BTreeMap<String, String>,
+    replication_factor: u32,
+) -> Result<Topology, StartError> {
+    let member = |name: &String| Member {
+        name: name.clone(),
+        zone: zones.get(name).cloned().unwrap_or_default(),
+    };
+    let list = names.iter().map(member).collect();
+    let topology = Topology::new(list, replication_factor as usize, settings.virtual_nodes);
+    topology.map_err(|why| {
+        let error = format!(
+            "KVSTORE_PEERS ({}): {why}",
+            settings.source("KVSTORE_PEERS")
+        );
+        StartError::new(error, "list each member once, as host:port")
     })
 }
 

@@ -431,19 +431,7 @@ impl Coordinator {
                     return self
                         .retry_later(move |coordinator| coordinator.restart_read(&pending, 0));
                 }
-                read::Action::Answer(outcome) => {
-                    pending.is_answered = true;
-                    let mut found = client_result(outcome, pending.state_machine.newest());
-                    if pending.local_unreadable && !matches!(found, Ok(Some(_))) {
-                        found = Err(Failure::Unreadable);
-                    }
-                    if let Ok(Some(entry)) = &found {
-                        self.shards.observe(entry.version);
-                    }
-                    let shard = pending.hash.shard(self.shards.owners.shards());
-                    let found = found.map_err(|why| self.add_failure_detail(why, shard));
-                    self.reply(pending.client, Reply::Got(found));
-                }
+                read::Action::Answer(outcome) => self.answer_read(&mut pending, outcome),
                 read::Action::Finished => return self.pending.free(ticket),
             }
             if actions.is_empty() {
@@ -455,6 +443,21 @@ impl Coordinator {
             }
         }
         self.pending.put_back(ticket, Pending::Read(pending));
+    }
+
+    /// Passes the outcome of a read to its client. The read may continue afterwards, for read repair.
+    fn answer_read(&mut self, pending: &mut PendingRead, outcome: read::Outcome) {
+        pending.is_answered = true;
+        let mut found = client_result(outcome, pending.state_machine.newest());
+        if pending.local_unreadable && !matches!(found, Ok(Some(_))) {
+            found = Err(Failure::Unreadable);
+        }
+        if let Ok(Some(entry)) = &found {
+            self.shards.observe(entry.version);
+        }
+        let shard = pending.hash.shard(self.shards.owners.shards());
+        let found = found.map_err(|why| self.add_failure_detail(why, shard));
+        self.reply(pending.client, Reply::Got(found));
     }
 
     /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.

@@ -21,6 +21,7 @@ use crate::node::api::request::write_options::{WriteOptions, check_expiry};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::batch::BatchItem;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::counters::{Metric, WriteKind};
@@ -93,17 +94,20 @@ impl Responder {
             other => start(context, request_id, other),
         };
         match waiting {
-            Ok(state) => {
-                let is_scan = matches!(state, State::Scan(_));
-                self.pipeline.push(Slot { options, state });
-                if is_scan && !std::mem::replace(&mut context.scanned, true) {
-                    // Pages that were in memory have already arrived. Consuming them now lets the next connection's
-                    // scan reuse their memory while it is still in the CPU cache. The pages of many scans together
-                    // exceed what the allocator keeps, and getting new memory from the kernel is slow.
-                    context.coordinator.deliver_task_results();
-                }
-            }
+            Ok(state) => self.push_slot(context, options, state),
             Err(error) => self.refuse(context, options, &error),
+        }
+    }
+
+    /// Gives a request that has to wait a slot in the pipeline.
+    fn push_slot(&mut self, context: &mut Context<'_>, options: ResponseOptions, state: State) {
+        let is_scan = matches!(state, State::Scan(_));
+        self.pipeline.push(Slot { options, state });
+        if is_scan && !std::mem::replace(&mut context.scanned, true) {
+            // Pages that were in memory have already arrived. Consuming them now lets the next connection's
+            // scan reuse their memory while it is still in the CPU cache. The pages of many scans together
+            // exceed what the allocator keeps, and getting new memory from the kernel is slow.
+            context.coordinator.deliver_task_results();
         }
     }
 
@@ -146,7 +150,7 @@ impl Responder {
         }
     }
 
-    /// Reads one key. `requested_headers` is the required number of replicas and the minimum version.
+    /// Reads one key. `required` holds the required number of replicas and the minimum version.
     fn get(
         &mut self,
         context: &mut Context<'_>,
@@ -193,7 +197,7 @@ impl Responder {
 
 /// Starts a request whose outcome arrives later, and returns the state of its slot.
 fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result<State, ApiError> {
-    let (coordinator, now) = (&mut *context.coordinator, context.now);
+    let coordinator = &mut *context.coordinator;
     let counters = &context.encoder.counters;
     match op {
         Op::Put(item, write_options) => write(
@@ -221,24 +225,7 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             (&key, record::State::Deleted),
             write_options,
         ),
-        Op::Batch(items, level) => {
-            let needed = coordinator.write_quorum(level)?;
-            for (at, item) in items.iter().enumerate() {
-                check_expiry(item.expiry, context.encoder.now_ms)
-                    .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
-            }
-            if items.iter().any(|item| item.expiry.is_some()) {
-                coordinator.may_use_row_meta()?;
-            }
-            counters.count(Metric::Batches);
-            coordinator.write_batch(&items, needed, request_id);
-            Ok(State::Write(
-                now,
-                coordinator
-                    .is_version_deferred(needed)
-                    .then_some(KeyBarrier::All),
-            ))
-        }
+        Op::Batch(items, level) => write_batch(context, request_id, &items, level),
         Op::Scan {
             from,
             to,
@@ -258,6 +245,43 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             );
             Ok(State::Scan(started?))
         }
+        other => start_admin(coordinator, request_id, other),
+    }
+}
+
+/// Starts a batch of writes.
+fn write_batch(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    items: &[BatchItem<'_>],
+    level: ConsistencyLevel,
+) -> Result<State, ApiError> {
+    let (coordinator, now) = (&mut *context.coordinator, context.now);
+    let needed = coordinator.write_quorum(level)?;
+    for (at, item) in items.iter().enumerate() {
+        check_expiry(item.expiry, context.encoder.now_ms)
+            .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
+    }
+    if items.iter().any(|item| item.expiry.is_some()) {
+        coordinator.may_use_row_meta()?;
+    }
+    context.encoder.counters.count(Metric::Batches);
+    coordinator.write_batch(items, needed, request_id);
+    Ok(State::Write(
+        now,
+        coordinator
+            .is_version_deferred(needed)
+            .then_some(KeyBarrier::All),
+    ))
+}
+
+/// Starts a request for the status of the node or the cluster, or for a membership change.
+fn start_admin(
+    coordinator: &mut Coordinator,
+    request_id: RequestId,
+    op: Op<'_>,
+) -> Result<State, ApiError> {
+    match op {
         Op::Cluster => Ok(coordinator
             .request_cluster_status(request_id)
             .map(|()| State::Read(None))?),

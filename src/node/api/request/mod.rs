@@ -322,6 +322,18 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Scan, Method::Get | Method::Head) => multi_row_query::scan(request)?,
         (Target::Watch, Method::Get | Method::Head) => watch_query::stream(request)?,
+        (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
+        _ => return decode_admin_route(route, request),
+    };
+    Ok(DecodedHead::Complete(op))
+}
+
+/// Decodes a request to an endpoint that does not read or write keys.
+fn decode_admin_route<'a>(
+    route: &Route,
+    request: &Request<'a>,
+) -> Result<DecodedHead<'a>, ApiError> {
+    let op = match (route.target, request.method) {
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
             prometheus: wants_prometheus(request)?,
         },
@@ -334,7 +346,6 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         }
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
-        (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
             backup(request)?
         }
@@ -483,6 +494,7 @@ fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
 
 impl Op<'_> {
     /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
+    #[rustfmt::skip] // Keeps each variant on one or two lines.
     pub(crate) fn into_owned(self) -> Op<'static> {
         let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
         let own_item = |item: Item<'_>| Item {
@@ -490,59 +502,20 @@ impl Op<'_> {
             value: Cow::Owned(item.value.into_owned()),
         };
         match self {
-            Op::Get {
-                key,
-                level,
-                after,
-                tags,
-            } => Op::Get {
-                key: own(key),
-                level,
-                after,
-                tags,
-            },
+            Op::Get { key, level, after, tags } => Op::Get { key: own(key), level, after, tags },
             Op::Put(item, write_options) => Op::Put(own_item(item), write_options),
-            Op::PutBytes {
-                key,
-                value,
-                write_options,
-            } => Op::PutBytes {
-                key: own(key),
-                value: own(value),
-                write_options,
-            },
-            Op::Delete { key, write_options } => Op::Delete {
-                key: own(key),
-                write_options,
-            },
+            Op::PutBytes { key, value, write_options } => {
+                Op::PutBytes { key: own(key), value: own(value), write_options }
+            }
+            Op::Delete { key, write_options } => Op::Delete { key: own(key), write_options },
             Op::Batch(items, level) => Op::Batch(
                 items.into_iter().map(BatchItem::into_owned).collect(),
                 level,
             ),
-            Op::Scan {
-                from,
-                to,
-                rows_max,
-                level,
-                row_format,
-                reverse,
-            } => Op::Scan {
-                from: from.map(own),
-                to: to.map(own),
-                rows_max,
-                level,
-                row_format,
-                reverse,
-            },
-            Op::MultiGet {
-                keys,
-                level,
-                row_format,
-            } => Op::MultiGet {
-                keys,
-                level,
-                row_format,
-            },
+            Op::Scan { from, to, rows_max, level, row_format, reverse } => {
+                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse }
+            }
+            Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
             Op::OpenApi => Op::OpenApi,
@@ -554,13 +527,9 @@ impl Op<'_> {
             Op::Health => Op::Health,
             Op::Ready => Op::Ready,
             Op::Root { endpoints } => Op::Root { endpoints },
-            Op::Options {
-                allow,
-                requested_headers,
-            } => Op::Options {
-                allow,
-                requested_headers: own(requested_headers),
-            },
+            Op::Options { allow, requested_headers } => {
+                Op::Options { allow, requested_headers: own(requested_headers) }
+            }
         }
     }
 

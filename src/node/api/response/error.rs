@@ -374,6 +374,7 @@ impl ApiError {
     /// Returns the status, code and message of this error.
     pub(crate) fn problem(&self) -> Problem<'_> {
         let bad = Status::BadRequest;
+        let unavailable = Status::ServiceUnavailable;
         let (status, code, text): (_, _, Cow<'_, str>) = match self {
             ApiError::UnknownPath => {
                 let text = format!("no such endpoint; there are:\n{ENDPOINTS}");
@@ -394,11 +395,7 @@ impl ApiError {
             ApiError::BadFormat(text) => (bad, "bad_format", (*text).into()),
             ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
             ApiError::TooManyKeys => (bad, "too_many_keys", too_many_keys()),
-            ApiError::TooManyWatches => (
-                Status::ServiceUnavailable,
-                "too_many_watches",
-                TOO_MANY_WATCHES.into(),
-            ),
+            ApiError::TooManyWatches => (unavailable, "too_many_watches", TOO_MANY_WATCHES.into()),
             ApiError::Backup(error) => describe_backup_error(error),
             ApiError::Change(declined) => describe_reconfig_error(declined),
             ApiError::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),

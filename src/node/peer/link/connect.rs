@@ -153,11 +153,8 @@ impl Peers {
                 .map(|()| proof)
         }) {
             Ok(_) if self.detect_rollback(&name, head.fields()) => {
-                self.drop_link(
-                    net,
-                    link_id,
-                    "this node may run on an old copy of its directory",
-                );
+                let why = "this node may run on an old copy of its directory";
+                self.drop_link(net, link_id, why);
                 None
             }
             Ok(proof) => {

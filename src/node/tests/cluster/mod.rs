@@ -55,6 +55,21 @@ fn assert_not_accepted(cluster: &TestCluster, node: u16) {
     }
 }
 
+/// Asserts that A and C reject the new disk of B, and that both sides log how to accept it.
+fn assert_remedy_is_logged(cluster: &TestCluster, seed: u64) {
+    for node in [A, C] {
+        cluster.wait_for_health(node, "{\"name\":\"b:1\",\"state\":\"mismatch\"}");
+        let me = NAMES[usize::from(node)];
+        let remedy = format!("start {me} once with -accept-member b:1");
+        assert!(cluster.logged(node, &remedy), "SEED={seed}");
+        let log_of_b = cluster.setup(B).log.borrow().clone();
+        assert!(
+            cluster.logged(B, &remedy),
+            "SEED={seed}: the new node logs it too, {log_of_b:#?}"
+        );
+    }
+}
+
 #[test]
 fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
     for seed in 0..6 {
@@ -73,17 +88,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
         for node in [A, B, C] {
             cluster.wait_for_health(node, "\"status\":\"mismatch\"");
         }
-        for node in [A, C] {
-            cluster.wait_for_health(node, "{\"name\":\"b:1\",\"state\":\"mismatch\"}");
-            let me = NAMES[usize::from(node)];
-            let remedy = format!("start {me} once with -accept-member b:1");
-            assert!(cluster.logged(node, &remedy), "SEED={seed}");
-            let log_of_b = cluster.setup(B).log.borrow().clone();
-            assert!(
-                cluster.logged(B, &remedy),
-                "SEED={seed}: the new node logs it too, {log_of_b:#?}"
-            );
-        }
+        assert_remedy_is_logged(&cluster, seed);
         // A write that a rejected member misses marks its slice dirty, and stores no hint.
         let one = put_with("consistency=one", "k40", "v");
         assert_eq!(cluster.request(A, &one), "200 OK", "SEED={seed}");
