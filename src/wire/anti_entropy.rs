@@ -20,7 +20,7 @@
 //! Keys are compared by 64 bits of their hash. A collision among the few thousand keys of one range has a probability
 //! of about 10^-13, and would hide a difference rather than create one.
 
-use super::message::{Malformed, read_array, read_bound, read_flags, read_key, read_version};
+use super::codec::{Malformed, read_array, read_bound, read_flags, read_key, read_version};
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::hash::KeyHash;
 use crate::base::limits::MESSAGE_ROWS_MAX;

@@ -14,8 +14,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::codec::{Malformed, read_bytes};
 use super::hello::{append_field, field};
-use super::message::{Malformed, read_bytes};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::EPOCH_RPC_BYTES_MAX;
 

@@ -21,7 +21,8 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
-use super::message::{Malformed, Message, RefusalReason};
+use super::codec::Malformed;
+use super::message::{Message, RefusalReason};
 use super::proof::Mac;
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;

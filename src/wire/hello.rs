@@ -210,8 +210,8 @@ impl<'a> Hello<'a> {
         head.into_bytes()
     }
 
-    /// Returns the complete 101 head for a request that [`check_compatible`] has accepted. It includes the proof if there is a
-    /// secret.
+    /// Returns the complete 101 head for a request that [`check_compatible`] has accepted. It includes the proof
+    /// if there is a secret.
     ///
     /// # Panics
     /// If a name is not a ring name, or if `self.secret` does not match the presence of `secret`.

@@ -8,9 +8,9 @@
 //! 04 Scan   flags u8, shard u16, rows_max u32 84 Got      one entry, or the state ABSENT alone
 //!           [from] [after] [to] [slices 512]  85 Digest   version, sum u32
 //! 05 Proof  mac 32                            86 Page     flags u8, [resume], rows
-//! 06 Compare                                  87 Same, 88 Heads: see `compare`
-//! 10 to 14                                    90 to 92: see `order`
-//! 18 to 1f                                    98 to 9f: see `observe`
+//! 06 Compare                                  87 Same, 88 Heads: see `anti_entropy`
+//! 10 to 14                                    90 to 92: see `paxos`
+//! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
@@ -31,18 +31,24 @@
 
 use super::anti_entropy;
 use super::anti_entropy::{Compare, KeyVersion};
+use super::codec::{
+    ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags,
+    read_key, read_rows, read_slices, read_version,
+};
 use super::paxos::PaxosMessage;
 use super::watch::WatchMessage;
-use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
+use crate::base::codec::{Cursor, put_prefixed, put_version};
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX,
-    STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
+    STORED_VALUE_BYTES_MAX,
 };
-use crate::base::record::{Entry, Row, State};
-use crate::base::slices::{SLICES_BYTES, Slices};
+use crate::base::record::{Entry, Row};
+use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::wire::epochs::EpochMessage;
 use crate::wire::proof::Mac;
+
+pub use super::codec::Malformed;
 
 /// A request or a reply. Keys and values are borrowed from the received frame, or from the sender's buffers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,10 +167,6 @@ impl RefusalReason {
     }
 }
 
-/// The error that a message body is not valid for its kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed;
-
 /// The bit that is set in the kind of every reply.
 const REPLY_BIT: u8 = 0x80;
 const PING: u8 = 0x01;
@@ -193,16 +195,8 @@ const ROWS_PENDING: u8 = 1;
 const PENDING_UNKNOWN: u8 = 2;
 const INCOMPLETE: u8 = 4;
 
-const DELETED: u8 = 0;
-const LIVE: u8 = 1;
-const TEXT: u8 = 2;
-const ABSENT: u8 = 3;
-
-/// The size of the shortest encoded row: state, version, and a one-byte key with its length.
-const ROW_BYTES_MIN: usize = 1 + 12 + 1 + 1;
 /// The maximum size of a message without its rows: flags, a bound with its length, and a count.
 const ROWS_OVERHEAD_BYTES: usize = 1 + (3 + SCAN_BOUND_BYTES_MAX) + 3;
-const _: () = assert!(size_of::<Row<'_>>() <= 4 * ROW_BYTES_MIN);
 // A single row always fits into a frame. Its two lengths take at most four bytes each.
 const _: () = assert!(
     ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + STORED_VALUE_BYTES_MAX
@@ -425,142 +419,6 @@ fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
         },
         lacks: read_slices(cursor, flags & INCOMPLETE != 0)?,
     })
-}
-
-pub(super) fn read_slices(
-    cursor: &mut Cursor<'_>,
-    present: bool,
-) -> Result<Option<Box<Slices>>, Malformed> {
-    let read = |bytes| Box::new(Slices::from_bytes(&bytes));
-    present
-        .then(|| read_array::<SLICES_BYTES>(cursor).map(read))
-        .transpose()
-}
-
-/// The encoded size of an entry's state and version.
-const ENTRY_HEAD_BYTES: usize = 13;
-
-pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
-    assert!(
-        rows.len() <= MESSAGE_ROWS_MAX,
-        "{} rows in one message",
-        rows.len()
-    );
-    put_varint(out, rows.len() as u64);
-    for row in rows {
-        // Reserve for the entire row at once. Otherwise the key would double a buffer that a long value has just
-        // filled.
-        let value = row.entry.value().unwrap_or_default();
-        out.reserve(ENTRY_HEAD_BYTES + prefixed_len(value) + prefixed_len(row.key));
-        put_entry(out, &row.entry);
-        put_prefixed(out, row.key);
-    }
-}
-
-pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
-    out.push(match entry.state {
-        State::Deleted => DELETED,
-        State::Live { text: false, .. } => LIVE,
-        State::Live { text: true, .. } => TEXT,
-    });
-    put_version(out, entry.version);
-    if let Some(value) = entry.value() {
-        put_prefixed(out, value);
-    }
-}
-
-pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<Row<'a>>, Malformed> {
-    let count = read_count(cursor)?;
-    let mut rows = Vec::with_capacity(count);
-    for _ in 0..count {
-        let entry = read_entry(cursor)?.ok_or(Malformed)?;
-        let key = read_key(cursor)?;
-        rows.push(Row { key, entry });
-    }
-    Ok(rows)
-}
-
-/// Reads a row count, and rejects one that the remaining bytes cannot hold. That bounds the allocation, because a row
-/// in memory takes at most four times the size of its shortest encoding.
-fn read_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
-    let count = usize::try_from(cursor.varint()?).map_err(|_| Malformed)?;
-    if count > MESSAGE_ROWS_MAX || count > cursor.rest().len() / ROW_BYTES_MIN {
-        return Err(Malformed);
-    }
-    Ok(count)
-}
-
-/// Reads an entry. Returns `None` for the state `ABSENT`.
-pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>>, Malformed> {
-    let state = cursor.u8()?;
-    if state == ABSENT {
-        return Ok(None);
-    }
-    let version = read_version(cursor)?;
-    let bytes_max = match version.has_meta() {
-        true => STORED_VALUE_BYTES_MAX,
-        false => VALUE_BYTES_MAX,
-    };
-    let state = match state {
-        DELETED => State::Deleted,
-        LIVE | TEXT => State::Live {
-            value: read_bytes(cursor, bytes_max)?,
-            text: state == TEXT,
-        },
-        _ => return Err(Malformed),
-    };
-    Ok(Some(Entry { version, state }))
-}
-
-pub(super) fn read_version(cursor: &mut Cursor<'_>) -> Result<Version, Malformed> {
-    let version = cursor.version()?;
-    version.is_possible().then_some(version).ok_or(Malformed)
-}
-
-pub(super) fn read_key<'a>(cursor: &mut Cursor<'a>) -> Result<&'a [u8], Malformed> {
-    let key = read_bytes(cursor, KEY_BYTES_MAX)?;
-    if key.is_empty() {
-        return Err(Malformed);
-    }
-    Ok(key)
-}
-
-pub(super) fn read_bound<'a>(
-    cursor: &mut Cursor<'a>,
-    present: bool,
-) -> Result<Option<&'a [u8]>, Malformed> {
-    present
-        .then(|| read_bytes(cursor, SCAN_BOUND_BYTES_MAX))
-        .transpose()
-}
-
-pub(super) fn read_bytes<'a>(
-    cursor: &mut Cursor<'a>,
-    bytes_max: usize,
-) -> Result<&'a [u8], Malformed> {
-    let bytes = cursor.prefixed()?;
-    if bytes.len() > bytes_max {
-        return Err(Malformed);
-    }
-    Ok(bytes)
-}
-
-pub(super) fn read_array<const N: usize>(cursor: &mut Cursor<'_>) -> Result<[u8; N], Malformed> {
-    cursor.bytes(N)?.first_chunk().copied().ok_or(Malformed)
-}
-
-pub(super) fn read_flags(cursor: &mut Cursor<'_>, known: u8) -> Result<u8, Malformed> {
-    let flags = cursor.u8()?;
-    if flags & !known != 0 {
-        return Err(Malformed);
-    }
-    Ok(flags)
-}
-
-impl From<Short> for Malformed {
-    fn from(_: Short) -> Malformed {
-        Malformed
-    }
 }
 
 /// One sample of each shape of message, matching tests/golden/wire/frame.py.

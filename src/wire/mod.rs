@@ -15,7 +15,7 @@
 //!
 //! Start reading at [`message`], which defines the messages; [`anti_entropy`], [`paxos`], [`watch`] and [`epochs`] add
 //! further groups of them. [`frame`] wraps a message for transport, and [`hello`] and [`proof`] are the handshake and
-//! its authentication.
+//! its authentication. `codec` encodes the fields that several groups of messages share.
 //!
 //! Invariants:
 //! - Requests flow only from the initiator to the responder, and replies only the other way. A reply repeats the id of
@@ -30,6 +30,7 @@
 //! Without TLS, anyone who can alter bytes in transit can alter frames, because a checksum is not a signature.
 
 pub mod anti_entropy;
+mod codec;
 pub mod epochs;
 pub mod frame;
 pub mod hello;

@@ -12,7 +12,7 @@
 //! flags     = Look: 1 DIGEST    Promise: 1 ADDS    Bound: 1 PARTIAL    Verdict: 1 DONE
 //! ```
 
-use super::message::{
+use super::codec::{
     Malformed, put_entry, put_rows, read_entry, read_flags, read_key, read_rows, read_version,
 };
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};

@@ -11,7 +11,7 @@
 
 use std::borrow::Cow;
 
-use super::message::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
+use super::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX};

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
+use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
 use crate::wire::epochs::Generation;

@@ -1,7 +1,11 @@
 //! Tests of the message encoding: every message round-trips, and malformed bytes are rejected.
 
 use super::*;
+use crate::base::codec::put_varint;
+use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::record::State;
 use crate::base::version::WALL_MS_MAX;
+use crate::wire::codec::{DELETED, LIVE, read_count};
 
 fn body(message: &Message<'_>) -> Vec<u8> {
     let mut body = Vec::new();
