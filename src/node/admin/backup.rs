@@ -137,14 +137,13 @@ impl Coordinator {
             metadata_files: Vec::new(),
         };
         if let Some(cluster) = &self.cluster {
-            let peers = &cluster.members.peers;
-            let (member, members) = peers.for_backup().map_err(BackupError::Failed)?;
-            let n = peers.member_table.epoch.list.n;
+            let (member, members) = cluster.members.for_backup().map_err(BackupError::Failed)?;
+            let n = cluster.members.peers.member_table.epoch.list.n;
             let (w, r) = cluster.members.config.quorums(n);
             plan.member = Some(member);
             plan.replication = Some(Replication { n, w, r });
             plan.metadata_files.push((members_file::FILE, members));
-            let watermarks = peers.purge.stored.for_backup();
+            let watermarks = cluster.members.purge().stored.for_backup();
             let file = watermarks.map(|it| (purge_file::FILE, purge_file::encode(it)));
             plan.metadata_files.extend(file);
         }

@@ -207,8 +207,8 @@ impl Coordinator {
             MembersStatus {
                 replication_factor: cluster.members.replication_factor(),
                 view: members.view(),
-                purge_report: members.peers.purge_report(),
-                purge_warning: members.peers.purge.warning.clone(),
+                purge_report: members.purge_report(),
+                purge_warning: members.purge().warning.clone(),
                 names: roster
                     .others
                     .iter()

@@ -38,8 +38,8 @@ impl EventLoop<'_> {
                 .reconfig
                 .on_ready(&mut self.net, &cluster.members, token, &mut self.input)
         {
-            let (peers, ready) = (&mut cluster.members.peers, (readable, writable));
-            peers.on_ready(&mut self.net, token, &mut self.input, ready);
+            let (members, ready) = (&mut cluster.members, (readable, writable));
+            members.on_link_ready(&mut self.net, token, &mut self.input, ready);
         }
     }
 
@@ -193,7 +193,7 @@ impl EventLoop<'_> {
         repair.poll_shard_rebuild(shards, members);
         let is_due = members.peers.wake_at() <= self.now;
         if is_due {
-            members.peers.tick(&mut self.net);
+            members.tick(&mut self.net);
         }
         if is_due || cluster.reconfig.wake_at().is_some_and(|at| at <= self.now) {
             self.poll_reconfig();
@@ -248,7 +248,7 @@ impl EventLoop<'_> {
     pub(super) fn on_membership_message(&mut self, from: usize, kind: MsgKind) {
         self.with_reconfig(|reconfig, parts| match kind {
             MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
-            MsgKind::Rollback(rollback) => parts.members.peers.set_rollback_state(rollback),
+            MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
             MsgKind::Purge(message) => {
                 parts
                     .healing
@@ -312,7 +312,7 @@ impl EventLoop<'_> {
         let now = self.rt.now();
         let cluster = self.coordinator.cluster.as_mut();
         cluster.map_or(Connectivity::All, |cluster| {
-            cluster.members.peers.probe_peers(now)
+            cluster.members.probe_peers(now)
         })
     }
 

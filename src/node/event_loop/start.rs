@@ -62,7 +62,7 @@ pub(in crate::node) async fn load_cluster_state(
     let members = &mut cluster.members;
     let clock = clock_bound::read(rt, &members.dir).await?;
     let clock_floor = Version::at_ms(clock.bound_ms);
-    members.peers.rollback_state = clock.rollback_state;
+    members.restore_rollback_state(clock.rollback_state);
     coordinator.shards.clock.observe(clock_floor);
     let stored_members = MembersFile::open(rt, &members.dir).await?;
     if !members.config.changes.reforms {

@@ -290,7 +290,7 @@ impl InboundLink {
 
     fn pong(&mut self, context: &LinkContext<'_>, id: u64) {
         let members = context.members;
-        if let Some(generation) = members.peers.rollback_state.generation {
+        if let Some(generation) = members.generation() {
             self.reply(
                 frame::UNSOLICITED_ID,
                 &Message::Epochs(EpochMessage::Beat(generation)),

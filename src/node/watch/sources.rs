@@ -61,17 +61,7 @@ pub(super) fn choose(
             slices: node.map(|_| Box::new(slices)),
         }]);
     }
-    let candidates =
-        peers
-            .scan_candidates()
-            .zip(0..)
-            .map(|((state, missing), at)| match is_usable(NodeId(at)) {
-                true => (state, missing),
-                false => (PeerState::Down, missing),
-            });
-    let plan = members.scan_planners[0]
-        .plan(1, candidates)
-        .map_err(|_| unavailable)?
-        .to_vec();
+    let usable: Vec<bool> = peers.member_table.nodes().map(is_usable).collect();
+    let plan = members.plan_watch(&usable).map_err(|_| unavailable)?;
     Ok(sources_of_plan(members, local_shards, &plan))
 }

@@ -172,7 +172,7 @@ impl Coordinator {
         };
         let (members, after) = (&cluster.members, remainder.after.as_deref());
         pending.replicas.mark_failed(node, remainder.after.clone());
-        let replicas = members.peers.scan_candidates().enumerate();
+        let replicas = members.scan_candidates().enumerate();
         let replicas = replicas.map(|(at, (state, missing))| {
             let node = NodeId(at as u16);
             if pending.replicas.has_failed(node, after) {

@@ -149,6 +149,17 @@ impl Membership {
         Ok(all)
     }
 
+    /// Plans a watch: chooses one replica of the current configuration for each slice. `usable` says for each
+    /// [`NodeId`] whether that node may be chosen.
+    pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
+        let candidates = self.peers.scan_candidates().zip(usable);
+        let candidates = candidates.map(|((state, missing_slices), is_usable)| match is_usable {
+            true => (state, missing_slices),
+            false => (PeerState::Down, missing_slices),
+        });
+        Ok(self.scan_planners[0].plan(1, candidates)?.to_vec())
+    }
+
     /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
     pub(crate) fn is_incomplete(&self, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {

@@ -28,13 +28,18 @@ use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
+use crate::base::time::Instant;
+use crate::cluster::PeerState;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::scan_plan::ScanPlanner;
 use crate::cluster::{REPLICAS_MAX, Target};
-use crate::node::shared::cluster_view::{ClusterView, RollbackState};
+use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
 use crate::node::shared::logging::Logger;
+use crate::node::shared::purge_status::{PurgeReport, PurgeState};
 use crate::rt::Rt;
+use crate::rt::net::{Net, Token};
+use crate::wire::epochs::Generation;
 
 /// Everything that one core knows about the cluster.
 pub(crate) struct Membership {
@@ -217,6 +222,64 @@ impl Membership {
                 .iter()
                 .any(|view| view.has_dirty_slices.contains(&true));
         has_dirty_slices || self.peers.catch_up.incomplete_slices().is_some()
+    }
+
+    /// Handles readiness of a link's socket. `buffer` is the core's read buffer.
+    pub(crate) fn on_link_ready(
+        &mut self,
+        net: &mut Net,
+        token: Token,
+        buffer: &mut [u8],
+        ready: (bool, bool),
+    ) {
+        self.peers.on_ready(net, token, buffer, ready);
+    }
+
+    /// Does the periodic work of the links.
+    pub(crate) fn tick(&mut self, net: &mut Net) {
+        self.peers.tick(net);
+    }
+
+    /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
+    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
+        self.peers.probe_peers(now)
+    }
+
+    /// Restores the rollback state that an earlier process recorded in `CLOCK`.
+    pub(crate) fn restore_rollback_state(&mut self, state: RollbackState) {
+        self.peers.rollback_state = state;
+    }
+
+    /// Adopts the rollback state that core 0 has determined.
+    pub(crate) fn set_rollback_state(&mut self, state: RollbackState) {
+        self.peers.set_rollback_state(state);
+    }
+
+    /// Returns the durable generation counter of the data directory.
+    pub(crate) fn generation(&self) -> Option<Generation> {
+        self.peers.rollback_state.generation
+    }
+
+    /// Returns the purge limit for tombstones and its watermarks.
+    pub(crate) fn purge(&self) -> &PurgeState {
+        &self.peers.purge
+    }
+
+    /// Returns the purge report that this node sends to the other members.
+    pub(crate) fn purge_report(&self) -> PurgeReport {
+        self.peers.purge_report()
+    }
+
+    /// Returns this node's name and the content of `MEMBERS` for a backup.
+    pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
+        self.peers.for_backup()
+    }
+
+    /// Returns the state and the missing slices of each node, for planning a scan.
+    pub(crate) fn scan_candidates(
+        &self,
+    ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
+        self.peers.scan_candidates()
     }
 
     /// Writes `MEMBERS`, and waits until it is durable.
