@@ -1,24 +1,38 @@
 #!/usr/bin/env bash
-# This server beside others: one run, the servers taking turns at the same work, all on the same core, the load
-# generator on another. Prints a table in Markdown. A server that is not installed is left out, by name.
+# Compares kvstore with other servers in one run, and prints tables in Markdown. The servers take turns at the same
+# work on one core, and the load generator runs on another. A server that is not installed is skipped with a message.
+# docs/performance.md describes the method of each row.
 #
-#   benches/compare.sh [-rounds 3] [-seconds 3] [-only get64,put64] [-bin target/release/kvstore]
-#
-# Other machines, other figures: compare within one table. CPU time is utime + stime of the server's processes
-# (/proc/PID/stat) divided by the requests the load generator counted. Each figure is the median of the rounds. So are
-# the ratios: the median of what each round gave, not the ratio of two medians.
-# nginx answers 200 with 100 bytes and stores nothing: it is what a request costs without a database.
+# CPU time is utime + stime of the server's processes (/proc/PID/stat), divided by the requests that the load generator
+# counted. Each figure is the median of the rounds. A ratio is the median of the rounds' ratios, not the ratio of two
+# medians. A measurement with a failed request gives no figure, and the exit code is then 1.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-rounds=3 seconds=3 only= kvstore=
+usage() {
+    cat >&2 <<'USAGE'
+usage: benches/compare.sh [flags]
+  -rounds 3         repetitions of each measurement
+  -seconds 3        length of one measurement
+  -only get64,put64 rows to run; all by default
+  -bin PATH         the kvstore to measure, which is also the load generator; built by default
+  -old PATH         a second kvstore, measured beside the first
+  -bare PATH        a build of benches/bare.rs; built by default
+USAGE
+    exit 2
+}
+
+rounds=3 seconds=3 only= kvstore= old_kvstore= bare_server= status=0
 while [ $# -gt 0 ]; do
+    [ $# -ge 2 ] || usage
     case $1 in
         -rounds) rounds=$2 ;;
         -seconds) seconds=$2 ;;
         -only) only=,$2, ;;
-        -bin) kvstore=$(realpath "$2") ;;
-        *) echo "usage: benches/compare.sh [-rounds 3] [-seconds 3] [-only get64,put64] [-bin path]" >&2; exit 2 ;;
+        -bin) kvstore=$(realpath -e "$2") ;;
+        -old) old_kvstore=$(realpath -e "$2") ;;
+        -bare) bare_server=$(realpath -e "$2") ;;
+        *) usage ;;
     esac
     shift 2
 done
@@ -31,6 +45,7 @@ fi
 # On the disk of the sources, not in /tmp: that may be memory, and durable writes are what is measured.
 dir=$(mktemp -d "$PWD/target/compare.XXXXXX")
 results=$dir/results.tsv
+: >"$results"
 started=()
 end() {
     [ ${#started[@]} = 0 ] || kill "${started[@]}" 2>/dev/null || true
@@ -54,14 +69,33 @@ until_open() { # port
 
 # --- The servers. Ports of their own, so that nothing that runs already is disturbed. ---
 
-start_kvstore() { # [port] [name of its directory]
+start_kvstore() { # [port] [name of its directory] [program]
     local port=${1-28081}
-    on_core_0 "$kvstore" -port "$port" -dir "$dir/${2-kvstore}" -cores 1
+    on_core_0 "${3-$kvstore}" -port "$port" -dir "$dir/${2-kvstore}" -cores 1
     kv=$last
     until_open "$port"
     value=$(printf 'v%.0s' $(seq 100))
     curl -sf -X POST "localhost:$port/put" -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
     "$kvstore" bench -quiet -load -n 1 -workload get "localhost:$port" >/dev/null
+}
+
+start_old() {
+    [ -n "$old_kvstore" ] || return 0
+    local kv
+    start_kvstore 28083 old "$old_kvstore"
+    old=$kv
+}
+
+start_bare() {
+    wanted get1 get64 get512 put1 put64 put512 || return 0
+    if [ -z "$bare_server" ]; then
+        have cargo || return 0
+        bare_server=$(cargo bench --quiet --no-run --bench bare --message-format json |
+            sed -n '/"kind":\["bench"\]/s/.*"executable":"\([^"]*\)".*/\1/p')
+    fi
+    on_core_0 "$bare_server" 28079
+    bare=$last
+    until_open 28079
 }
 
 start_nginx() { # [more words for listen] [more directives]
@@ -78,14 +112,16 @@ CONF
     until nginx=$(pgrep -P "$last"); do kill -0 "$last"; sleep 0.05; done
 }
 
+# Valkey if it is installed, and otherwise Redis.
 start_redis() {
-    have redis-server && have redis-benchmark || return 0
+    if command -v valkey-server >/dev/null; then redis_name=valkey; else redis_name=redis; fi
+    have $redis_name-server && have $redis_name-benchmark || return 0
     mkdir "$dir/redis"
-    on_core_0 redis-server --port 28379 --bind 127.0.0.1 --save '' --appendonly yes --appendfsync always --dir "$dir/redis"
+    on_core_0 $redis_name-server --port 28379 --bind 127.0.0.1 --save '' --appendonly yes --appendfsync always --dir "$dir/redis"
     redis=$last
     until_open 28379
     # The one key that redis-benchmark reads unless it is told to read at random.
-    redis-benchmark -p 28379 -n 1 -c 1 -d 100 -t set >/dev/null 2>&1
+    $redis_name-benchmark -p 28379 -n 1 -c 1 -d 100 -t set >/dev/null 2>&1
 }
 
 start_etcd() {
@@ -122,9 +158,9 @@ etcd_trio() {
     # The leader answers without a hop: the best case for it.
     leader=28381
     for at in 1 2 3; do
-        status=$(curl -sf -X POST http://127.0.0.1:2838$at/v3/maintenance/status -d '{}' || true)
-        own=$(grep -o '"member_id":"[0-9]*"' <<<"$status" | grep -o '[0-9]*') || continue
-        if grep -q "\"leader\":\"$own\"" <<<"$status"; then leader=2838$at; fi
+        state=$(curl -sf -X POST http://127.0.0.1:2838$at/v3/maintenance/status -d '{}' || true)
+        own=$(grep -o '"member_id":"[0-9]*"' <<<"$state" | grep -o '[0-9]*') || continue
+        if grep -q "\"leader\":\"$own\"" <<<"$state"; then leader=2838$at; fi
     done
 }
 
@@ -152,11 +188,24 @@ rest() { # pids
     while before=$now; sleep 0.2; now=$(ticks "$@"); [ $((now - before)) -gt 1 ]; do :; done
 }
 
-wanted() { [ -z "$only" ] || [[ $only = *,$1,* ]]; }
+wanted() { # rows -> whether any of them is to be run
+    local row
+    for row in "$@"; do
+        if [ -z "$only" ] || [[ $only = *,$row,* ]]; then return 0; fi
+    done
+    return 1
+}
+
+# Records that a measurement gives no figure.
+failed() { # row server
+    say "error: $1, $2: a request failed, or the run did not complete"
+    printf '%s\t%s\tfailed\n' "$1" "$2" >>"$results"
+}
 
 # A line of results: row, server, requests, requests/s, p50, p99, p99.9 in µs, CPU µs per request.
 keep() { # row server ticks requests rate p50 p99 p999
     local hz
+    [ $# = 8 ] || { failed "$1" "$2"; return; }
     hz=$(getconf CLK_TCK)
     awk -v OFS='\t' -v row="$1" -v server="$2" -v ticks="$3" -v n="$4" -v rate="$5" -v p50="$6" -v p99="$7" -v p999="$8" \
         -v hz="$hz" 'BEGIN { print row, server, n, rate, p50, p99, p999, ticks * 1e6 / hz / n }' >>"$results"
@@ -168,26 +217,26 @@ http() { # row server "pids" [bench arguments]
     local row=$1 server=$2 pids=$3 before after
     shift 3
     before=$(ticks $pids)
-    $pin "$kvstore" bench -quiet -cpus $cpus -z "${seconds}s" -max-errors 100 -o json "$@" >"$dir/one.json"
+    $pin "$kvstore" bench -quiet -cpus $cpus -z "${seconds}s" -o json "$@" >"$dir/one.json" || { failed "$row" "$server"; return; }
     after=$(ticks $pids)
-    keep "$row" "$server" $((after - before)) $(awk -v name="$row $server" '
+    keep "$row" "$server" $((after - before)) $(awk '
         /"totals":/ { inside = 1 }
-        inside && /"(requests|requests_per_s|failed|p50_ns|p99_ns|p999_ns)":/ {
+        inside && /"(requests|requests_per_s|p50_ns|p99_ns|p999_ns)":/ {
             gsub(/[",:]/, ""); if (!($1 in seen)) seen[$1] = $2
         }
         /"response":/ { inside = 0 }
         END {
-            if (seen["failed"] > 0) print "warning: " name ": " seen["failed"] " requests failed" >"/dev/stderr"
             print seen["requests"], seen["requests_per_s"], seen["p50_ns"] / 1000, seen["p99_ns"] / 1000, seen["p999_ns"] / 1000
         }' "$dir/one.json")
 }
 
-# redis speaks its own protocol: its own load generator. It tells no p99.9.
+# Redis has its own protocol, and so its own load generator, which reports no p99.9.
 redis() { # row connections pipeline command requests
     local before after random=
     if [ "$4" = set ]; then random="-r 100000"; fi
     before=$(ticks "$redis")
-    $pin redis-benchmark -p 28379 -c "$2" -P "$3" -n "$5" -d 100 $random -t "$4" --csv >"$dir/redis.csv" 2>/dev/null
+    $pin $redis_name-benchmark -p 28379 -c "$2" -P "$3" -n "$5" -d 100 $random -t "$4" --csv >"$dir/redis.csv" 2>/dev/null ||
+        { failed "$1" redis; return; }
     after=$(ticks "$redis")
     keep "$1" redis $((after - before)) "$5" $(awk -F'","|"' -v name="${4^^}" '$2 == name {
         print $3, $6 * 1000, $8 * 1000, "-" }' "$dir/redis.csv")
@@ -202,8 +251,11 @@ gets() { # row connections pipeline
     wanted "$1" || return 0
     local at="-c $2 -pipeline $3"
     http "$1" kvstore "$kv" $at "http://127.0.0.1:28081/get?key=hot"
+    [ -z "${old-}" ] || http "$1" old "$old" $at "http://127.0.0.1:28083/get?key=hot"
+    # The bare server sends one response for each recv, so it cannot serve pipelined requests.
+    [ -z "${bare-}" ] || [ "$3" != 1 ] || http "$1" bare "$bare" $at "http://127.0.0.1:28079/get?key=hot"
     [ -z "${nginx-}" ] || http "$1" nginx "$nginx" $at http://127.0.0.1:28080/
-    [ -z "${redis-}" ] || redis "$1" "$2" "$3" get "$many"
+    [ -z "${redis-}" ] || redis "$1" "$2" "$3" get $((many * $3))
 }
 
 # One durable overwrite of 4 KiB after the other, by fio. Its CPU time is not told.
@@ -226,6 +278,12 @@ puts() { # row connections
     wanted "$1" || return 0
     local body="{\"key\":\"bench:{{rand 100000}}\",\"value\":\"$value\"}"
     http "$1" kvstore "$kv" -c "$2" -m POST -d "$body" http://127.0.0.1:28081/put
+    if [ -n "${old-}" ]; then
+        rest "$kv"
+        http "$1" old "$old" -c "$2" -m POST -d "$body" http://127.0.0.1:28083/put
+        rest "$old"
+    fi
+    [ -z "${bare-}" ] || http "$1" bare "$bare" -c "$2" -m POST -d "$body" http://127.0.0.1:28079/put
     [ -z "${nginx-}" ] || http "$1" nginx "$nginx" -c "$2" -m POST -d "$body" http://127.0.0.1:28080/
     if [ "$1" = put1 ]; then
         # A client that does not sleep: what is left is the server and the disk. And the disk alone.
@@ -242,6 +300,10 @@ own() { # row [bench arguments]
     local row=$1
     shift
     http "$row" kvstore "$kv" "$@" 127.0.0.1:28081
+    if [ -n "${old-}" ]; then
+        rest "$kv"
+        http "$row" old "$old" "$@" 127.0.0.1:28083
+    fi
 }
 
 scan1() {
@@ -264,7 +326,8 @@ hey() { # row connections
             /Requests\/sec/ { rate = $2 }
             /50% in/ { p50 = $3 } /99% in/ { p99 = $3 }
             /\[200\]/ { n = $2 }
-            END { print n, rate, p50 * 1e6, p99 * 1e6, "-" }' "$dir/hey.txt")
+            /^Error distribution/ || /\[[0-9]+\].*responses/ && !/\[200\]/ { failed = 1 }
+            END { if (n && !failed) print n, rate, p50 * 1e6, p99 * 1e6, "-" }' "$dir/hey.txt")
     done
 }
 
@@ -372,11 +435,13 @@ etcd_keys="-keys 100000 -key-format {seq:08}"
 etcd_put="{\"key\":\"{{key}}\",\"value\":\"$(base64_of "$value")\"}"
 etcd_get="{\"key\":\"$(base64_of hot)\"}"
 backends
+start_old
+start_bare
 start_nginx
 start_redis
 for round in $(seq "$rounds"); do
     say "round $round of $rounds"
-    rest "$kv"
+    rest "$kv" ${old-}
     gets get1 1 1
     gets get64 64 1
     gets get512 512 1
@@ -394,8 +459,8 @@ for round in $(seq "$rounds"); do
 done
 [ -z "${redis-}" ] || stop "$redis"
 [ -z "${nginx-}" ] || stop "$nginx_master"
-unset redis nginx
-stop "$kv"
+stop "$kv" ${old-} ${bare-}
+unset redis nginx old bare
 encrypted
 start_etcd
 start_kvstore
@@ -437,81 +502,5 @@ fi
 cpu=$(awk -F': ' '/model name/ { print $2; exit }' /proc/cpuinfo)
 printf '%s, %s cores, Linux %s, %s. `benches/compare.sh -rounds %s -seconds %s`\n\n' \
     "$cpu" "$(nproc)" "$(uname -r)" "$(date -u +%Y-%m-%d)" "$rounds" "$seconds"
-awk -F'\t' '
-    function median(key, field,    n, at, to, list, moved) {
-        n = split(all[key, field], list, " ")
-        for (at = 2; at <= n; at++)
-            for (to = at; to > 1 && list[to - 1] + 0 > list[to] + 0; to--) {
-                moved = list[to]; list[to] = list[to - 1]; list[to - 1] = moved
-            }
-        if (n % 2) return list[(n + 1) / 2]
-        return (list[n / 2] + list[n / 2 + 1]) / 2
-    }
-    function shown(x) { return x == "-" ? "–" : x >= 100 ? sprintf("%.0f", x) : x >= 10 ? sprintf("%.1f", x) : sprintf("%.2f", x) }
-    function beside(row, server, field) {
-        return (row SUBSEP server, field) in all ? median(row SUBSEP server, field) : ""
-    }
-    # One target of a row, as "requests/s / redis >= 1.2: 1.39, met"; empty if the other server was not there.
-    function judged(row, kind, server, wanted,    got, what) {
-        if (kind == "cpu") { got = beside(row, server, 9); what = "CPU / " server }
-        if (kind == "rate") { got = beside(row, server, 10); what = "requests/s / " server }
-        if (kind == "p50") { got = beside(row, server, 11); what = "p50 / " server }
-        if (kind == "us") { got = median(row SUBSEP "kvstore", 8); what = "CPU in µs" }
-        if (kind == "hop" && (server, "kvstore") in known) {
-            # Half of the requests hop.
-            got = 2 * (median(row SUBSEP "kvstore", 8) - median(server SUBSEP "kvstore", 8)); what = "CPU in µs per hop"
-        }
-        if (got == "") return ""
-        return sprintf("%s %s %s: %s, %s", what, kind == "rate" ? "≥" : "≤", wanted, shown(got),
-            (kind == "rate" ? got >= wanted : got <= wanted) ? "met" : "not met")
-    }
-    BEGIN {
-        split("get1 GET,_one_key,_1_connection|get64 GET,_64_connections|get512 GET,_512_connections|get16x GET,_64_connections,_16_requests_pipelined|" \
-              "epollget epoll_backend,_GET,_64_connections|epollput epoll_backend,_durable_PUT,_64_connections|" \
-              "tls64 GET_through_TLS,_64_connections|tlsnew GET_through_TLS,_a_handshake_for_each|" \
-              "hey50 GET_by_hey_-c_50|hey500 GET_by_hey_-c_500|put64 durable_PUT,_64_connections|put512 durable_PUT,_512_connections|" \
-              "put1 durable_PUT,_1_connection|put1a the_same,_client_always_awake|batch batch_of_100,_16_connections|scan scan_of_100_rows_from_anywhere,_16_connections|scan1 the_same_100_rows_each_time|" \
-              "put64e durable_PUT,_64_connections,_beside_etcd|put1e durable_PUT,_1_connection,_beside_etcd|" \
-              "any1 GET_of_any_key,_64_connections,_one_core|any2 the_same,_two_cores:_half_of_the_requests_hop|" \
-              "put3 three_nodes,_PUT_w=2,_64_connections|get3 three_nodes,_GET_r=2,_64_connections|" \
-              "if1 conditional_PUT,_64_connections|if3 three_nodes,_conditional_PUT,_64_connections", rows, "|")
-        # row, what is judged, beside whom, the target
-        count = split("get64 cpu nginx 0.85|get512 cpu nginx 0.85|get16x us - 1.0|hey50 rate nginx 1|hey500 rate nginx 1|" \
-              "put64 cpu nginx 1.1|put64 rate redis 1.2|put512 cpu nginx 1.1|put512 rate redis 1|put1a p50 fio 1.3|batch us - 100|" \
-              "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4|" \
-              "epollget cpu io_uring 1.15|epollput cpu io_uring 1.5", targets, "|")
-        print "| Work | requests/s | p50 µs | p99 µs | p99.9 µs | CPU µs | CPU / nginx | / redis | / etcd | Target |"
-        print "|---|---:|---:|---:|---:|---:|---:|---:|---:|---|"
-    }
-    {
-        key = $1 SUBSEP $2
-        known[key] = 1
-        for (field = 4; field <= 8; field++) all[key, field] = all[key, field] " " $field
-        # Ours is always the first of its row and round.
-        if ($2 == "kvstore") { cpu = $8; rate = $4; p50 = $5; next }
-        if ($8 > 0) all[key, 9] = all[key, 9] " " cpu / $8
-        all[key, 10] = all[key, 10] " " rate / $4
-        all[key, 11] = all[key, 11] " " p50 / $5
-    }
-    END {
-        for (at = 1; at in rows; at++) {
-            split(rows[at], words, " ")
-            row = words[1]; title = words[2]; gsub(/_/, " ", title)
-            key = row SUBSEP "kvstore"
-            if (!(key in known)) continue
-            list = ""
-            for (one = 1; one <= count; one++) {
-                split(targets[one], target, " ")
-                line = target[1] == row ? judged(row, target[2], target[3], target[4] + 0) : ""
-                if (line != "") list = list (list == "" ? "" : "; ") line
-            }
-            printf "| %s | %.0f | %s | %s | %s | %s |", title, median(key, 4), shown(median(key, 5)), shown(median(key, 6)),
-                shown(median(key, 7)), shown(median(key, 8))
-            split("nginx redis etcd", others, " ")
-            for (one = 1; one <= 3; one++) {
-                ratio = beside(row, others[one], 9)
-                printf " %s |", ratio == "" ? "" : shown(ratio)
-            }
-            print " " list " |"
-        }
-    }' "$results"
+awk -F'\t' -v redis="${redis_name:-redis}" -f benches/compare/table.awk "$results" || status=1
+exit "$status"
