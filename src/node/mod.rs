@@ -12,8 +12,9 @@
 //! | reconfig    | shared shards peer repair                  |      | membership changes: epochs, votes and streaming
 //! | replica     | shared shards peer                         |      | serves the requests of other members
 //! | admin       | shared shards peer repair reconfig         |      | backups, and the status of the node and the cluster
-//! | watch       | shared shards peer                         |      | watches of keys and prefixes
-//! | coordinator | shared shards peer repair reconfig admin watch |  | runs client requests over shards and replicas
+//! | sources     | shared peer                                |      | the shards and replicas that scans and watches read
+//! | watch       | shared shards peer sources                 |      | watches of keys and prefixes
+//! | coordinator | shared shards peer repair reconfig admin sources watch | | runs client requests over shards and replicas
 //! | api         | shared peer admin watch coordinator        |      | the HTTP API
 //! | event_loop  | shared shards peer repair reconfig replica admin watch coordinator api | | startup, the loop of one core, shutdown
 //! ```
@@ -71,6 +72,7 @@ pub mod repair;
 mod replica;
 mod shards;
 pub(crate) mod shared;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -79,6 +81,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use self::admin::backup::update_backup_gauge;
 use self::api::auth::access_policy::AccessPolicy;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
@@ -230,7 +233,9 @@ async fn serve(
 ) -> Result<(), NodeError> {
     let clock_floor = load_cluster_state(rt, coordinator).await?;
     let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;
-    coordinator.init_backup_gauge().await;
+    if rt.core() == 0 {
+        update_backup_gauge(rt, &config.store.dir, &coordinator.shards.counters).await;
+    }
     let open = coordinator.shards.open().count();
     let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await
     else {

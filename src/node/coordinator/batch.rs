@@ -69,7 +69,7 @@ impl Content<'_> {
 }
 
 /// A batch with parts that have not been answered yet.
-pub(in crate::node) struct Batch {
+pub(super) struct Batch {
     request_id: RequestId,
     parts_left: u32,
     /// Array positions of the items to be written, sorted into parts.

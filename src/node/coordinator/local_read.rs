@@ -12,7 +12,7 @@ use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
 use crate::store::{Lookup, Store};
 
 /// A pending disk read that the local replica answers alone.
-pub(in crate::node) struct LocalRead {
+pub(super) struct LocalRead {
     client: ReplyTo,
     key: Box<[u8]>,
     hash: KeyHash,

@@ -3,7 +3,7 @@
 
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
-use crate::node::admin::node_status::{NodeStatus, StatusPurpose};
+use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::backup_files::BackupResult;
 use crate::node::shared::counters::WriteKind;

@@ -15,7 +15,7 @@
 use std::rc::Rc;
 
 use super::write::WriteRequest;
-use super::{Coordinator, NO_TARGET, Pending};
+use super::{Coordinator, Pending};
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
@@ -27,13 +27,14 @@ use crate::cluster::quorum_tracker::{QuorumTracker, Vote};
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
 use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
 
 /// A quorum query in flight.
-pub(in crate::node) struct QuorumQuery {
+pub(super) struct QuorumQuery {
     replies: QueryReplies,
     purpose: QueryPurpose,
 }

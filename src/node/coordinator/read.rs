@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use super::local_read::is_stale;
 use super::outcome::Denied;
-use super::{Coordinator, NO_TARGET, Pending};
+use super::{Coordinator, Pending};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
@@ -27,7 +27,8 @@ use crate::cluster::quorum::RequiredAcks;
 use crate::cluster::read::Read;
 use crate::cluster::{REPLICAS_MAX, read};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
-use crate::node::shared::counters::{Metric, WriteKind};
+use crate::node::shared::cluster_view::NO_TARGET;
+use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, PromiseCheck, Reply};
 use crate::store::Lookup;
@@ -39,7 +40,7 @@ use crate::wire::paxos::PaxosMessage;
 const CHECK_ONE_IN: u32 = 16;
 
 /// A read over replicas that is in flight.
-pub(in crate::node) struct PendingRead {
+pub(super) struct PendingRead {
     state_machine: Read,
     /// Holds the epoch watermark of the links back while the read is in flight.
     _placement: Rc<Placement>,
@@ -141,12 +142,7 @@ impl Coordinator {
         self.shards.counters.count(Metric::Reads);
         let hash = KeyHash::of(key);
         let shard = hash.shard(self.shards.owners.shards());
-        // `written` is unused for a read, so any value will do.
-        let written = WriteKind::Put;
-        let client = ReplyTo::Client {
-            request_id,
-            written,
-        };
+        let client = ReplyTo::Client(request_id);
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
             let started = self.get_without_local_store(client, (key, hash), (needed, after));
             return started.err().map(Err);

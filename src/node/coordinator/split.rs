@@ -13,7 +13,7 @@ use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, Reply};
 
 /// A write that was split, and waits for its parts.
-pub(in crate::node) struct SplitWrite {
+pub(super) struct SplitWrite {
     client: ReplyTo,
     /// The number of parts that have not replied.
     parts_left: usize,

@@ -7,6 +7,7 @@ use super::{Coordinator, Pending};
 use crate::base::time::Instant;
 use crate::cluster::{read, write};
 use crate::node::peer::link::state::PeerResponse;
+use crate::node::shared::deadlines::pop_due;
 use crate::node::shared::mailbox::ReplyTo;
 
 /// The time after which an unanswered read or quorum query is also sent to further replicas.
@@ -38,9 +39,8 @@ impl Coordinator {
 
     /// The next time at which a deadline, hedged request, anti-entropy step, connection attempt or ping is due.
     pub(crate) fn wake_at(&mut self) -> Option<Instant> {
-        let status = self.status_deadlines.front().map(|(at, _)| *at);
         let local = [
-            status,
+            self.admin.wake_at(),
             self.watches.tick_at,
             self.shards.subscribers_due_at(),
         ];
@@ -74,8 +74,11 @@ impl Coordinator {
     /// Handles all timers that are due.
     pub(crate) fn poll_timers(&mut self) {
         let now = self.now();
-        self.expire_status_requests(now);
-        self.poll_watches(now);
+        if self.admin.wake_at().is_some_and(|at| at <= now) {
+            self.with_admin(|admin, core| admin.poll_timers(core, now));
+        }
+        let (watches, mut core) = self.watches();
+        watches.poll(&mut core, now);
         self.shards.poll_subscribers(now);
         while let Some(ticket) = self
             .cluster
@@ -124,13 +127,4 @@ impl Coordinator {
                 .push_back((now + cluster.members.config.timeout, ticket));
         }
     }
-}
-
-/// Removes and returns the first ticket of the queue if it is due.
-pub(in crate::node) fn pop_due(queue: &mut VecDeque<(Instant, u64)>, now: Instant) -> Option<u64> {
-    let &(at, ticket) = queue.front()?;
-    (at <= now).then(|| {
-        queue.pop_front();
-        ticket
-    })
 }

@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::outcome::Denied;
-use super::{Coordinator, NO_TARGET, Pending};
+use super::{Coordinator, Pending};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
@@ -40,6 +40,7 @@ use crate::cluster::{REPLICAS_MAX, write};
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shards::OnCommit;
+use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, PromiseCheck, Reply};
@@ -60,7 +61,7 @@ pub(super) struct WriteRequest {
 }
 
 /// A write that has been sent to its replicas and is not finished.
-pub(in crate::node) struct PendingWrite {
+pub(super) struct PendingWrite {
     state_machine: Write,
     /// Holds the epoch watermark of the links back while the write is in flight.
     _placement: Rc<Placement>,
@@ -120,7 +121,7 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let shard = KeyHash::of(row.key).shard(self.shards.owners.shards());
 
-        let reply_to = ReplyTo::Client {
+        let reply_to = ReplyTo::WritingClient {
             request_id,
             written,
         };

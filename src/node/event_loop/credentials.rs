@@ -21,7 +21,7 @@ impl EventLoop<'_> {
         let Some(new) = self.credentials.as_mut().and_then(Latest::changed) else {
             return;
         };
-        self.access_policy.tokens = new.tokens;
+        self.clients.access_policy.tokens = new.tokens;
         // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
             self.counters.set(

@@ -14,6 +14,9 @@
 //! All pending requests of a connection are served, with one socket write, before the loop moves to the next
 //! connection.
 
+mod accept;
+mod clients;
+mod connectivity;
 pub(super) mod credentials;
 mod peers;
 mod shutdown;
@@ -21,102 +24,59 @@ pub(super) mod start;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::IpAddr;
 use std::rc::Rc;
 
+use self::accept::Accepting;
+use self::clients::Clients;
+use self::connectivity::Startup;
+use self::credentials::Credentials;
+use self::shutdown::Shutdown;
+use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
-use super::api::conn::Conn;
-use super::api::conn::context::{ConnAction, Context};
-use super::api::conn::pipeline::Slot;
-use super::api::response::encode::{Encoder, ResponseOptions};
 use super::coordinator::Coordinator;
-use super::coordinator::outcome::Outcome;
 use super::replica::link::InboundLink;
 use super::shared::cluster_view::Connectivity;
-use super::shared::counters::{Counters, Metric};
-use super::shared::mailbox::RequestId;
-use super::shared::mesh::{ConnectionTransfer, Failure, Msg, MsgKind, Started, broadcast};
-use super::{Announce, Credentials};
+use super::shared::counters::Counters;
+use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Started};
 use crate::base::hash::Map;
-use crate::base::limits::{
-    ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, LOOP_ITERATION_BUDGET,
-    READ_BUFFER_BYTES, SMALL_REQUEST_BYTES_MAX, SWEEP_INTERVAL,
-};
+use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
 use crate::base::time::Instant;
-use crate::http::date::Date;
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net, Token};
 use crate::rt::reload::Latest;
 use crate::store::completions::Completion;
 
-/// The maximum number of connections accepted per iteration, so that a flood of new ones does not starve those that are
-/// open.
-const ACCEPTS_PER_ITERATION: usize = 16;
 /// The clock is read once for this many connections or messages served, because one read costs about 25 ns.
 const ITEMS_PER_CLOCK_READ: usize = 4;
 /// An iteration that served at least this many items was busy: more have arrived meanwhile, so the next iteration will
 /// not be empty.
 const BUSY_ITEMS_MIN: usize = 4;
-/// The shared output buffer keeps at most this much memory between iterations.
-const OUT_BYTES_KEPT: usize = 1 << 20;
 
 /// The event loop of one core, with its connections and buffers.
 pub(crate) struct EventLoop<'r> {
-    pub(super) rt: Rt,
-    pub(super) net: Net,
-    pub(super) coordinator: &'r mut Coordinator,
-    pub(super) conns: Map<Token, Box<Conn>>,
+    rt: Rt,
+    net: Net,
+    coordinator: &'r mut Coordinator,
+    counters: Rc<Counters>,
+    clients: Clients,
     /// The links that other members have opened to this core.
-    pub(super) inbound_links: Map<Token, InboundLink>,
-    pub(super) access_policy: AccessPolicy,
+    inbound_links: Map<Token, InboundLink>,
     pub(super) credentials: Option<Latest<Credentials>>,
-    encoder: Encoder,
-    pub(super) counters: Rc<Counters>,
-    /// The read buffer, shared by all connections.
-    pub(super) input: Box<[u8]>,
-    /// The responses of the connection that is being served.
-    out: Vec<u8>,
-    /// Empty pipeline queues, kept for reuse.
-    spare_queues: Vec<VecDeque<Slot>>,
+    /// The read buffer, shared by all connections and links.
+    input: Box<[u8]>,
     /// Messages from other cores. Those that do not fit into one iteration wait for the next.
     messages: VecDeque<(usize, Msg)>,
     completions: Vec<Completion>,
-    outcomes: Vec<(RequestId, Outcome)>,
-    touched: Vec<Token>,
-    /// The connection at which the previous iteration ran out of time, if any.
-    next_touched: Option<Token>,
     events: Vec<Event>,
     /// When this iteration began. That is exact enough for deadlines, and saves a clock read per request.
-    pub(super) now: Instant,
+    now: Instant,
     /// The number of messages, finished writes, finished tasks and ready sockets in this iteration.
     items_served: usize,
-    /// When the connections are next checked for timeouts.
-    sweep_at: Option<Instant>,
-    /// Accepting is paused until this time.
-    accept_at: Option<Instant>,
-    /// Until this time, a further pause in accepting is not logged.
-    accept_warn_at: Instant,
-    /// During shutdown, the time until which connections are still accepted.
-    pub(super) accept_until: Instant,
-    /// Set when shutdown begins: the time at which the remaining connections are closed by force.
-    pub(super) force_close_at: Option<Instant>,
-    /// Set in the last step of shutdown: the time after which peers are no longer awaited.
-    pub(super) peer_wait_until: Option<Instant>,
-    /// True once shutdown has stopped accepting connections, and closes the idle ones.
-    pub(super) closing: bool,
-    /// The number of cores that will send no more requests to others. It includes this core once `drained` is set.
-    pub(super) cores_drained: usize,
-    pub(super) drained: bool,
-    /// True if the node is shutting down and this core refuses new requests from peers, which store hints instead.
-    pub(super) refuses_peers: bool,
+    accepting: Accepting,
+    startup: Startup,
+    shutdown: Shutdown,
     /// The failure that is ending the node, if any.
     pub(super) fault: Option<String>,
-    /// The connectivity that each core has reached since the start.
-    core_connectivity: Vec<Connectivity>,
-    /// The lowest connectivity of all cores. A request waits until this is sufficient for it.
-    connectivity: Connectivity,
-    /// On core 0, the callback to run when all cores are ready.
-    announce: Option<(Announce, Started)>,
 }
 
 impl<'r> EventLoop<'r> {
@@ -129,45 +89,25 @@ impl<'r> EventLoop<'r> {
         announce: (Announce, Started),
     ) -> EventLoop<'r> {
         let counters = Rc::clone(&coordinator.shards.counters);
+        let announce = (rt.core() == 0).then_some(announce);
         EventLoop {
             rt: rt.clone(),
             net,
-            core_connectivity: vec![Connectivity::default(); coordinator.shards.owners.cores()],
-            connectivity: Connectivity::default(),
+            startup: Startup::new(coordinator.shards.owners.cores(), announce),
             coordinator,
-            conns: Map::default(),
-            inbound_links: Map::default(),
-            access_policy,
-            credentials: None,
-            encoder: Encoder {
-                date: Date::new(rt.wall_ms()),
-                now_ms: rt.wall_ms(),
-                counters: Rc::clone(&counters),
-            },
+            clients: Clients::new(access_policy, &counters, rt.wall_ms()),
             counters,
+            inbound_links: Map::default(),
+            credentials: None,
             input: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
-            out: Vec::new(),
-            spare_queues: Vec::new(),
             messages: early.into(),
             completions: Vec::new(),
-            outcomes: Vec::new(),
-            touched: Vec::new(),
-            next_touched: None,
             events: Vec::new(),
             now: rt.now(),
             items_served: 0,
-            sweep_at: None,
-            accept_at: None,
-            accept_warn_at: rt.now(),
-            accept_until: rt.now(),
-            force_close_at: None,
-            peer_wait_until: None,
-            closing: false,
-            cores_drained: 0,
-            drained: false,
-            refuses_peers: false,
+            accepting: Accepting::default(),
+            shutdown: Shutdown::default(),
             fault: None,
-            announce: (rt.core() == 0).then_some(announce),
         }
     }
 
@@ -180,7 +120,7 @@ impl<'r> EventLoop<'r> {
         // node still has to send it, or it would regard its own replica as complete.
         self.share_view();
         loop {
-            if self.core_connectivity[self.rt.core()] < Connectivity::All {
+            if self.startup.of_core[self.rt.core()] < Connectivity::All {
                 self.update_connectivity().await;
             }
             self.items_served = 0;
@@ -199,45 +139,17 @@ impl<'r> EventLoop<'r> {
         }
     }
 
-    /// Checks this core's startup connectivity, and notifies all cores when it has improved.
-    async fn update_connectivity(&mut self) {
-        let (connectivity, before) = (self.probe_peers(), self.core_connectivity[self.rt.core()]);
-        if connectivity <= before {
-            return;
-        }
-        if before == Connectivity::Pending {
-            self.become_ready().await;
-        }
-        let shards = &mut self.coordinator.shards;
-        broadcast(&shards.rt, &mut shards.port, || {
-            MsgKind::Connectivity(connectivity)
-        });
-        self.on_connectivity(self.rt.core(), connectivity);
-    }
-
-    async fn become_ready(&mut self) {
-        if let (Some((_, started)), Some(cluster)) = (&self.announce, &mut self.coordinator.cluster)
-        {
-            cluster.members.init_clock_bound(started.newest).await;
-        }
-        // The view is shared before the node is announced, or `/health` might still say that it is joining.
-        self.share_view();
-    }
-
     async fn park(&mut self) -> io::Result<()> {
-        let notice = self.force_close_at.filter(|_| !self.closing);
         let until = [
-            self.sweep_at,
-            self.accept_at,
-            notice.map(|_| self.accept_until),
-            self.force_close_at,
-            self.peer_wait_until.filter(|at| *at > self.now),
+            self.clients.sweep_at,
+            self.accepting.paused_until,
+            self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
         ]
         .into_iter()
         .flatten()
         .min();
-        let stopping = self.force_close_at.is_some();
+        let stopping = self.shutdown.has_begun();
         let (rt, coordinator) = (&self.rt, &self.coordinator);
         let ready = &mut |cx: &mut std::task::Context<'_>| {
             // Every source must be polled, so that each registers the waker.
@@ -253,8 +165,11 @@ impl<'r> EventLoop<'r> {
         self.now = self.rt.now();
         self.coordinator.tick(self.now);
         self.reload_credentials();
-        self.encoder.date.refresh(self.coordinator.shards.wall_ms);
-        self.encoder.now_ms = self.coordinator.shards.now_ms();
+        self.clients
+            .encoder
+            .date
+            .refresh(self.coordinator.shards.wall_ms);
+        self.clients.encoder.now_ms = self.coordinator.shards.now_ms();
         let mut worked = self.handle_messages();
         self.deliver_outcomes();
         let mut events = std::mem::take(&mut self.events);
@@ -289,9 +204,7 @@ impl<'r> EventLoop<'r> {
         worked |= !(self.messages.is_empty() && self.coordinator.writable.is_empty());
         self.coordinator.shards.port.ship();
         self.coordinator.shards.memory.report();
-        if self.out.capacity() > OUT_BYTES_KEPT {
-            self.out = Vec::new();
-        }
+        self.clients.shrink_buffer();
         Ok(worked)
     }
 
@@ -316,7 +229,7 @@ impl<'r> EventLoop<'r> {
                 }
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
                 MsgKind::Drained(reached) => {
-                    self.cores_drained += 1;
+                    self.shutdown.cores_drained += 1;
                     // After the next start, the clocks of all cores begin above this version anyway.
                     self.coordinator.shards.clock.observe(reached);
                 }
@@ -368,255 +281,12 @@ impl<'r> EventLoop<'r> {
             && self.rt.now().since(self.now) >= LOOP_ITERATION_BUDGET
     }
 
-    /// Records that a core has reached more of the other members.
-    fn on_connectivity(&mut self, core: usize, connectivity: Connectivity) {
-        self.core_connectivity[core] = connectivity;
-        let all = self
-            .core_connectivity
-            .iter()
-            .min()
-            .copied()
-            .unwrap_or_default();
-        if all == self.connectivity {
-            return;
-        }
-        self.connectivity = all;
-        // Requests on these connections may have waited for this.
-        self.coordinator.writable.extend(self.conns.keys());
-        if let Some((announce, started)) = self.announce.take() {
-            announce(&started);
-        }
-    }
-
-    /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
-    fn deliver_outcomes(&mut self) {
-        for (token, grant) in self.coordinator.admitted.drain(..) {
-            if let Some(conn) = self.conns.get_mut(&token) {
-                conn.on_memory_result(grant);
-                self.coordinator.writable.push(token);
-            }
-        }
-        let mut items = 0;
-        while !(self.coordinator.outcomes.is_empty() && self.coordinator.writable.is_empty()) {
-            let mut touched = std::mem::take(&mut self.touched);
-            touched.append(&mut self.coordinator.writable);
-            std::mem::swap(&mut self.outcomes, &mut self.coordinator.outcomes);
-            for (request_id, mut outcome) in self.outcomes.drain(..) {
-                if let Some(conn) = self.conns.get_mut(&request_id.token) {
-                    match (&outcome, conn.since(request_id.seq)) {
-                        (Outcome::Written(written, _), Some(since)) => {
-                            self.counters.add_write(*written, self.now.since(since));
-                        }
-                        (Outcome::Found(_), Some(since)) => {
-                            self.counters.add_read(self.rt.now().since(since));
-                        }
-                        _ => {}
-                    }
-                    let is_large = outcome.value_bytes() > SMALL_REQUEST_BYTES_MAX;
-                    if is_large && self.coordinator.shards.memory.is_over_budget() {
-                        outcome = Outcome::Failed(Failure::Busy);
-                    }
-                    conn.fill(request_id.seq, outcome);
-                    if is_large {
-                        // Account for the memory now, because the connection may be served much later.
-                        let held = &self.coordinator.shards.memory.connections;
-                        let others = held.get() - conn.counted;
-                        conn.counted = conn.held_bytes();
-                        held.set(others + conn.counted);
-                    }
-                    touched.push(request_id.token);
-                }
-            }
-            touched.sort_unstable();
-            touched.dedup();
-            // Continue where the last iteration ran out of time, or the connections with the highest tokens would never
-            // be served.
-            let next = touched.partition_point(|token| Some(*token) < self.next_touched);
-            touched.rotate_left(next);
-            let mut served = 0;
-            while served < touched.len() && !self.is_out_of_time(&mut items) {
-                self.serve_connection(touched[served], |conn, context, _| conn.advance(context));
-                served += 1;
-            }
-            let late = served < touched.len();
-            self.next_touched = touched.get(served).copied();
-            self.coordinator
-                .writable
-                .extend(touched.drain(..).skip(served));
-            self.touched = touched;
-            if late {
-                return;
-            }
-        }
-    }
-
-    /// Runs `serve` on one connection, updates the memory accounting, and removes the connection if it has ended.
-    pub(super) fn serve_connection(
-        &mut self,
-        token: Token,
-        serve: impl FnOnce(&mut Conn, &mut Context<'_>, &mut [u8]) -> ConnAction,
-    ) {
-        let Some(conn) = self.conns.get_mut(&token) else {
-            return;
-        };
-        let memory = Rc::clone(&self.coordinator.shards.memory);
-        let mut context = Context {
-            net: &mut self.net,
-            coordinator: self.coordinator,
-            out: &mut self.out,
-            spares: &mut self.spare_queues,
-            encoder: &self.encoder,
-            policy: &self.access_policy,
-            now: self.now,
-            scanned: false,
-            connectivity: self.connectivity,
-            stopping: self.force_close_at.is_some(),
-            closing: self.closing,
-            is_memory_full: memory.is_full(),
-        };
-        let mut action = serve(conn, &mut context, &mut self.input);
-        let (before, others) = (conn.counted, memory.connections.get() - conn.counted);
-        let held = conn.held_bytes();
-        if held > before && action == ConnAction::Keep {
-            memory.connections.set(others + held);
-            if memory.is_over_budget() {
-                action = conn.on_overload(&mut context);
-            }
-        }
-        conn.counted = if action == ConnAction::Keep {
-            conn.held_bytes()
-        } else {
-            0
-        };
-        let held = others + conn.counted;
-        memory.connections.set(held);
-        self.counters.set(Metric::HeldBytes, held as u64);
-        match action {
-            ConnAction::Keep => {
-                let soon = context.now + SWEEP_INTERVAL;
-                if let Some(deadline) = conn.deadline() {
-                    let at = deadline.max(soon);
-                    self.sweep_at = Some(self.sweep_at.map_or(at, |sweep| sweep.min(at)));
-                }
-            }
-            ConnAction::Close => {
-                conn.abandon(&mut context);
-                self.out.clear();
-                self.conns.remove(&token);
-                self.count_connections();
-            }
-            ConnAction::Transfer => {
-                let peer = conn.take_inbound_peer();
-                self.conns.remove(&token);
-                self.count_connections();
-                self.transfer_connection(token, peer);
-            }
-        }
-    }
-
-    fn count_connections(&mut self) {
-        let open = self.conns.len() as u64;
-        self.counters.set(Metric::Connections, open);
-    }
-
-    /// Accepts connections and serves each at once, until the time budget is used up, because a first request may be
-    /// costly. Connections that are left waiting are reported again.
-    fn accept(&mut self) -> io::Result<()> {
-        let deadline = self.rt.now() + LOOP_ITERATION_BUDGET;
-        for _ in 0..ACCEPTS_PER_ITERATION {
-            match self.net.accept() {
-                Ok(Some((token, client))) => {
-                    self.on_accepted(token, client.ip());
-                    if self.rt.now() >= deadline {
-                        break;
-                    }
-                }
-                Ok(None) => break,
-                Err(error) => {
-                    // The process is out of descriptors or memory. The listener stays ready, so an immediate retry
-                    // would spin.
-                    self.net.set_accepting(false)?;
-                    self.accept_at = Some(self.rt.now() + ACCEPT_PAUSE);
-                    self.warn_of_waiting_clients(&error);
-                    break;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Logs that clients are not being accepted. They get no error themselves, so the operator must be told.
-    fn warn_of_waiting_clients(&mut self, error: &io::Error) {
-        if self.now < self.accept_warn_at {
-            return;
-        }
-        self.accept_warn_at = self.now + ACCEPT_WARN_INTERVAL;
-        self.coordinator.shards.logger.warn(&format!(
-            "core {}: cannot accept more than {} connections, and clients are waiting: {error}; raise the limit of \
-             open files (ulimit -n, LimitNOFILE=) or close idle connections",
-            self.rt.core(),
-            self.conns.len()
-        ));
-    }
-
-    /// Starts to serve an accepted connection, or rejects it as busy if this core has too many.
-    pub(super) fn on_accepted(&mut self, token: Token, client: IpAddr) {
-        let now = self.now;
-        if self.conns.len() < CONNECTIONS_PER_CORE_MAX {
-            self.counters.count(Metric::ConnectionsAccepted);
-            let conn = Conn::new(token, client, now);
-            self.conns.insert(token, Box::new(conn));
-            self.count_connections();
-            self.serve_connection(token, |conn, context, input| {
-                conn.on_ready(context, input, true, false)
-            });
-            return;
-        }
-        self.counters.count(Metric::ConnectionsRefused);
-        let mut response = Vec::new();
-        let why = Failure::Busy.into();
-        self.encoder
-            .error(&mut response, ResponseOptions::CLOSE, &why);
-        // Best effort, without waiting: a client that cannot take these few bytes gets a plain close.
-        if self.net.write(token, &response).is_ok() {
-            self.net.shutdown_write(token);
-        }
-        self.net.close(token);
-    }
-
     fn poll_timers(&mut self) -> io::Result<()> {
         self.poll_peers();
-        if self.sweep_at.is_none() && self.accept_at.is_none() {
-            return Ok(());
-        }
-        let now = self.now;
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept_at = None;
-            if self.force_close_at.is_none() {
-                self.net.set_accepting(true)?;
-            }
-        }
-        if self.sweep_at.is_some_and(|at| at <= now) {
-            self.sweep(now);
+        self.resume_accepting()?;
+        if self.clients.sweep_at.is_some_and(|at| at <= self.now) {
+            self.sweep(self.now);
         }
         Ok(())
-    }
-
-    /// Handles every connection that has timed out, and schedules the next check.
-    fn sweep(&mut self, now: Instant) {
-        self.sweep_at = None;
-        let mut overdue = Vec::new();
-        let mut next: Option<Instant> = None;
-        for (token, conn) in &self.conns {
-            match conn.deadline() {
-                Some(deadline) if deadline <= now => overdue.push(*token),
-                Some(deadline) => next = Some(next.map_or(deadline, |next| next.min(deadline))),
-                None => {}
-            }
-        }
-        self.sweep_at = next.map(|next| next.max(now + SWEEP_INTERVAL));
-        for token in overdue {
-            self.serve_connection(token, |conn, context, _| conn.on_timeout(context));
-        }
     }
 }

@@ -26,7 +26,7 @@ impl EventLoop<'_> {
     /// Passes a readiness event to the socket's owner: a client connection, an inbound link, a membership RPC or an
     /// outbound link.
     pub(super) fn on_ready(&mut self, token: Token, readable: bool, writable: bool) {
-        if self.conns.contains_key(&token) || self.coordinator.cluster.is_none() {
+        if self.clients.conns.contains_key(&token) || self.coordinator.cluster.is_none() {
             return self.serve_connection(token, |conn, context, input| {
                 conn.on_ready(context, input, readable, writable)
             });
@@ -84,7 +84,7 @@ impl EventLoop<'_> {
             net: &mut self.net,
             shards: &mut self.coordinator.shards,
             members: &cluster.members,
-            is_stopping: self.refuses_peers,
+            is_stopping: self.shutdown.refuses_peers,
         };
         let result = serve(link, &mut context, &mut self.input);
         for (request_id, rpc) in epoch_rpcs {
@@ -96,7 +96,8 @@ impl EventLoop<'_> {
             self.close_inbound_link(token, &reason);
         }
         for request_id in status_requests {
-            self.coordinator.send_status_to_peer(request_id);
+            self.coordinator
+                .with_admin(|admin, core| admin.send_status_to_peer(core, request_id));
         }
         for (request_id, cas) in cas_requests {
             self.coordinator.start_cas(ReplyTo::Peer(request_id), cas);
@@ -155,6 +156,7 @@ impl EventLoop<'_> {
     /// Closes the inbound links gracefully. Returns true once all peers have disconnected, or have had time to.
     pub(super) fn close_links_gracefully(&mut self) -> bool {
         let until = *self
+            .shutdown
             .peer_wait_until
             .get_or_insert(self.now + GRACEFUL_CLOSE_TIMEOUT);
         self.inbound_links.retain(|token, link| {
@@ -295,7 +297,7 @@ impl EventLoop<'_> {
         if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead))
             == Some(true)
         {
-            self.coordinator.reset_watch_sources();
+            self.coordinator.watches().0.reset_sources();
             self.share_view();
         }
     }

@@ -12,58 +12,91 @@
 use super::EventLoop;
 use super::start::broadcast_drained;
 use crate::base::limits::{CONNECTIONS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD, SHUTDOWN_GRACE};
+use crate::base::time::Instant;
 use crate::node::api::conn::context::ConnAction;
 use crate::rt::net::Token;
+
+/// How far a core has got in its shutdown.
+#[derive(Default)]
+pub(super) struct Shutdown {
+    /// Set when shutdown begins: the time at which the remaining connections are closed by force.
+    force_close_at: Option<Instant>,
+    /// Set during the first phase: the time until which connections are still accepted.
+    accept_until: Option<Instant>,
+    /// True once the core has stopped accepting connections, and closes the idle ones.
+    pub closing: bool,
+    /// True if the core refuses new requests from peers, which store hints instead.
+    pub refuses_peers: bool,
+    drained: bool,
+    /// The number of cores that will send no more requests to others. It includes this core once `drained` is set.
+    pub cores_drained: usize,
+    /// Set in the last phase: the time after which peers are no longer awaited.
+    pub peer_wait_until: Option<Instant>,
+}
+
+impl Shutdown {
+    pub(super) fn has_begun(&self) -> bool {
+        self.force_close_at.is_some()
+    }
+
+    /// The next time at which a phase ends.
+    pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let peer_wait_until = self.peer_wait_until.filter(|at| *at > now);
+        let ends = [self.accept_until, self.force_close_at, peer_wait_until];
+        ends.into_iter().flatten().min()
+    }
+}
 
 impl EventLoop<'_> {
     /// Advances the shutdown by one step. Returns true if anything happened.
     pub(super) fn advance_shutdown(&mut self) -> bool {
         let now = self.now;
-        let Some(force_close_at) = self.force_close_at else {
-            self.accept_until = now + SHUTDOWN_DRAIN_PERIOD;
-            self.force_close_at = Some(now + SHUTDOWN_GRACE);
+        let Some(force_close_at) = self.shutdown.force_close_at else {
+            self.shutdown.accept_until = Some(now + SHUTDOWN_DRAIN_PERIOD);
+            self.shutdown.force_close_at = Some(now + SHUTDOWN_GRACE);
             // Wake the requests that wait for the other members to be reached.
-            self.coordinator.writable.extend(self.conns.keys());
+            self.coordinator.writable.extend(self.clients.conns.keys());
             return true;
         };
-        if !self.closing {
-            if now < self.accept_until && !self.conns.is_empty() {
+        if !self.shutdown.closing {
+            if Some(now) < self.shutdown.accept_until && !self.clients.conns.is_empty() {
                 return false;
             }
             self.stop_accepting();
             return true;
         }
-        if self.drained {
+        if self.shutdown.drained {
             return false;
         }
         if now >= force_close_at {
-            let tokens: Vec<Token> = self.conns.keys().copied().collect();
+            let tokens: Vec<Token> = self.clients.conns.keys().copied().collect();
             for token in tokens {
                 self.serve_connection(token, |_, _, _| ConnAction::Close);
             }
         }
         // Requests from peers would otherwise keep this core busy for as long as the cluster is in use.
-        self.refuses_peers = self.conns.is_empty();
-        if now < force_close_at && (!self.conns.is_empty() || self.coordinator.is_busy()) {
+        self.shutdown.refuses_peers = self.clients.conns.is_empty();
+        if now < force_close_at && (!self.clients.conns.is_empty() || self.coordinator.is_busy()) {
             return false;
         }
-        self.drained = true;
-        self.cores_drained += 1;
+        self.shutdown.drained = true;
+        self.shutdown.cores_drained += 1;
         broadcast_drained(&mut self.coordinator.shards);
         true
     }
 
     /// Accepts no more connections, and closes those that are idle.
     fn stop_accepting(&mut self) {
-        self.closing = true;
+        self.shutdown.closing = true;
+        self.shutdown.accept_until = None;
         // Clients whose connection the kernel has already completed are served like all the others.
-        while self.conns.len() < CONNECTIONS_PER_CORE_MAX
+        while self.clients.conns.len() < CONNECTIONS_PER_CORE_MAX
             && let Ok(Some((token, client))) = self.net.accept()
         {
             self.on_accepted(token, client.ip());
         }
         self.net.stop_listening();
-        let tokens: Vec<Token> = self.conns.keys().copied().collect();
+        let tokens: Vec<Token> = self.clients.conns.keys().copied().collect();
         for token in tokens {
             self.serve_connection(token, |conn, context, input| conn.on_stop(context, input));
         }
@@ -72,12 +105,13 @@ impl EventLoop<'_> {
     /// True if this core may exit: no core has clients any more, and the requests that this core coordinates for them
     /// are settled with the other members. `SHUTDOWN_GRACE` limits the wait for this.
     pub(super) fn is_finished(&mut self) -> bool {
-        let all_drained = self.cores_drained >= self.coordinator.shards.owners.cores();
+        let all_drained = self.shutdown.cores_drained >= self.coordinator.shards.owners.cores();
         let is_overdue = self
+            .shutdown
             .force_close_at
             .is_some_and(|force_close_at| self.now >= force_close_at);
         let is_idle = all_drained && !self.coordinator.is_busy();
-        self.drained
+        self.shutdown.drained
             && (is_overdue || is_idle && self.save_dirty_slices() && self.close_links_gracefully())
     }
 }

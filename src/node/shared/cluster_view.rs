@@ -3,7 +3,14 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::member::NodeId;
+use crate::cluster::{self, Target};
 use crate::wire::epochs::Generation;
+
+/// Fills the unused entries of a fixed-size array of targets.
+pub(crate) const NO_TARGET: Target = Target {
+    node: NodeId(0),
+    state: cluster::PeerState::Down,
+};
 
 /// The persisted state with which a rollback of the data directory is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

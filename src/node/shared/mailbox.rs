@@ -13,8 +13,10 @@ use crate::rt::net::Token;
 /// request, unless noted otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyTo {
-    /// A client of this core. `written` selects the response to a successful write.
-    Client {
+    /// A client of this core, for any request but a write.
+    Client(RequestId),
+    /// A client of this core that writes one key. `written` selects the response to a success.
+    WritingClient {
         request_id: RequestId,
         written: WriteKind,
     },
@@ -48,6 +50,8 @@ pub(crate) enum ReplyTo {
     RangeRepair(u64),
     /// The backup that is being created or removed, for one of its steps.
     Backup,
+    /// A request for the status of this node, for the counters of another core.
+    NodeStatus(u64),
     /// The cluster status query, for its timeout.
     ClusterStatus,
     /// A request from a peer.

@@ -3,6 +3,7 @@
 pub(crate) mod backup_files;
 pub(super) mod cluster_view;
 pub(super) mod counters;
+pub(super) mod deadlines;
 pub(crate) mod epoch_msg;
 pub(super) mod logging;
 pub(super) mod mailbox;

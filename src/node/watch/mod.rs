@@ -19,15 +19,15 @@ use std::time::Duration;
 
 use self::resume_token::ResumeToken;
 use self::state_machine::{CursorStep, ExpiryContext, SourceCursor, WatchEvent, WatchState};
-use super::coordinator::Coordinator;
-use super::coordinator::scan::page_request;
 use super::peer::link::peers::NotSent;
 use super::peer::link::state::{PeerResponse, RequestKind};
+use super::peer::membership::Membership;
+use super::shards::Shards;
 use super::shared::counters::Metric;
 use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Failure, Reply};
+use super::sources::page_request;
 use crate::base::changefeed::WatchedKeys;
-use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{FEED_WAIT, SCAN_PAGE_ROWS, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
 use crate::base::member::NodeId;
@@ -42,7 +42,37 @@ use crate::wire::watch::WatchMessage;
 /// The interval at which watches are polled for timeouts, expired values and retries, while any watch exists.
 const TICK: Duration = Duration::from_millis(250);
 
-pub(super) struct Watches {
+/// The parts of a core that its watches use.
+pub(crate) struct WatchContext<'a> {
+    pub shards: &'a mut Shards,
+    /// `None` on a standalone node.
+    pub members: Option<&'a mut Membership>,
+    /// The connections that have output to send.
+    pub writable: &'a mut Vec<Token>,
+}
+
+impl WatchContext<'_> {
+    fn may_serve_reads(&self) -> bool {
+        let members = self.members.as_ref();
+        members.is_none_or(|members| members.may_serve(false).is_ok())
+    }
+
+    fn send(
+        &mut self,
+        node: NodeId,
+        hash: Option<KeyHash>,
+        ticket: u64,
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        let members = self.members.as_mut().ok_or(NotSent::Down)?;
+        members
+            .peers
+            .send(node, hash, (ticket, RequestKind::Watch), message)
+    }
+}
+
+/// All watches of one core, with their unanswered requests.
+pub(crate) struct Watches {
     all: BTreeMap<u64, Box<Watch>>,
     last_id: u64,
     requests: Slab<SourceRequest>,
@@ -52,6 +82,7 @@ pub(super) struct Watches {
     queue: VecDeque<u64>,
     /// The memory that the watches hold for expiries.
     expiry_bytes: usize,
+    /// When [`Watches::poll`] has work next, or `None` if there is no watch.
     pub tick_at: Option<Instant>,
 }
 
@@ -91,33 +122,25 @@ impl Watches {
         }
     }
 
-    fn finish(&mut self, ticket: u64) -> Option<SourceRequest> {
-        let request = self.requests.remove(ticket)?;
-        self.large_requests -= usize::from(request.is_large);
-        Some(request)
-    }
-}
-
-impl Coordinator {
     /// Starts a watch and returns its id, or `None` if there are too many. Without `after`, the watch begins at the
-    /// present. The connection is added to [`Coordinator::writable`] when there are events, and from `until` on.
+    /// present. The connection is added to [`WatchContext::writable`] when there are events, and from `until` on.
     ///
     /// A watch with `until` serves a blocking read. It tracks the expiry of its one key itself, so that it wakes by the
     /// same clock that the read uses to test the expiry.
-    pub(crate) fn start_watch(
+    pub(crate) fn start(
         &mut self,
+        core: &mut WatchContext<'_>,
         connection: Token,
         keys: WatchedKeys,
         after: Option<ResumeToken>,
         until: Option<Instant>,
     ) -> Option<u64> {
-        let now = self.now();
-        let watches = &mut self.watches;
-        if watches.all.len() >= WATCHES_PER_CORE_MAX {
+        let now = core.shards.rt.now();
+        if self.all.len() >= WATCHES_PER_CORE_MAX {
             return None;
         }
-        watches.last_id += 1;
-        let id = watches.last_id;
+        self.last_id += 1;
+        let id = self.last_id;
         let watch = Watch {
             state: WatchState::new(keys, after, until.is_none()),
             connection,
@@ -128,63 +151,63 @@ impl Coordinator {
             is_queued: false,
             accounted_bytes: (0, 0),
         };
-        watches.all.insert(id, Box::new(watch));
-        watches.tick_at.get_or_insert(now + TICK);
-        self.shards
+        self.all.insert(id, Box::new(watch));
+        self.tick_at.get_or_insert(now + TICK);
+        core.shards
             .counters
-            .set(Metric::Watches, watches.all.len() as u64);
-        self.advance_watch(id);
+            .set(Metric::Watches, self.all.len() as u64);
+        self.advance(core, id);
         Some(id)
     }
 
     /// Removes a watch, if it still exists. Replies that arrive for it later are dropped.
-    pub(crate) fn end_watch(&mut self, id: u64) {
-        if let Some(watch) = self.watches.all.remove(&id) {
+    pub(crate) fn end(&mut self, core: &mut WatchContext<'_>, id: u64) {
+        if let Some(watch) = self.all.remove(&id) {
             let (events, expiries) = watch.accounted_bytes;
-            self.shards
+            core.shards
                 .memory
                 .scans
                 .update(|sum| sum - events - expiries);
-            self.watches.expiry_bytes -= expiries;
-            self.shards
+            self.expiry_bytes -= expiries;
+            core.shards
                 .counters
-                .set(Metric::Watches, self.watches.all.len() as u64);
+                .set(Metric::Watches, self.all.len() as u64);
         }
     }
 
     /// Takes the oldest event of a watch. If there is none, more data is requested.
-    pub(crate) fn next_watch_event(&mut self, id: u64) -> Option<WatchEvent> {
-        let state = &mut self.watches.all.get_mut(&id)?.state;
-        let event = state.next_event(self.shards.now_ms());
+    pub(crate) fn next_event(
+        &mut self,
+        core: &mut WatchContext<'_>,
+        id: u64,
+    ) -> Option<WatchEvent> {
+        let state = &mut self.all.get_mut(&id)?.state;
+        let event = state.next_event(core.shards.now_ms());
         if event.is_none() {
-            self.advance_watch(id);
+            self.advance(core, id);
         }
         event
     }
 
     /// Makes all watches of this core choose their sources again, as they must after the ring has changed. A watch that
     /// gets different shards or slices sends the state again.
-    pub(crate) fn reset_watch_sources(&mut self) {
-        for watch in self.watches.all.values_mut() {
+    pub(crate) fn reset_sources(&mut self) {
+        for watch in self.all.values_mut() {
             watch.state.close();
         }
     }
 
     /// Sends all requests for which a watch has capacity, and wakes its connection if it has events.
-    fn advance_watch(&mut self, id: u64) {
-        let Some(watch) = self.watches.all.get_mut(&id) else {
+    fn advance(&mut self, core: &mut WatchContext<'_>, id: u64) {
+        let Some(watch) = self.all.get_mut(&id) else {
             return;
         };
         let state = &mut watch.state;
         if state.needs_sources() && !watch.is_paused {
-            let members = self.cluster.as_mut().map(|cluster| &mut cluster.members);
-            let chosen = match members
-                .as_ref()
-                .is_none_or(|it| it.may_serve(false).is_ok())
-            {
+            let chosen = match core.may_serve_reads() {
                 true => sources::choose(
-                    members,
-                    self.shards.owners.shards(),
+                    core.members.as_deref_mut(),
+                    core.shards.owners.shards(),
                     &state.keys,
                     &watch.excluded,
                 ),
@@ -199,30 +222,30 @@ impl Coordinator {
             &mut watch.accounted_bytes,
             (state.bytes, state.expiries.bytes),
         );
-        self.shards
+        core.shards
             .memory
             .scans
             .update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
-        self.watches.expiry_bytes = self.watches.expiry_bytes + state.expiries.bytes - expiries;
+        self.expiry_bytes = self.expiry_bytes + state.expiries.bytes - expiries;
         if state.has_events() {
-            self.writable.push(watch.connection);
+            core.writable.push(watch.connection);
         }
-        if !watch.is_paused && !state.is_full() && !self.shards.rt.stop().is_raised() {
+        if !watch.is_paused && !state.is_full() && !core.shards.rt.stop().is_raised() {
             for at in 0..state.cursors.len() {
-                self.request_from_source(id, at);
+                self.request_from_source(core, id, at);
             }
         }
     }
 
-    fn may_request_page(&self) -> bool {
-        let memory = &self.shards.memory;
-        self.watches.large_requests < memory.pages_reading_max() && !memory.is_full()
+    fn may_request_page(&self, shards: &Shards) -> bool {
+        let memory = &shards.memory;
+        self.large_requests < memory.pages_reading_max() && !memory.is_full()
     }
 
     /// Sends the next request of a cursor, if it has one.
-    fn request_from_source(&mut self, id: u64, at: usize) {
-        let has_capacity = self.may_request_page();
-        let Some(watch) = self.watches.all.get_mut(&id) else {
+    fn request_from_source(&mut self, core: &mut WatchContext<'_>, id: u64, at: usize) {
+        let has_capacity = self.may_request_page(core.shards);
+        let Some(watch) = self.all.get_mut(&id) else {
             return;
         };
         let cursor = &mut watch.state.cursors[at];
@@ -232,49 +255,45 @@ impl Coordinator {
         }
         if is_large && !has_capacity {
             if !std::mem::replace(&mut watch.is_queued, true) {
-                self.watches.queue.push_back(id);
+                self.queue.push_back(id);
             }
             return;
         }
-        self.watches.large_requests += usize::from(is_large);
-        let ticket = self.watches.requests.insert(SourceRequest {
+        self.large_requests += usize::from(is_large);
+        let ticket = self.requests.insert(SourceRequest {
             watch: id,
             cursor: at,
             is_large,
         });
-        cursor.in_flight = Some((ticket, self.shards.rt.now()));
+        cursor.in_flight = Some((ticket, core.shards.rt.now()));
         let (node, shard, step) = (cursor.source.node, cursor.source.shard, cursor.step);
-        let (state, reply_to, request) = (
-            &watch.state,
-            ReplyTo::Watch(ticket),
-            (ticket, RequestKind::Watch),
-        );
+        let (state, reply_to) = (&watch.state, ReplyTo::Watch(ticket));
         let hash = node
             .filter(|_| state.keys.exact)
             .map(|_| KeyHash::of(&state.keys.prefix));
         let sent = match (node, step) {
             (None, CursorStep::Page) => {
-                return self
+                return core
                     .shards
                     .scan(shard, state.range(at), SCAN_PAGE_ROWS, reply_to);
             }
             (None, _) => {
-                return self
+                return core
                     .shards
                     .read_changes(state.changes_request(at), reply_to);
             }
             (Some(node), CursorStep::Page) => {
                 let range = state.range(at);
-                self.send(
+                core.send(
                     node,
                     hash,
-                    request,
+                    ticket,
                     &page_request(shard, &range, SCAN_PAGE_ROWS),
                 )
             }
             (Some(node), _) => {
                 let message = Message::Observe(WatchMessage::Follow(state.changes_request(at)));
-                self.send(node, hash, request, &message)
+                core.send(node, hash, ticket, &message)
             }
         };
         let failure = match sent {
@@ -282,11 +301,16 @@ impl Coordinator {
             Err(NotSent::Busy) => Failure::Busy,
             Err(NotSent::Down) => Failure::Lost,
         };
-        self.shards
+        core.shards
             .reply_soon(reply_to, Reply::Changes(Err(failure)));
     }
 
-    pub(super) fn on_watch_response(&mut self, ticket: u64, response: PeerResponse) {
+    pub(super) fn on_peer_response(
+        &mut self,
+        core: &mut WatchContext<'_>,
+        ticket: u64,
+        response: PeerResponse,
+    ) {
         let reply = match response {
             PeerResponse::Page { rows, resume } => Reply::Page(Ok(Page { rows, resume })),
             PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
@@ -294,15 +318,16 @@ impl Coordinator {
             PeerResponse::Lost => Reply::Changes(Err(Failure::Lost)),
             _ => Reply::Changes(Err(Failure::Closed)),
         };
-        self.on_watch_reply(ticket, reply);
+        self.on_reply(core, ticket, reply);
     }
 
-    pub(super) fn on_watch_reply(&mut self, ticket: u64, reply: Reply) {
-        let Some(request) = self.watches.finish(ticket) else {
+    pub(super) fn on_reply(&mut self, core: &mut WatchContext<'_>, ticket: u64, reply: Reply) {
+        let Some(request) = self.requests.remove(ticket) else {
             return;
         };
-        let (context, at) = (self.expiry_context(), request.cursor);
-        if let Some(watch) = self.watches.all.get_mut(&request.watch)
+        self.large_requests -= usize::from(request.is_large);
+        let (context, at) = (self.expiry_context(core.shards), request.cursor);
+        if let Some(watch) = self.all.get_mut(&request.watch)
             && let Some(cursor) = watch.state.cursors.get_mut(at)
             && cursor
                 .in_flight
@@ -318,67 +343,64 @@ impl Coordinator {
                 _ => {}
             }
         }
-        self.serve_watch_queue();
-        self.advance_watch(request.watch);
+        self.serve_queue(core);
+        self.advance(core, request.watch);
     }
 
-    fn serve_watch_queue(&mut self) {
-        while self.may_request_page()
-            && let Some(id) = self.watches.queue.pop_front()
+    fn serve_queue(&mut self, core: &mut WatchContext<'_>) {
+        while self.may_request_page(core.shards)
+            && let Some(id) = self.queue.pop_front()
         {
-            self.watches
-                .all
+            self.all
                 .entry(id)
                 .and_modify(|watch| watch.is_queued = false);
-            self.advance_watch(id);
+            self.advance(core, id);
         }
     }
 
-    fn expiry_context(&self) -> ExpiryContext {
-        let bytes_max =
-            self.shards.rt.memory_pool().size() as usize / 8 / self.shards.owners.cores();
+    fn expiry_context(&self, shards: &Shards) -> ExpiryContext {
+        let bytes_max = shards.rt.memory_pool().size() as usize / 8 / shards.owners.cores();
         ExpiryContext {
-            now_ms: self.shards.now_ms(),
-            has_memory: self.watches.expiry_bytes < bytes_max,
+            now_ms: shards.now_ms(),
+            has_memory: self.expiry_bytes < bytes_max,
         }
     }
 
     /// Handles the timers of all watches. Called once per loop iteration.
-    pub(super) fn poll_watches(&mut self, now: Instant) {
-        if self.watches.tick_at.is_none_or(|at| at > now) {
+    pub(super) fn poll(&mut self, core: &mut WatchContext<'_>, now: Instant) {
+        if self.tick_at.is_none_or(|at| at > now) {
             return;
         }
-        self.watches.tick_at = (!self.watches.all.is_empty()).then_some(now + TICK);
-        if self.read_quorum(ConsistencyLevel::One).is_err() {
+        self.tick_at = (!self.all.is_empty()).then_some(now + TICK);
+        if !core.may_serve_reads() {
             // This node may not serve reads, so the watches will find no sources, and fail.
-            self.reset_watch_sources();
+            self.reset_sources();
         }
-        for ticket in self.timed_out_watch_requests(now) {
-            self.on_watch_reply(ticket, Reply::Changes(Err(Failure::Closed)));
+        for ticket in self.timed_out_requests(core.members.as_deref(), now) {
+            self.on_reply(core, ticket, Reply::Changes(Err(Failure::Closed)));
         }
-        let context = self.expiry_context();
-        for watch in self.watches.all.values_mut() {
+        let context = self.expiry_context(core.shards);
+        for watch in self.all.values_mut() {
             watch.tick(now, context);
             if watch.until.is_some_and(|until| until <= now) {
-                self.writable.push(watch.connection);
+                core.writable.push(watch.connection);
             }
         }
-        self.serve_watch_queue();
-        for id in self.watches.all.keys().copied().collect::<Vec<_>>() {
-            self.advance_watch(id);
+        self.serve_queue(core);
+        for id in self.all.keys().copied().collect::<Vec<_>>() {
+            self.advance(core, id);
         }
     }
 
     /// The tickets of the requests to members that are down or have timed out.
-    fn timed_out_watch_requests(&self, now: Instant) -> Vec<u64> {
+    fn timed_out_requests(&self, members: Option<&Membership>, now: Instant) -> Vec<u64> {
         let lost = |cursor: &SourceCursor| {
-            let members = &self.cluster.as_ref()?.members;
+            let members = members?;
             let (node, (ticket, since)) = cursor.source.node.zip(cursor.in_flight)?;
             let is_late = now.since(since) > FEED_WAIT + members.config.timeout;
             (is_late || members.peers.state(node) == PeerState::Down).then_some(ticket)
         };
-        self.watches
-            .all
+        self.all
             .values()
             .flat_map(|watch| &watch.state.cursors)
             .filter_map(lost)

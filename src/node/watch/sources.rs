@@ -6,11 +6,10 @@ use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::{PeerState, REPLICAS_MAX};
-use crate::node::coordinator::NO_TARGET;
-use crate::node::coordinator::scan::merge::{ScanSource, ScanSources};
-use crate::node::coordinator::scan::replicas::sources_of_plan;
 use crate::node::peer::membership::Membership;
+use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
 
 /// Chooses the sources for `keys`. `members` is `None` on a standalone node. `excluded` lists the nodes that have failed
 /// this watch, and how.
@@ -22,7 +21,7 @@ pub(super) fn choose(
 ) -> Result<Vec<ScanSource>, Failure> {
     let hash = KeyHash::of(&keys.prefix);
     let Some(members) = members else {
-        let mut all = ScanSources::standalone(local_shards).source_count;
+        let mut all = standalone_sources(local_shards);
         all.retain(|it| !keys.exact || it.shard == hash.shard(local_shards));
         return excluded
             .last()

@@ -24,8 +24,8 @@ use crate::base::injected_bugs::Bug;
 use crate::base::limits::{SCAN_PAGE_BYTES, WATCH_HEARTBEAT_CHANGES};
 use crate::base::rows::Rows;
 use crate::base::time::Instant;
-use crate::node::coordinator::scan::merge::ScanSource;
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::ScanSource;
 use crate::store::{Page, ScanRange};
 
 /// An event for the client.

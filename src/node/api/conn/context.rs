@@ -1,14 +1,12 @@
 //! The resources that a connection uses while the event loop serves it: the core's sockets, coordinator and shared
 //! buffers.
 
-use std::collections::VecDeque;
 use std::io;
 
-use super::pipeline::Slot;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::node::api::auth::access_policy::AccessPolicy;
-use crate::node::api::request::Op;
+use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::cluster_view::Connectivity;
@@ -22,8 +20,6 @@ pub(crate) struct Context<'a> {
     /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
     /// is served.
     pub out: &'a mut Vec<u8>,
-    /// Empty pipeline queues that connections can reuse.
-    pub spares: &'a mut Vec<VecDeque<Slot>>,
     pub policy: &'a AccessPolicy,
     pub now: Instant,
     /// True if a scan has already received its first pages directly in this loop iteration. Further scans get theirs

@@ -9,14 +9,15 @@ use crate::base::record;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::cluster::quorum::RequiredAcks;
-use crate::node::admin::node_status::StatusPurpose;
+use crate::node::admin::change_membership;
+use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
-use crate::node::api::request::Op;
 use crate::node::api::request::body::BadBody;
 use crate::node::api::request::etags::TagLists;
+use crate::node::api::request::op::Op;
 use crate::node::api::request::write_options::{WriteOptions, check_expiry};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
@@ -70,15 +71,11 @@ impl Responder {
                 let write = |out: &mut Vec<u8>| file.encode(out, options.frame, &encoder.date);
                 return self.push_response(context, options, write);
             }
-            Op::Backup(request) => match context
-                .coordinator
-                .start_backup_request(request_id, *request)
-            {
-                Ok(()) => Ok(State::Backup(Box::new(BackupResponse::new(request_id)))),
-                Err(failure) => Err(failure.into()),
-            },
+            Op::Backup(request) => BackupResponse::start(context, request_id, *request)
+                .map(|it| State::Backup(Box::new(it))),
             Op::Ready => {
-                let reasons = context.coordinator.not_ready_reasons(context.stopping);
+                let view = context.coordinator.with_admin(|_, core| core.view());
+                let reasons = not_ready_reasons(view.as_ref(), context.stopping);
                 return self.push_response(context, options, |out| {
                     encoder.ready(out, options, &reasons)
                 });
@@ -245,7 +242,7 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             );
             Ok(State::Scan(started?))
         }
-        other => start_admin(coordinator, request_id, other),
+        other => start_admin(coordinator, request_id, other).map(|()| State::Admin),
     }
 }
 
@@ -280,39 +277,28 @@ fn start_admin(
     coordinator: &mut Coordinator,
     request_id: RequestId,
     op: Op<'_>,
-) -> Result<State, ApiError> {
-    match op {
-        Op::Cluster => Ok(coordinator
-            .request_cluster_status(request_id)
-            .map(|()| State::Read(None))?),
-        Op::Reconfigure(request) => Ok(coordinator
-            .request_membership_change(request_id, request)
-            .map(|()| State::Read(None))?),
-        Op::Health => node_status(coordinator, request_id, StatusPurpose::Health),
-        Op::Root { endpoints } => node_status(
-            coordinator,
-            request_id,
-            StatusPurpose::FrontPage { endpoints },
-        ),
-        Op::Metrics { prometheus: true } => {
-            node_status(coordinator, request_id, StatusPurpose::Prometheus)
+) -> Result<(), ApiError> {
+    let client = ReplyTo::Client(request_id);
+    let purpose = match op {
+        Op::Cluster => {
+            coordinator.shards.check_capacity(0)?;
+            coordinator.with_admin(|admin, core| admin.query_cluster_status(core, client));
+            return Ok(());
         }
-        Op::Metrics { prometheus: false } => {
-            node_status(coordinator, request_id, StatusPurpose::Metrics)
+        Op::Reconfigure(request) => {
+            coordinator.shards.check_capacity(0)?;
+            coordinator.with_admin(|_, core| change_membership(core, client, request));
+            return Ok(());
         }
-        // `Responder::execute` handles all other operations itself.
-        _ => Err(ApiError::UnknownPath),
-    }
-}
-
-/// Starts collecting the node's status for `/health`, `/metrics` or `/`.
-fn node_status(
-    coordinator: &mut Coordinator,
-    request_id: RequestId,
-    purpose: StatusPurpose,
-) -> Result<State, ApiError> {
-    coordinator.request_node_status(request_id, purpose)?;
-    Ok(State::Read(None))
+        Op::Health => StatusPurpose::Health,
+        Op::Root { endpoints } => StatusPurpose::FrontPage { endpoints },
+        Op::Metrics { prometheus: true } => StatusPurpose::Prometheus,
+        Op::Metrics { prometheus: false } => StatusPurpose::Metrics,
+        // `Responder::execute` and `start` handle all other operations themselves.
+        _ => return Err(ApiError::UnknownPath),
+    };
+    Ok(coordinator
+        .with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
 }
 
 /// Starts the write of one key.
@@ -355,7 +341,7 @@ fn write(
             forwarded_by: None,
         };
         coordinator.start_cas_any_of(
-            ReplyTo::Client {
+            ReplyTo::WritingClient {
                 request_id,
                 written,
             },

@@ -29,10 +29,11 @@ mod responder;
 
 use self::body_reservation::BodyReservation;
 use self::context::{ConnAction, Context};
+use self::pipeline::Pipeline;
 use self::responder::{Responder, Stage};
 use super::auth::access_policy;
 use super::request;
-use super::request::Op;
+use super::request::op::Op;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
@@ -121,9 +122,14 @@ impl Conn {
         self.advance(context)
     }
 
-    /// Returns when request `seq` started; see [`Pipeline::since`](super::pipeline::Pipeline::since).
+    /// Returns when request `seq` started; see [`Pipeline::since`].
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
         self.responder.pipeline.since(seq)
+    }
+
+    /// The connection's requests in progress.
+    pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
+        &mut self.responder.pipeline
     }
 
     /// Records the outcome of request `seq`. [`Conn::advance`] sends its response after all earlier ones.
@@ -182,7 +188,6 @@ impl Conn {
             self.responder.close_after_responses();
         }
         let action = self.responder.flush(context, self.stalled, has_memory);
-        self.responder.pipeline.return_to(context.spares);
         let (is_handshaking, tls_bytes) = context.net.tls_progress(self.responder.token);
         self.tls_bytes = tls_bytes as u32;
         self.update_stage(context.now, has_memory, is_handshaking);
@@ -208,8 +213,8 @@ impl Conn {
         for ticket in scans {
             context.coordinator.end_scan(ticket);
         }
-        if let Some(id) = self.responder.pipeline.watch() {
-            context.coordinator.end_watch(id);
+        if let Some(watch) = self.responder.pipeline.watch() {
+            watch.end(context);
         }
         context.net.close(self.responder.token);
     }
@@ -258,7 +263,6 @@ impl Conn {
         let mut used = 0;
         let (policy, checks_host) = (context.policy, self.checks_host);
         let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
-        self.responder.pipeline.borrow_from(context.spares);
         loop {
             self.stalled = self.responder.is_blocked(context);
             if self.stalled {

@@ -20,7 +20,7 @@ use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::etags::TagLists;
-use crate::node::api::request::{Access, Op};
+use crate::node::api::request::op::{Access, Op};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::coordinator::outcome::Outcome;
 
@@ -67,11 +67,13 @@ impl KeyBarrier {
 pub(crate) enum State {
     /// A write in progress, with the start time of the loop iteration in which it began.
     Write(Instant, Option<KeyBarrier>),
-    /// A read in progress, with its start time if its latency is sampled. Status and membership requests use this state
-    /// too.
+    /// A read in progress, with its start time if its latency is sampled.
     Read(Option<Instant>),
     /// A read in progress whose conditional headers list several versions.
     ReadWithTagLists(Box<TagLists>),
+    /// A request for the status of the node or the cluster, or for a membership change. It counts as a read, so that a
+    /// later write does not show in its response.
+    Admin,
     /// A request that has not started: a read behind writes, a write behind reads, or a request to a node that has not
     /// reached its peers yet. It is always the last slot.
     Held(Op<'static>),
@@ -101,6 +103,7 @@ impl State {
             State::Write(..)
             | State::Read(_)
             | State::ReadWithTagLists(_)
+            | State::Admin
             | State::Held(_)
             | State::Scan(_)
             | State::Backup(_)
@@ -177,8 +180,10 @@ impl Pipeline {
             self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
         self.writes += u32::from(matches!(slot.state, State::Write(..)));
         self.reads += u32::from(
-            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_))
-                || slot.state.is_read_until_removed(),
+            matches!(
+                slot.state,
+                State::Read(_) | State::ReadWithTagLists(_) | State::Admin
+            ) || slot.state.is_read_until_removed(),
         );
         self.buffered_bytes += slot.state.bytes();
         self.slots.push_back(slot);
@@ -202,7 +207,7 @@ impl Pipeline {
         };
         match &slot.state {
             State::Write(..) => self.writes -= 1,
-            State::Read(_) => self.reads -= 1,
+            State::Read(_) | State::Admin => self.reads -= 1,
             State::ReadWithTagLists(tags) => {
                 self.reads -= 1;
                 if let Outcome::Found(found) = &outcome {
@@ -286,10 +291,10 @@ impl Pipeline {
         })
     }
 
-    /// Returns the id of the connection's watch. There is at most one.
-    pub(crate) fn watch(&self) -> Option<u64> {
+    /// Returns the connection's watch. There is at most one.
+    pub(crate) fn watch(&self) -> Option<&WatchResponse> {
         self.slots.iter().find_map(|slot| match &slot.state {
-            State::Watch(response) => Some(response.id),
+            State::Watch(response) => Some(&**response),
             _ => None,
         })
     }

@@ -15,7 +15,7 @@ use crate::base::limits::{
 };
 use crate::http::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
-use crate::node::api::request::Op;
+use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::outcome::Outcome;
@@ -287,6 +287,7 @@ impl Responder {
                 State::Write(..)
                 | State::Read(_)
                 | State::ReadWithTagLists(_)
+                | State::Admin
                 | State::Held(_)
                 | State::MultiGetKey(_) => {
                     return ConnAction::Keep;

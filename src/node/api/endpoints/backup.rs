@@ -9,6 +9,7 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
 use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
 
 /// The state of the response to a backup request.
 pub(crate) struct BackupResponse {
@@ -20,12 +21,24 @@ pub(crate) struct BackupResponse {
 }
 
 impl BackupResponse {
-    pub(in crate::node::api) fn new(request_id: RequestId) -> BackupResponse {
-        BackupResponse {
+    /// Starts a backup request, whose result arrives later.
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        request_id: RequestId,
+        request: BackupRequest,
+    ) -> Result<BackupResponse, ApiError> {
+        let response = BackupResponse {
             request_id,
             report: None,
             stream: None,
-        }
+        };
+        response.request(context, request)?;
+        Ok(response)
+    }
+
+    fn request(&self, context: &mut Context<'_>, request: BackupRequest) -> Result<(), Failure> {
+        let coordinator = &mut context.coordinator;
+        coordinator.with_admin(|admin, core| admin.backups.start(core, self.request_id, request))
     }
 
     /// Appends the part of the response that is ready to the out buffer. It must be called only for the first request
@@ -48,9 +61,7 @@ impl BackupResponse {
                     stream.end(out);
                     return StreamProgress::Done;
                 };
-                let requested = context
-                    .coordinator
-                    .start_backup_request(self.request_id, BackupRequest::DownloadMore(rest));
+                let requested = self.request(context, BackupRequest::DownloadMore(rest));
                 return requested.map_or(StreamProgress::Aborted, |()| StreamProgress::Waiting);
             }
             Ok(BackupReply::Created(one)) => {

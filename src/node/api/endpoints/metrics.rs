@@ -12,7 +12,7 @@
 //! that they match.
 
 use crate::base::histogram::LatencyHistogram;
-use crate::node::admin::node_status::{MembersStatus, NodeStatus};
+use crate::node::admin::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
 use crate::node::shared::counters::{METRICS, Metric, READS_PER_TIMED, Snapshot};
 use crate::node::shared::purge_status::PurgeWarning;

@@ -4,10 +4,7 @@
 //! replica has an older version than the client, either the replica is stale or the data was restored from a backup. A
 //! search for the client's version distinguishes the two, and a quorum read then confirms the restore.
 
-use std::time::Duration;
-
 use super::scan::StreamProgress;
-use crate::base::changefeed::WatchedKeys;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
@@ -17,6 +14,7 @@ use crate::http::response::{ContentType, Stream};
 use crate::http::status::Status;
 use crate::node::api::auth::tokens::Right;
 use crate::node::api::conn::context::Context;
+use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{put_deletion, put_line};
@@ -26,41 +24,10 @@ use crate::node::shared::mesh::Failure;
 use crate::node::watch::resume_token::ResumeToken;
 use crate::node::watch::state_machine::WatchEvent;
 
-/// A decoded request for a watch stream or a long poll.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct WatchRequest {
-    pub keys: WatchedKeys,
-    /// The resume token. `None` means that only changes from now on are sent.
-    pub after: Option<ResumeToken>,
-    pub mode: WatchMode,
-    /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
-    /// been revoked.
-    pub authorization: Option<Box<[u8]>>,
-}
-
-/// How the changes of a watch are delivered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WatchMode {
-    /// A stream of NDJSON lines.
-    Lines,
-    /// A stream of server-sent events.
-    Events,
-    /// A long poll, which has a single response.
-    LongPoll(LongPoll),
-}
-
-/// The parameters of a long poll: how long to wait, and the consistency level and minimum version of its read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LongPoll {
-    pub wait: Duration,
-    pub level: ConsistencyLevel,
-    pub after: Version,
-}
-
 /// The state of the response to a watch or a long poll.
 pub(crate) struct WatchResponse {
-    /// The id of the watch in the coordinator.
-    pub id: u64,
+    /// The id of the watch among those of the core.
+    id: u64,
     request: WatchRequest,
     request_id: RequestId,
     /// Set once the response head has been written.
@@ -100,12 +67,9 @@ impl WatchResponse {
             WatchMode::Lines | WatchMode::Events => (ConsistencyLevel::One, None),
         };
         context.coordinator.read_quorum(level)?;
-        let id = context.coordinator.start_watch(
-            request_id.token,
-            request.keys.clone(),
-            request.after.take(),
-            deadline,
-        );
+        let (watches, mut core) = context.coordinator.watches();
+        let (keys, after) = (request.keys.clone(), request.after.take());
+        let id = watches.start(&mut core, request_id.token, keys, after, deadline);
         Ok(WatchResponse {
             id: id.ok_or(ApiError::TooManyWatches)?,
             request,
@@ -119,7 +83,7 @@ impl WatchResponse {
         })
     }
 
-    /// Like [`ScanResponse::write_ready`](super::scan::ScanAnswer::take), for a watch. `client_closed` is true if the client has
+    /// Like [`ScanResponse::write_ready`](super::scan::ScanResponse::write_ready), for a watch. `client_closed` is true if the client has
     /// closed its sending side.
     pub(in crate::node::api) fn write_ready(
         &mut self,
@@ -144,9 +108,20 @@ impl WatchResponse {
         };
         let progress = progress.unwrap_or_else(|error| self.refuse(context, options, &error));
         if progress == StreamProgress::Done {
-            context.coordinator.end_watch(self.id);
+            self.end(context);
         }
         progress
+    }
+
+    /// Removes the watch from the core, if it still exists.
+    pub(in crate::node::api) fn end(&self, context: &mut Context<'_>) {
+        let (watches, mut core) = context.coordinator.watches();
+        watches.end(&mut core, self.id);
+    }
+
+    fn next_event(&self, context: &mut Context<'_>) -> Option<WatchEvent> {
+        let (watches, mut core) = context.coordinator.watches();
+        watches.next_event(&mut core, self.id)
     }
 
     /// Writes the response head if that has not happened yet, and returns the stream.
@@ -199,7 +174,7 @@ impl WatchResponse {
         bytes_max: usize,
     ) -> Result<StreamProgress, ApiError> {
         while context.out.len() < bytes_max {
-            let text = match context.coordinator.next_watch_event(self.id) {
+            let text = match self.next_event(context) {
                 None => return Ok(StreamProgress::Waiting),
                 Some(WatchEvent::Failed(failure)) => {
                     return Err(failure_to_error(context, failure));
@@ -277,7 +252,7 @@ impl WatchResponse {
                 return Ok(StreamProgress::Waiting);
             };
             if matches!(read, Read::Final(_)) {
-                context.coordinator.end_watch(self.id);
+                self.end(context);
             }
             let needed = context.coordinator.read_quorum(poll.level)?;
             let required = match read {
@@ -307,7 +282,7 @@ impl WatchResponse {
         known: Option<Tag>,
     ) -> Result<Option<Read>, ApiError> {
         let mut has_events = false;
-        while let Some(event) = context.coordinator.next_watch_event(self.id) {
+        while let Some(event) = self.next_event(context) {
             has_events = true;
             let entry = match &event {
                 WatchEvent::Failed(failure) => return Err(failure_to_error(context, *failure)),

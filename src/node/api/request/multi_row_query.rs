@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
+use super::op::Op;
 use super::routes::{MGET_PARAMS, SCAN_PARAMS};
-use super::{NO_KEY, Op, bad_query, level, number, parameters, validate_key};
+use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
 use crate::http::request::Request;

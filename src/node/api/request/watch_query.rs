@@ -1,7 +1,8 @@
 //! Pure. Decodes the queries of `/watch` and of long polls.
 
+use super::op::{LongPoll, Op, WatchMode, WatchRequest};
 use super::routes::WATCH_PARAMS;
-use super::{NO_KEY, Op, parameters, validate_key};
+use super::{NO_KEY, parameters, validate_key};
 use crate::base::changefeed::WatchedKeys;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX};
@@ -9,7 +10,6 @@ use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
 use crate::http::request::{Accept, Request};
-use crate::node::api::endpoints::watch::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::error::ApiError;
 use crate::node::watch::resume_token::ResumeToken;
 

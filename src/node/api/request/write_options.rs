@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::body::BadBody;
+use super::bad_body::BadBody;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
 use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;

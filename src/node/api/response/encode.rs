@@ -10,7 +10,7 @@ use crate::http::date::Date;
 use crate::http::request::{Method, Request};
 use crate::http::response::{ContentType, Frame};
 use crate::http::status::Status;
-use crate::node::admin::node_status::{NodeStatus, StatusPurpose};
+use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
 use crate::node::api::endpoints::{metrics, openapi};
 use crate::node::api::request::{etags, routes};

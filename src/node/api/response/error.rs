@@ -8,7 +8,7 @@ use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
 use crate::http::status::{Reject, Status};
 use crate::node::api::auth::tokens::BadToken;
-use crate::node::api::request::body::BadBody;
+use crate::node::api::request::bad_body::BadBody;
 use crate::node::api::request::routes::ENDPOINTS;
 use crate::node::coordinator::outcome::{Denied, PartialBatch};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};

@@ -11,7 +11,7 @@ use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
 
 /// The state needed for the next attempt.
-pub(in crate::node) struct AnyOf {
+pub(in crate::node::coordinator) struct AnyOf {
     reply_to: ReplyTo,
     cas: CasRequest,
     versions: Vec<Version>,

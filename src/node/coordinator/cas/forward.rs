@@ -32,7 +32,7 @@ use crate::wire::paxos::PaxosMessage;
 const CONCURRENT_RESOLUTIONS_MAX: usize = 64;
 
 /// A compare-and-set request that was forwarded to another member.
-pub(in crate::node) struct ForwardedCas {
+pub(in crate::node::coordinator) struct ForwardedCas {
     reply_to: ReplyTo,
     cas: CasRequest,
     /// The position of that member among the key's replicas.
@@ -41,7 +41,7 @@ pub(in crate::node) struct ForwardedCas {
 
 /// A plain write that enough replicas have stored, but too few of them without a higher promise. For each row, the
 /// proposer either confirms that it took effect or writes it again.
-pub(in crate::node) struct PreemptedWrite {
+pub(in crate::node::coordinator) struct PreemptedWrite {
     /// The write, with the rows that have not been sent to the proposer yet.
     request: WriteRequest,
     /// The number of rows whose outcome is not known yet.

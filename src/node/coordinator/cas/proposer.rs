@@ -49,7 +49,7 @@ pub(in crate::node::coordinator) struct CasQueues {
 }
 
 /// The proposer's state for one key.
-pub(in crate::node) struct CasRound {
+pub(in crate::node::coordinator) struct CasRound {
     key: Box<[u8]>,
     hash: KeyHash,
     shard: u16,

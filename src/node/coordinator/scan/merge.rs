@@ -15,6 +15,7 @@ use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
 use crate::cluster::merge::{InvalidPage, Merge, Next};
+use crate::node::sources::{ScanSource, standalone_sources};
 use crate::store::ScanRange;
 
 /// The encoder for the rows of a response.
@@ -25,18 +26,6 @@ pub(crate) struct RowWriter {
     pub end: fn(out: &mut Vec<u8>, rows: u64, cut: bool),
     /// The maximum number of output bytes for one byte of a row.
     pub growth: usize,
-}
-
-/// One source of pages: a shard of a node, restricted to some slices.
-#[derive(Clone, Debug)]
-pub(crate) struct ScanSource {
-    /// The peer, or `None` for this node.
-    pub node: Option<NodeId>,
-    pub shard: u16,
-    /// The number of shards that the node had when the source was chosen.
-    pub shards: u16,
-    /// The slices to read, or `None` for all.
-    pub slices: Option<Box<Slices>>,
 }
 
 /// The sources that a scan merges.
@@ -84,14 +73,8 @@ pub(crate) enum ScanProgress {
 impl ScanSources {
     /// The sources of a standalone node: all of its shards.
     pub(crate) fn standalone(shards: u16) -> ScanSources {
-        let source = |shard| ScanSource {
-            node: None,
-            shard,
-            shards,
-            slices: None,
-        };
         ScanSources {
-            source_count: (0..shards).map(source).collect(),
+            source_count: standalone_sources(shards),
             replicas_per_key: 1,
         }
     }

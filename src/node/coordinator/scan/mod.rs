@@ -9,13 +9,13 @@
 //! A scan with a limit is always returned in one piece. It ends at the limit or at about `SCAN_BUFFER_BYTES`, whichever
 //! comes first, and names the key after which the rest begins.
 
-pub(in crate::node) mod merge;
-pub(in crate::node) mod replicas;
+pub(crate) mod merge;
+mod replicas;
 
 use std::borrow::Cow;
 use std::cell::Cell;
 
-use self::merge::{RowWriter, ScanMerge, ScanProgress, ScanSource};
+use self::merge::{RowWriter, ScanMerge, ScanProgress};
 use self::replicas::ScanReplicas;
 use super::{Coordinator, Pending};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
@@ -25,12 +25,12 @@ use crate::cluster::quorum::RequiredAcks;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::{ScanSource, page_request};
 use crate::store::{Page, ScanRange};
-use crate::wire::message as wire;
-use crate::wire::message::{Message, RefusalReason};
+use crate::wire::message::RefusalReason;
 
 /// A scan in progress for one client.
-pub(in crate::node) struct PendingScan {
+pub(super) struct PendingScan {
     pub(super) request_id: RequestId,
     /// True if the client has set a limit on the number of rows.
     limited: bool,
@@ -335,15 +335,4 @@ impl Coordinator {
         (pending.taken, pending.is_streaming) = (true, true);
         ScanChunk::Part(&pending.body)
     }
-}
-
-pub(in crate::node) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
-    Message::Scan(wire::Scan {
-        shard,
-        rows_max: rows_max as u32,
-        from: range.from.as_deref(),
-        after: range.after.as_deref(),
-        to: range.to.as_deref(),
-        slices: range.slices.clone(),
-    })
 }

@@ -10,15 +10,15 @@
 //! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, and also
 //! when one fails during a joint epoch.
 
-use super::merge::{ScanSource, ScanSources};
+use super::merge::ScanSources;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::quorum::RequiredAcks;
-use crate::cluster::scan_plan;
 use crate::node::coordinator::{Coordinator, Pending};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
 pub(in crate::node::coordinator) struct ScanReplicas {
@@ -213,28 +213,4 @@ fn choose_sources(
         replicas_per_key: needed.scaled(members.replication_factor())
             + u16::from(members.placement.next.is_some()),
     })
-}
-
-/// Expands a scan plan into one source for each shard of each node.
-pub(in crate::node) fn sources_of_plan(
-    members: &Membership,
-    local_shards: u16,
-    plan: &[scan_plan::NodeSlices],
-) -> Vec<ScanSource> {
-    let of_part = |part: &scan_plan::NodeSlices| {
-        let is_local = part.node == members.config.me;
-        let shards = match is_local {
-            true => local_shards,
-            false => members.peers.shards(part.node),
-        };
-        let node = (!is_local).then_some(part.node);
-        let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
-        (0..shards).map(move |shard| ScanSource {
-            node,
-            shard,
-            shards,
-            slices: slices.clone(),
-        })
-    };
-    plan.iter().flat_map(of_part).collect()
 }

@@ -34,28 +34,13 @@ mod items;
 
 pub use self::items::batch;
 pub(in crate::node::api) use self::items::parse_batch;
+pub use super::bad_body::BadBody;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item<'a> {
     pub key: Cow<'a, str>,
     pub value: Cow<'a, str>,
-}
-
-/// The error for an invalid body: the status and the message of the response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BadBody {
-    pub status: Status,
-    pub text: String,
-}
-
-impl BadBody {
-    pub(in crate::node::api) fn new(text: impl Into<String>) -> BadBody {
-        BadBody {
-            status: Status::BadRequest,
-            text: text.into(),
-        }
-    }
 }
 
 /// Parses the body of a `POST /put` that writes text.

@@ -1,0 +1,150 @@
+//! The status of a node, as `/health`, `/ready`, `/metrics` and `/cluster` report it.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::base::member::NodeId;
+use crate::node::shared::cluster_view::ClusterView;
+use crate::node::shared::counters::{Metric, Snapshot};
+use crate::node::shared::purge_status::{PurgeReport, PurgeWarning};
+use crate::rt::linux::Backend;
+use crate::rt::usage::Usage;
+
+/// The endpoint for which the status is collected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StatusPurpose {
+    Health,
+    /// The front page, with the state as one word. If `endpoints` is true, it also lists the other endpoints.
+    FrontPage {
+        endpoints: bool,
+    },
+    Metrics,
+    /// The metrics in Prometheus format, with the resource usage of the process.
+    Prometheus,
+}
+
+impl StatusPurpose {
+    /// True if the response must come soon, regardless of what the other cores are doing.
+    pub(super) fn is_health(self) -> bool {
+        matches!(
+            self,
+            StatusPurpose::Health | StatusPurpose::FrontPage { .. }
+        )
+    }
+}
+
+/// The status of the whole node.
+#[derive(Debug)]
+pub(crate) struct NodeStatus {
+    /// The counters, summed over the cores that have replied.
+    pub sum: Snapshot,
+    pub cores: usize,
+    pub shards: u16,
+    pub uptime: Duration,
+    pub wall_ms: u64,
+    pub stopping: bool,
+    /// `None` in simulation.
+    pub backend: Option<Backend>,
+    /// `None` on a standalone node.
+    pub members: Option<MembersStatus>,
+    /// Collected only for [`StatusPurpose::Prometheus`] and for the cluster status.
+    pub usage: Option<Usage>,
+}
+
+/// This node's view of the other members.
+#[derive(Debug)]
+pub(crate) struct MembersStatus {
+    pub view: ClusterView,
+    /// The replication factor N.
+    pub replication_factor: u16,
+    /// The name of each other member.
+    pub names: Vec<(NodeId, String)>,
+    pub purge_report: PurgeReport,
+    pub purge_warning: Option<PurgeWarning>,
+}
+
+impl NodeStatus {
+    /// The node's state as one word.
+    pub(crate) fn state_name(&self) -> &'static str {
+        let members = self.members.as_ref();
+        let full = self.sum.get(Metric::ShardsFull) > 0;
+        let low = self.sum.get(Metric::ShardsLow) > 0;
+        let lost = self.sum.get(Metric::Gaps) + self.sum.get(Metric::ShardsClosed);
+        let damaged = lost > 0;
+        match members.map_or("ok", |members| members.view.status()) {
+            _ if self.stopping => "stopping",
+            "ok" | "degraded" if full => "disk_full",
+            // Other replicas can send the missing rows.
+            "ok" if damaged && members.is_some_and(|members| members.replication_factor > 1) => {
+                "degraded"
+            }
+            "ok" if damaged => "damaged",
+            "ok" if low => "disk_low",
+            seen => seen,
+        }
+    }
+
+    /// Why tombstones are not being purged in the normal way, if they are not.
+    pub(crate) fn purge_warning(&self) -> Option<&PurgeWarning> {
+        self.members.as_ref()?.purge_warning.as_ref()
+    }
+
+    /// True if the node is ready for requests; see [`not_ready_reasons`].
+    pub(crate) fn is_ready(&self) -> bool {
+        let view = self.members.as_ref().map(|members| &members.view);
+        not_ready_reasons(view, self.stopping).is_empty()
+    }
+}
+
+/// The reasons why a load balancer should send no requests to this node now. The list is empty if the node is ready.
+/// `view` is `None` on a standalone node.
+///
+/// A full disk is not a reason: the node still serves reads, and the other replicas store what is written through it.
+/// Also, disks of the same size fill up together, so no node would be left to read from.
+pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> Vec<&'static str> {
+    let mut reasons = view.map_or_else(Vec::new, ClusterView::not_ready_reasons);
+    if stopping {
+        reasons.push("stopping");
+    }
+    reasons
+}
+
+/// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
+pub(super) fn status_report(status: &NodeStatus) -> Value {
+    let sum = |metrics: &[Metric]| metrics.iter().map(|it| status.sum.get(*it)).sum::<u64>();
+    let disk = status.usage.unwrap_or_default().disk;
+    let [mut writes, others @ ..] = status.sum.writes;
+    others.iter().for_each(|other| writes.merge(other));
+    let (within_us, counts): (Vec<u64>, Vec<u64>) = writes.cumulative().unzip();
+    let expiry = Some(status.sum.get(Metric::CertificateExpiry)).filter(|expiry| *expiry > 0);
+    json!({
+        "status": status.state_name(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "uptime_ms": status.uptime.as_millis() as u64,
+        "cores": status.cores,
+        "shards": status.shards,
+        "clock_offset_ms": status.members.as_ref().map_or(0, |it| it.view.ahead_tenths * 100),
+        "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans]),
+        "errors": sum(&[Metric::Errors]),
+        "reads_failed": sum(&[Metric::ReadsFailed]),
+        "writes_failed": sum(&[Metric::WritesFailed]),
+        "write_times": {"within_us": within_us, "counts": counts, "count": writes.count()},
+        "hint_bytes": sum(&[Metric::HintBytes]),
+        "dirty_slices": sum(&[Metric::DirtySlices]),
+        "epoch": sum(&[Metric::Epoch]),
+        "moved_bytes": sum(&[Metric::MovedBytes]),
+        "moving_bytes": sum(&[Metric::MovingBytes]),
+        "cleaning_bytes": sum(&[Metric::CleaningBytes]),
+        "purge": status.members.as_ref().map(|it| it.purge_report),
+        "purge_warning": status.purge_warning(),
+        "l0_files": sum(&[Metric::L0Files]),
+        "gaps": sum(&[Metric::Gaps]),
+        "shards_closed": sum(&[Metric::ShardsClosed]),
+        "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
+        "certificate_seconds": expiry.map(|expiry| expiry as i64 - (status.wall_ms / 1000) as i64),
+        "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
+        "disk_bytes": disk.total_bytes,
+        "disk_free_bytes": disk.free_bytes,
+    })
+}

@@ -1,0 +1,202 @@
+//! Pure. The operations that requests ask for, as decoding produces them.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::body::Item;
+use super::etags::TagLists;
+use super::write_options::WriteOptions;
+use crate::base::changefeed::WatchedKeys;
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::version::Version;
+use crate::cluster::change;
+use crate::node::api::response::row_format::RowFormat;
+use crate::node::api::ui;
+use crate::node::coordinator::batch::BatchItem;
+use crate::node::shared::backup_files::BackupRequest;
+use crate::node::watch::resume_token::ResumeToken;
+
+/// The operation that a request asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Op<'a> {
+    Get {
+        key: Cow<'a, [u8]>,
+        level: ConsistencyLevel,
+        /// The minimum version that the read must return (`X-KV-After`).
+        after: Version,
+        /// The versions in the conditional headers, if a header lists several.
+        tags: Option<Box<TagLists>>,
+    },
+    Put(Item<'a>, WriteOptions),
+    /// A write whose value may be any bytes.
+    PutBytes {
+        key: Cow<'a, [u8]>,
+        value: Cow<'a, [u8]>,
+        write_options: WriteOptions,
+    },
+    Delete {
+        key: Cow<'a, [u8]>,
+        write_options: WriteOptions,
+    },
+    Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
+    Scan {
+        from: Option<Cow<'a, [u8]>>,
+        to: Option<Cow<'a, [u8]>>,
+        rows_max: Option<u64>,
+        level: ConsistencyLevel,
+        row_format: RowFormat,
+        /// True to return the rows in descending key order. This requires a limit.
+        reverse: bool,
+    },
+    /// A multi-get. The keys are sorted in byte order, without duplicates.
+    MultiGet {
+        keys: Vec<Vec<u8>>,
+        level: ConsistencyLevel,
+        row_format: RowFormat,
+    },
+    /// A watch stream or a long poll.
+    Watch(Box<WatchRequest>),
+    Backup(Box<BackupRequest>),
+    /// The OpenAPI description of the API.
+    OpenApi,
+    /// A file of the status page.
+    Page(&'static ui::File),
+    /// A peer's request to upgrade the connection to a link.
+    Peer,
+    Metrics {
+        /// True for the Prometheus text format, and false for JSON.
+        prometheus: bool,
+    },
+    /// The list of members, with the status of each.
+    Cluster,
+    /// A membership change. `None` cancels the change in progress.
+    Reconfigure(Option<Box<change::ChangeRequest>>),
+    Health,
+    Ready,
+    /// `GET /`: the node's state in one word. If `endpoints` is true, the list of endpoints follows.
+    Root {
+        endpoints: bool,
+    },
+    /// `OPTIONS`: the allowed methods, and for a CORS preflight the header fields that the page wants to send.
+    Options {
+        allow: &'static str,
+        requested_headers: Cow<'a, [u8]>,
+    },
+}
+
+/// A decoded request for a watch stream or a long poll.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct WatchRequest {
+    pub keys: WatchedKeys,
+    /// The resume token. `None` means that only changes from now on are sent.
+    pub after: Option<ResumeToken>,
+    pub mode: WatchMode,
+    /// The request's `Authorization` field. It is checked again whenever something is sent, because the token may have
+    /// been revoked.
+    pub authorization: Option<Box<[u8]>>,
+}
+
+/// How the changes of a watch are delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WatchMode {
+    /// A stream of NDJSON lines.
+    Lines,
+    /// A stream of server-sent events.
+    Events,
+    /// A long poll, which has a single response.
+    LongPoll(LongPoll),
+}
+
+/// The parameters of a long poll: how long to wait, and the consistency level and minimum version of its read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LongPoll {
+    pub wait: Duration,
+    pub level: ConsistencyLevel,
+    pub after: Version,
+}
+
+impl Op<'_> {
+    /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
+    #[rustfmt::skip] // Keeps each variant on one or two lines.
+    pub(crate) fn into_owned(self) -> Op<'static> {
+        let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
+        let own_item = |item: Item<'_>| Item {
+            key: Cow::Owned(item.key.into_owned()),
+            value: Cow::Owned(item.value.into_owned()),
+        };
+        match self {
+            Op::Get { key, level, after, tags } => Op::Get { key: own(key), level, after, tags },
+            Op::Put(item, write_options) => Op::Put(own_item(item), write_options),
+            Op::PutBytes { key, value, write_options } => {
+                Op::PutBytes { key: own(key), value: own(value), write_options }
+            }
+            Op::Delete { key, write_options } => Op::Delete { key: own(key), write_options },
+            Op::Batch(items, level) => Op::Batch(
+                items.into_iter().map(BatchItem::into_owned).collect(),
+                level,
+            ),
+            Op::Scan { from, to, rows_max, level, row_format, reverse } => {
+                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse }
+            }
+            Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
+            Op::Watch(watch) => Op::Watch(watch),
+            Op::Backup(request) => Op::Backup(request),
+            Op::OpenApi => Op::OpenApi,
+            Op::Page(file) => Op::Page(file),
+            Op::Peer => Op::Peer,
+            Op::Metrics { prometheus } => Op::Metrics { prometheus },
+            Op::Cluster => Op::Cluster,
+            Op::Reconfigure(request) => Op::Reconfigure(request),
+            Op::Health => Op::Health,
+            Op::Ready => Op::Ready,
+            Op::Root { endpoints } => Op::Root { endpoints },
+            Op::Options { allow, requested_headers } => {
+                Op::Options { allow, requested_headers: own(requested_headers) }
+            }
+        }
+    }
+
+    /// Returns the key and the write options if this is a write of one key.
+    pub(crate) fn single_write(&self) -> Option<(&[u8], &WriteOptions)> {
+        match self {
+            Op::Put(item, write_options) => Some((item.key.as_bytes(), write_options)),
+            Op::PutBytes {
+                key, write_options, ..
+            }
+            | Op::Delete { key, write_options } => Some((key, write_options)),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the operation reads or writes keys.
+    pub(crate) fn accesses_keys(&self) -> bool {
+        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
+    }
+
+    /// Returns how the operation accesses stored data.
+    pub(crate) fn access(&self) -> Access {
+        match self {
+            Op::Get { .. } | Op::Metrics { .. } => Access::Read,
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
+            Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
+            Op::Health
+            | Op::Cluster
+            | Op::Reconfigure(_)
+            | Op::Ready
+            | Op::OpenApi
+            | Op::Page(_)
+            | Op::Peer
+            | Op::Root { .. }
+            | Op::Options { .. } => Access::None,
+        }
+    }
+}
+
+/// The kind of access to stored data. It determines which requests of one connection must not overtake each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Scan,
+    Write,
+    None,
+}

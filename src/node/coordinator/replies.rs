@@ -1,0 +1,326 @@
+//! Passes each reply to the request that waits for it. Replies come from write-ahead logs, tasks, other cores and peers.
+//!
+//! A reply for a ticket that has been freed is dropped. A request from another core's client arrives here too, and takes
+//! the same path as a local one.
+
+use std::task::{Context, Poll};
+
+use super::outcome::Outcome;
+use super::{ClusterState, Coordinator, Pending, quorum_query, write};
+use crate::base::limits::LOOP_ITERATION_BUDGET;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::node::admin::change_membership;
+use crate::node::peer::link::peers::ReceivedResponse;
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::{CoreRequest, Reply};
+use crate::store::completions::Completion;
+
+impl Coordinator {
+    /// Executes a request from another core. The reply is sent at the end of the loop iteration in which it becomes
+    /// ready.
+    pub(crate) fn on_core_request(&mut self, core: usize, ticket: u64, request: CoreRequest) {
+        let reply_to = ReplyTo::Core { core, ticket };
+        match request {
+            CoreRequest::Get {
+                key,
+                hash,
+                needed,
+                after,
+            } => self.coordinate_read(reply_to, key, hash, (needed, after)),
+            CoreRequest::Write {
+                shard,
+                rows,
+                needed,
+                epoch,
+            } => self.coordinate_write(reply_to, (shard, needed), rows, epoch),
+            CoreRequest::Cas(cas) => self.start_cas(reply_to, *cas),
+            CoreRequest::Local(request) => self.shards.serve(reply_to, request),
+            CoreRequest::Backup(backup) => {
+                self.with_admin(|admin, core| admin.backups.execute(core, reply_to, *backup))
+            }
+            CoreRequest::ClusterStatus => {
+                self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to))
+            }
+            CoreRequest::Change(change) => {
+                self.with_admin(|_, core| change_membership(core, reply_to, change))
+            }
+            CoreRequest::Snapshot => {
+                let snapshot = Box::new(self.with_admin(|_, core| core.snapshot()));
+                self.reply(reply_to, Reply::Snapshot(snapshot));
+            }
+        }
+    }
+
+    /// Handles a reply from another core.
+    pub(crate) fn on_core_reply(&mut self, from: usize, ticket: u64, reply: Reply) {
+        if let Some((reply_to, reply)) = self.shards.on_reply(from, ticket, reply) {
+            self.reply(reply_to, reply);
+        }
+    }
+
+    /// Handles the completion of a write to a shard's write-ahead log.
+    pub(crate) fn on_log_completion(&mut self, done: Completion) {
+        if let Some((reply_to, reply)) = self.shards.on_log_completion(done) {
+            self.reply(reply_to, reply);
+        }
+    }
+
+    /// Ready when a write-ahead log, a task or another core has a result for this core.
+    pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        // All must be polled, so that each registers the waker.
+        let shards = self.shards.poll_any(cx);
+        let cluster = self.cluster.as_ref();
+        let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.poll_any(cx));
+        let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.poll_any(cx));
+        match shards.is_ready() || repair.is_ready() || reconfig.is_ready() {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }
+
+    /// Delivers the results of finished tasks, and returns their number. Each may be a page with a row of 8 MiB, so
+    /// after `LOOP_ITERATION_BUDGET` the rest is left for the next loop iteration.
+    pub(crate) fn deliver_task_results(&mut self) -> usize {
+        // Results that arrive during this call wait too, so that a long scan is spread over many loop iterations.
+        let replies = self.shards.task_reply_count();
+        let cluster = self.cluster.as_ref();
+        let repair_results = cluster.map_or(0, |cluster| cluster.repair.finished_tasks());
+        if replies + repair_results == 0 {
+            return 0;
+        }
+        let deadline = self.now() + LOOP_ITERATION_BUDGET;
+        let mut taken = 0;
+        while taken < replies + repair_results {
+            if taken < replies
+                && let Some((reply_to, reply)) = self.shards.next_task_reply()
+            {
+                self.reply(reply_to, reply);
+            } else if let Some(cluster) = &mut self.cluster {
+                let ClusterState {
+                    members, repair, ..
+                } = &mut **cluster;
+                repair.handle_task_result(&mut self.shards, members);
+            }
+            taken += 1;
+            if self.now() >= deadline {
+                break;
+            }
+        }
+        self.shards.read_pages();
+        taken
+    }
+
+    /// Delivers a reply to the request that waits for it.
+    pub(super) fn reply(&mut self, reply_to: ReplyTo, reply: Reply) {
+        match (reply_to, reply) {
+            (ReplyTo::Client(request_id), reply) => self.reply_to_client(request_id, reply),
+            (
+                ReplyTo::WritingClient {
+                    request_id,
+                    written,
+                },
+                Reply::Written(result),
+            ) => {
+                let succeeded = |version| Outcome::Written(written, Some(version));
+                self.outcomes
+                    .push((request_id, result.map_or_else(Outcome::Failed, succeeded)));
+            }
+            (ReplyTo::BatchPart { batch, items }, Reply::Written(outcome)) => {
+                self.finish_batch_part(batch, items, outcome.map(drop));
+            }
+            (ReplyTo::Request(ticket), reply) => self.on_local_reply(ticket, reply),
+            (ReplyTo::ScanPage { scan, source }, Reply::Page(page)) => {
+                self.on_local_page(scan, source, page)
+            }
+            (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
+                self.on_local_repair(ticket, outcome)
+            }
+            (ReplyTo::Cas(ticket), reply) => self.on_cas_step(ticket, reply),
+            (ReplyTo::PreemptedWrite(ticket), reply) => self.on_row_resolved(ticket, &reply),
+            (ReplyTo::AnyOf(ticket), reply) => self.on_any_of(ticket, reply),
+            (ReplyTo::Split(ticket), reply) => self.on_split_reply(ticket, &reply),
+            (ReplyTo::Discard, _) => {}
+            (ReplyTo::Gather(ticket), reply) => {
+                if let Some((reply_to, reply)) = self.shards.on_gather_reply(ticket, reply) {
+                    self.reply(reply_to, reply);
+                }
+            }
+            (ReplyTo::Core { core, ticket }, reply) => self.shards.send_reply(core, ticket, reply),
+            (ReplyTo::Body(token), Reply::Memory(grant)) => self.admitted.push((token, grant)),
+            (ReplyTo::Peer(request), reply) => self.peer_replies.push((request, false, reply)),
+            (ReplyTo::PeerDigest(request), reply) => self.peer_replies.push((request, true, reply)),
+            (reply_to, reply) => self.pass_reply_on(reply_to, reply),
+        }
+    }
+
+    /// Delivers a reply for which a watch, an operator's request or a repair waits.
+    fn pass_reply_on(&mut self, reply_to: ReplyTo, reply: Reply) {
+        let is_applied = matches!(reply, Reply::Applied(Ok(())));
+        match (reply_to, reply, &mut self.cluster) {
+            (ReplyTo::Watch(ticket), reply, _) => {
+                let (watches, mut core) = self.watches();
+                watches.on_reply(&mut core, ticket, reply);
+            }
+            (ReplyTo::NodeStatus(ticket), Reply::Snapshot(snapshot), _) => {
+                self.with_admin(|admin, core| admin.on_snapshot(core, ticket, &snapshot));
+            }
+            (ReplyTo::ClusterStatus, ..) => {
+                self.with_admin(|admin, core| admin.cluster_status.finish(core))
+            }
+            (ReplyTo::Backup, Reply::Backup(result), _) => {
+                self.with_admin(|admin, core| admin.backups.on_step(core, *result));
+            }
+            (ReplyTo::LocalHints { at, sent }, _, Some(cluster)) => {
+                let (members, repair) = (&cluster.members, &mut cluster.repair);
+                repair.on_local_hints_applied(&self.shards, members, (at, sent), is_applied);
+            }
+            (ReplyTo::RangeRepair(asked), _, Some(cluster)) => {
+                let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+                repair.on_gap_page_written(&self.shards, members, asked, is_applied);
+            }
+            _ => on_mismatched_reply(reply_to),
+        }
+    }
+
+    /// Converts a reply into an outcome for a client of this core.
+    fn reply_to_client(&mut self, request_id: RequestId, reply: Reply) {
+        let outcome = match reply {
+            Reply::Got(found) => {
+                self.pending_reads -= 1;
+                found.map_or_else(Outcome::Failed, Outcome::Found)
+            }
+            Reply::Json(json) => Outcome::Json(json),
+            Reply::Backup(report) => Outcome::Backup(report),
+            Reply::Changed(changed) => Outcome::Changed(changed),
+            _ => return on_mismatched_reply(ReplyTo::Client(request_id)),
+        };
+        self.outcomes.push((request_id, outcome));
+    }
+
+    /// Passes a reply from this node's shards to the pending request with this ticket.
+    fn on_local_reply(&mut self, ticket: u64, reply: Reply) {
+        match (self.pending.get_mut(ticket), reply) {
+            (Some(Pending::LocalRead(_)), Reply::Got(got)) => self.on_local_read(ticket, got),
+            (Some(Pending::Read(_)), Reply::Got(got)) => self.on_local_row(ticket, got),
+            (Some(Pending::Write(_)), Reply::Applied(outcome)) => {
+                self.on_local_write(ticket, outcome);
+            }
+            (Some(Pending::Delayed(_)), _) => self.run_delayed(ticket),
+            (Some(Pending::QuorumQuery(_)), reply) => self.on_query_reply(ticket, None, reply),
+            // The request has finished without this reply.
+            (None, _) => {}
+            (Some(_), _) => on_mismatched_reply(ReplyTo::Request(ticket)),
+        }
+    }
+
+    /// Handles the responses that peers have sent. Returns true if there were any.
+    pub(crate) fn handle_peer_responses(&mut self) -> bool {
+        let Some(cluster) = &mut self.cluster else {
+            return false;
+        };
+        cluster.members.publish_identities(&mut self.shards.port);
+        cluster.members.renew_clock_bound(self.shards.wall_ms);
+        cluster.members.share_rollback_state(&mut self.shards.port);
+        let mut worked = false;
+        while let Some(arrived) = self.next_peer_response() {
+            worked = true;
+            self.on_peer_response(arrived);
+        }
+        worked
+    }
+
+    fn next_peer_response(&mut self) -> Option<ReceivedResponse> {
+        self.cluster.as_mut()?.members.peers.next_response()
+    }
+
+    fn on_peer_response(&mut self, arrived: ReceivedResponse) {
+        let ReceivedResponse {
+            ticket,
+            node,
+            kind,
+            response,
+        } = arrived;
+        if let PeerResponse::Preempted(by) = response {
+            self.note_preempted(ticket, (node, by), kind);
+        }
+        match kind {
+            RequestKind::Ping => {}
+            RequestKind::NodeStatus => self.with_admin(|admin, core| {
+                admin.cluster_status.on_member_status(core, node, response)
+            }),
+            RequestKind::QuorumQuery => {
+                self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
+            }
+            RequestKind::Cas => self.on_forwarded_response(ticket, response),
+            RequestKind::Write => self.on_write_event(ticket, write::event_of(node, &response)),
+            RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
+                self.on_peer_read(ticket, (node, kind), response);
+            }
+            RequestKind::Watch => {
+                let (watches, mut core) = self.watches();
+                watches.on_peer_response(&mut core, ticket, response);
+            }
+            RequestKind::Page(stream) => self.on_peer_page(ticket, (node, stream), response),
+            RequestKind::Streaming
+            | RequestKind::Handoff(_)
+            | RequestKind::AntiEntropy
+            | RequestKind::RangeRepair
+            | RequestKind::IntegrityCheck
+            | RequestKind::PurgeReport => self.on_background_response(ticket, node, kind, response),
+        }
+    }
+
+    /// Records that the response which a read or write is about to get reported a higher Paxos promise.
+    pub(super) fn note_preempted(
+        &mut self,
+        ticket: u64,
+        (node, by): (NodeId, Version),
+        kind: RequestKind,
+    ) {
+        match self.pending.get_mut(ticket) {
+            Some(Pending::Read(read)) => read.note_preempted(by, kind),
+            Some(Pending::Write(pending)) => pending.note_preempted(node, by),
+            _ => {}
+        }
+    }
+
+    /// Passes a peer's response to the repair, streaming or purge task that sent the request.
+    fn on_background_response(
+        &mut self,
+        ticket: u64,
+        node: NodeId,
+        kind: RequestKind,
+        response: PeerResponse,
+    ) {
+        let Some(cluster) = &mut self.cluster else {
+            return;
+        };
+        let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+        match kind {
+            RequestKind::Handoff(at) => {
+                repair.on_handoff_response(&self.shards, (at, node), ticket, &response)
+            }
+            RequestKind::Streaming => cluster.reconfig.on_response(ticket, response),
+            RequestKind::RangeRepair => {
+                repair.on_gap_page(&mut self.shards, members, ticket, response)
+            }
+            RequestKind::IntegrityCheck => {
+                repair.on_integrity_response(&self.shards, members, ticket, &response)
+            }
+            RequestKind::PurgeReport => {
+                if let Some(purging) = &mut repair.purging {
+                    purging.on_report(node, Instant(ticket), &response);
+                }
+            }
+            _ => repair.on_anti_entropy_response(&self.shards, members, ticket, response),
+        }
+    }
+}
+
+/// Handles a reply of a kind that its recipient never asks for. That is a bug, which would leave a request unanswered.
+fn on_mismatched_reply(reply_to: ReplyTo) {
+    debug_assert!(false, "{reply_to:?} got a reply of the wrong kind");
+}

@@ -1,0 +1,104 @@
+//! The part of the event loop that accepts connections.
+
+use std::io;
+use std::net::IpAddr;
+
+use super::EventLoop;
+use crate::base::limits::{
+    ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, LOOP_ITERATION_BUDGET,
+};
+use crate::base::time::Instant;
+use crate::node::api::conn::Conn;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+use crate::rt::net::Token;
+
+/// The maximum number of connections accepted per iteration, so that a flood of new ones does not starve those that are
+/// open.
+const ACCEPTS_PER_ITERATION: usize = 16;
+
+/// The pauses in accepting, which a lack of descriptors or memory causes.
+#[derive(Default)]
+pub(super) struct Accepting {
+    pub paused_until: Option<Instant>,
+    /// Until this time, a further pause is not logged.
+    quiet_until: Option<Instant>,
+}
+
+impl EventLoop<'_> {
+    /// Accepts connections and serves each at once, until the time budget is used up, because a first request may be
+    /// costly. Connections that are left waiting are reported again.
+    pub(super) fn accept(&mut self) -> io::Result<()> {
+        let deadline = self.rt.now() + LOOP_ITERATION_BUDGET;
+        for _ in 0..ACCEPTS_PER_ITERATION {
+            match self.net.accept() {
+                Ok(Some((token, client))) => {
+                    self.on_accepted(token, client.ip());
+                    if self.rt.now() >= deadline {
+                        break;
+                    }
+                }
+                Ok(None) => break,
+                Err(error) => {
+                    // The process is out of descriptors or memory. The listener stays ready, so an immediate retry
+                    // would spin.
+                    self.net.set_accepting(false)?;
+                    self.accepting.paused_until = Some(self.rt.now() + ACCEPT_PAUSE);
+                    self.warn_of_waiting_clients(&error);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs that clients are not being accepted. They get no error themselves, so the operator must be told.
+    fn warn_of_waiting_clients(&mut self, error: &io::Error) {
+        if Some(self.now) < self.accepting.quiet_until {
+            return;
+        }
+        self.accepting.quiet_until = Some(self.now + ACCEPT_WARN_INTERVAL);
+        self.coordinator.shards.logger.warn(&format!(
+            "core {}: cannot accept more than {} connections, and clients are waiting: {error}; raise the limit of \
+             open files (ulimit -n, LimitNOFILE=) or close idle connections",
+            self.rt.core(),
+            self.clients.conns.len()
+        ));
+    }
+
+    /// Starts to serve an accepted connection, or rejects it as busy if this core has too many.
+    pub(super) fn on_accepted(&mut self, token: Token, client: IpAddr) {
+        let now = self.now;
+        if self.clients.conns.len() < CONNECTIONS_PER_CORE_MAX {
+            self.counters.count(Metric::ConnectionsAccepted);
+            let conn = Conn::new(token, client, now);
+            self.clients.conns.insert(token, Box::new(conn));
+            self.count_connections();
+            self.serve_connection(token, |conn, context, input| {
+                conn.on_ready(context, input, true, false)
+            });
+            return;
+        }
+        self.counters.count(Metric::ConnectionsRefused);
+        let mut response = Vec::new();
+        let why = Failure::Busy.into();
+        self.clients
+            .encoder
+            .error(&mut response, ResponseOptions::CLOSE, &why);
+        // Best effort, without waiting: a client that cannot take these few bytes gets a plain close.
+        if self.net.write(token, &response).is_ok() {
+            self.net.shutdown_write(token);
+        }
+        self.net.close(token);
+    }
+
+    /// Accepts connections again if a pause is over.
+    pub(super) fn resume_accepting(&mut self) -> io::Result<()> {
+        let ended = self.accepting.paused_until.take_if(|at| *at <= self.now);
+        if ended.is_some() && !self.shutdown.has_begun() {
+            self.net.set_accepting(true)?;
+        }
+        Ok(())
+    }
+}

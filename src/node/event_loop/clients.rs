@@ -1,0 +1,226 @@
+//! The part of the event loop that serves client connections: their outcomes, their memory and their timeouts.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use super::EventLoop;
+use crate::base::hash::Map;
+use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, SWEEP_INTERVAL};
+use crate::base::time::Instant;
+use crate::http::date::Date;
+use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::conn::Conn;
+use crate::node::api::conn::context::{ConnAction, Context};
+use crate::node::api::conn::pipeline::Slot;
+use crate::node::api::response::encode::Encoder;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::counters::{Counters, Metric};
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+use crate::rt::net::Token;
+
+/// The shared output buffer keeps at most this much memory between iterations.
+const OUT_BYTES_KEPT: usize = 1 << 20;
+
+/// The client connections of one core, and the buffers that they share.
+pub(super) struct Clients {
+    pub conns: Map<Token, Box<Conn>>,
+    pub access_policy: AccessPolicy,
+    pub encoder: Encoder,
+    /// When the connections are next checked for timeouts.
+    pub sweep_at: Option<Instant>,
+    /// The responses of the connection that is being served.
+    out: Vec<u8>,
+    /// Empty pipeline queues, kept for reuse.
+    spare_queues: Vec<VecDeque<Slot>>,
+    /// The outcomes that are being delivered.
+    outcomes: Vec<(RequestId, Outcome)>,
+    /// The connections that have got outcomes, or have other output to send.
+    touched: Vec<Token>,
+    /// The connection at which the previous iteration ran out of time, if any.
+    next_touched: Option<Token>,
+}
+
+impl Clients {
+    pub(super) fn new(
+        access_policy: AccessPolicy,
+        counters: &Rc<Counters>,
+        wall_ms: u64,
+    ) -> Clients {
+        Clients {
+            conns: Map::default(),
+            access_policy,
+            encoder: Encoder {
+                date: Date::new(wall_ms),
+                now_ms: wall_ms,
+                counters: Rc::clone(counters),
+            },
+            sweep_at: None,
+            out: Vec::new(),
+            spare_queues: Vec::new(),
+            outcomes: Vec::new(),
+            touched: Vec::new(),
+            next_touched: None,
+        }
+    }
+
+    /// Frees the shared output buffer if a large response has made it grow.
+    pub(super) fn shrink_buffer(&mut self) {
+        if self.out.capacity() > OUT_BYTES_KEPT {
+            self.out = Vec::new();
+        }
+    }
+}
+
+impl EventLoop<'_> {
+    /// Delivers outcomes to their connections. Each connection sends once, however many outcomes it got.
+    pub(super) fn deliver_outcomes(&mut self) {
+        for (token, grant) in self.coordinator.admitted.drain(..) {
+            if let Some(conn) = self.clients.conns.get_mut(&token) {
+                conn.on_memory_result(grant);
+                self.coordinator.writable.push(token);
+            }
+        }
+        let mut items = 0;
+        while !(self.coordinator.outcomes.is_empty() && self.coordinator.writable.is_empty()) {
+            let mut touched = std::mem::take(&mut self.clients.touched);
+            touched.append(&mut self.coordinator.writable);
+            std::mem::swap(&mut self.clients.outcomes, &mut self.coordinator.outcomes);
+            for (request_id, mut outcome) in self.clients.outcomes.drain(..) {
+                if let Some(conn) = self.clients.conns.get_mut(&request_id.token) {
+                    match (&outcome, conn.since(request_id.seq)) {
+                        (Outcome::Written(written, _), Some(since)) => {
+                            self.counters.add_write(*written, self.now.since(since));
+                        }
+                        (Outcome::Found(_), Some(since)) => {
+                            self.counters.add_read(self.rt.now().since(since));
+                        }
+                        _ => {}
+                    }
+                    let is_large = outcome.value_bytes() > SMALL_REQUEST_BYTES_MAX;
+                    if is_large && self.coordinator.shards.memory.is_over_budget() {
+                        outcome = Outcome::Failed(Failure::Busy);
+                    }
+                    conn.fill(request_id.seq, outcome);
+                    if is_large {
+                        // Account for the memory now, because the connection may be served much later.
+                        let held = &self.coordinator.shards.memory.connections;
+                        let others = held.get() - conn.counted;
+                        conn.counted = conn.held_bytes();
+                        held.set(others + conn.counted);
+                    }
+                    touched.push(request_id.token);
+                }
+            }
+            touched.sort_unstable();
+            touched.dedup();
+            // Continue where the last iteration ran out of time, or the connections with the highest tokens would never
+            // be served.
+            let next = touched.partition_point(|token| Some(*token) < self.clients.next_touched);
+            touched.rotate_left(next);
+            let mut served = 0;
+            while served < touched.len() && !self.is_out_of_time(&mut items) {
+                self.serve_connection(touched[served], |conn, context, _| conn.advance(context));
+                served += 1;
+            }
+            let late = served < touched.len();
+            self.clients.next_touched = touched.get(served).copied();
+            self.coordinator
+                .writable
+                .extend(touched.drain(..).skip(served));
+            self.clients.touched = touched;
+            if late {
+                return;
+            }
+        }
+    }
+
+    /// Runs `serve` on one connection, updates the memory accounting, and removes the connection if it has ended.
+    pub(super) fn serve_connection(
+        &mut self,
+        token: Token,
+        serve: impl FnOnce(&mut Conn, &mut Context<'_>, &mut [u8]) -> ConnAction,
+    ) {
+        let Some(conn) = self.clients.conns.get_mut(&token) else {
+            return;
+        };
+        let memory = Rc::clone(&self.coordinator.shards.memory);
+        let mut context = Context {
+            net: &mut self.net,
+            coordinator: self.coordinator,
+            out: &mut self.clients.out,
+            encoder: &self.clients.encoder,
+            policy: &self.clients.access_policy,
+            now: self.now,
+            scanned: false,
+            connectivity: self.startup.connectivity,
+            stopping: self.shutdown.has_begun(),
+            closing: self.shutdown.closing,
+            is_memory_full: memory.is_full(),
+        };
+        conn.pipeline().borrow_from(&mut self.clients.spare_queues);
+        let mut action = serve(conn, &mut context, &mut self.input);
+        conn.pipeline().return_to(&mut self.clients.spare_queues);
+        let (before, others) = (conn.counted, memory.connections.get() - conn.counted);
+        let held = conn.held_bytes();
+        if held > before && action == ConnAction::Keep {
+            memory.connections.set(others + held);
+            if memory.is_over_budget() {
+                action = conn.on_overload(&mut context);
+            }
+        }
+        conn.counted = if action == ConnAction::Keep {
+            conn.held_bytes()
+        } else {
+            0
+        };
+        let held = others + conn.counted;
+        memory.connections.set(held);
+        self.counters.set(Metric::HeldBytes, held as u64);
+        match action {
+            ConnAction::Keep => {
+                let soon = context.now + SWEEP_INTERVAL;
+                if let Some(deadline) = conn.deadline() {
+                    let at = deadline.max(soon);
+                    self.clients.sweep_at =
+                        Some(self.clients.sweep_at.map_or(at, |sweep| sweep.min(at)));
+                }
+            }
+            ConnAction::Close => {
+                conn.abandon(&mut context);
+                self.clients.out.clear();
+                self.clients.conns.remove(&token);
+                self.count_connections();
+            }
+            ConnAction::Transfer => {
+                let peer = conn.take_inbound_peer();
+                self.clients.conns.remove(&token);
+                self.count_connections();
+                self.transfer_connection(token, peer);
+            }
+        }
+    }
+
+    pub(super) fn count_connections(&mut self) {
+        let open = self.clients.conns.len() as u64;
+        self.counters.set(Metric::Connections, open);
+    }
+
+    /// Handles every connection that has timed out, and schedules the next check.
+    pub(super) fn sweep(&mut self, now: Instant) {
+        self.clients.sweep_at = None;
+        let mut overdue = Vec::new();
+        let mut next: Option<Instant> = None;
+        for (token, conn) in &self.clients.conns {
+            match conn.deadline() {
+                Some(deadline) if deadline <= now => overdue.push(*token),
+                Some(deadline) => next = Some(next.map_or(deadline, |next| next.min(deadline))),
+                None => {}
+            }
+        }
+        self.clients.sweep_at = next.map(|next| next.max(now + SWEEP_INTERVAL));
+        for token in overdue {
+            self.serve_connection(token, |conn, context, _| conn.on_timeout(context));
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Pure. Queues of deadlines, each with the ticket of its request, in ascending order of time.
+
+use std::collections::VecDeque;
+
+use crate::base::time::Instant;
+
+/// Removes and returns the first ticket of the queue if it is due.
+pub(crate) fn pop_due(queue: &mut VecDeque<(Instant, u64)>, now: Instant) -> Option<u64> {
+    let &(at, ticket) = queue.front()?;
+    (at <= now).then(|| {
+        queue.pop_front();
+        ticket
+    })
+}

@@ -1,0 +1,68 @@
+//! The sources from which scans and watches read pages of rows. A source is one shard of one node.
+
+use super::peer::membership::Membership;
+use crate::base::member::NodeId;
+use crate::base::slices::Slices;
+use crate::cluster::scan_plan;
+use crate::store::ScanRange;
+use crate::wire::message as wire;
+use crate::wire::message::Message;
+
+/// One source of pages: a shard of a node, restricted to some slices.
+#[derive(Clone, Debug)]
+pub(crate) struct ScanSource {
+    /// The peer, or `None` for this node.
+    pub node: Option<NodeId>,
+    pub shard: u16,
+    /// The number of shards that the node had when the source was chosen.
+    pub shards: u16,
+    /// The slices to read, or `None` for all.
+    pub slices: Option<Box<Slices>>,
+}
+
+/// The sources of a standalone node: all of its shards.
+pub(super) fn standalone_sources(shards: u16) -> Vec<ScanSource> {
+    let source = |shard| ScanSource {
+        node: None,
+        shard,
+        shards,
+        slices: None,
+    };
+    (0..shards).map(source).collect()
+}
+
+/// Expands a scan plan into one source for each shard of each node.
+pub(super) fn sources_of_plan(
+    members: &Membership,
+    local_shards: u16,
+    plan: &[scan_plan::NodeSlices],
+) -> Vec<ScanSource> {
+    let of_part = |part: &scan_plan::NodeSlices| {
+        let is_local = part.node == members.config.me;
+        let shards = match is_local {
+            true => local_shards,
+            false => members.peers.shards(part.node),
+        };
+        let node = (!is_local).then_some(part.node);
+        let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
+        (0..shards).map(move |shard| ScanSource {
+            node,
+            shard,
+            shards,
+            slices: slices.clone(),
+        })
+    };
+    plan.iter().flat_map(of_part).collect()
+}
+
+/// The message that asks a peer for one page of its shard.
+pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
+    Message::Scan(wire::Scan {
+        shard,
+        rows_max: rows_max as u32,
+        from: range.from.as_deref(),
+        after: range.after.as_deref(),
+        to: range.to.as_deref(),
+        slices: range.slices.clone(),
+    })
+}
