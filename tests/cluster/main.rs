@@ -1,25 +1,30 @@
 //! Tests of clusters of real processes on one host, run as a user runs them, with injected faults.
 //!
-//! `trio` starts, kills, pauses and observes three nodes on loopback. `networks` gives each node its own network
+//! `three_nodes` starts, kills, pauses and observes three nodes on loopback. `networks` gives each node its own network
 //! namespace. No test waits for a fixed time: each polls until the expected state is reached, and gives up after a
 //! minute.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "tests of the outside stand outside"
+    reason = "these tests use real processes, files and sockets"
 )]
 
-#[path = "../node/client.rs"]
+#[path = "../support/client.rs"]
 #[expect(
     dead_code,
-    reason = "raw bytes and interim answers: tests/node looks at"
+    reason = "only tests/node reads raw bytes and interim responses"
 )]
 mod client;
-#[path = "../node/process.rs"]
-#[expect(dead_code, reason = "starts that fail and stops: tests/node looks at")]
+#[path = "../support/process.rs"]
+#[expect(
+    dead_code,
+    reason = "only tests/node checks failed starts and shutdowns"
+)]
 mod process;
-#[path = "../node/test_ca.rs"]
+#[path = "../support/test_ca.rs"]
 mod test_ca;
+#[path = "../support/three_nodes.rs"]
+mod three_nodes;
 
 mod alerts;
 mod backup;
@@ -42,7 +47,6 @@ mod reshard;
 mod retries;
 mod six_nodes;
 mod startup;
-mod three_nodes;
 mod tls;
 mod verify;
 mod watch;

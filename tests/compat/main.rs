@@ -6,20 +6,26 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "tests of the outside stand outside"
+    reason = "these tests use real processes, files and sockets"
 )]
 
-#[path = "../node/client.rs"]
-#[expect(dead_code, reason = "tests/node looks at raw bytes, and puts JSON")]
+#[path = "../support/client.rs"]
+#[expect(dead_code, reason = "only tests/node sends raw bytes and JSON")]
 mod client;
-#[path = "../node/process.rs"]
-#[expect(dead_code, reason = "starts that fail and stops: tests/node looks at")]
+#[path = "../support/process.rs"]
+#[expect(
+    dead_code,
+    reason = "only tests/node checks failed starts and shutdowns"
+)]
 mod process;
-#[path = "../node/test_ca.rs"]
-#[expect(dead_code, reason = "tests/node has clients of its own, and chains")]
+#[path = "../support/test_ca.rs"]
+#[expect(
+    dead_code,
+    reason = "only tests/node uses TLS clients and certificate chains"
+)]
 mod test_ca;
-#[path = "../cluster/three_nodes.rs"]
-#[expect(dead_code, reason = "tests/cluster has more to ask of three nodes")]
+#[path = "../support/three_nodes.rs"]
+#[expect(dead_code, reason = "only tests/cluster uses all of it")]
 mod three_nodes;
 
 mod api;

@@ -7,6 +7,10 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+#[path = "../support/test_ca.rs"]
+#[expect(dead_code, reason = "only tests/node uses certificate chains")]
+mod test_ca;
+
 mod clients;
 mod conditions;
 mod connections;
@@ -18,8 +22,5 @@ mod paging;
 mod routes;
 mod scenarios;
 mod server;
-#[path = "../node/test_ca.rs"]
-#[expect(dead_code, reason = "chains: tests/node looks at")]
-mod test_ca;
 mod tls;
 mod wire;

@@ -5,13 +5,21 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "tests of the outside stand outside"
+    reason = "these tests use real processes, files and sockets"
 )]
+
+#[path = "../support/client.rs"]
+mod client;
+#[path = "../support/process.rs"]
+mod process;
+#[path = "../support/seccomp.rs"]
+mod seccomp;
+#[path = "../support/test_ca.rs"]
+mod test_ca;
 
 mod backends;
 mod bench;
 mod certificates;
-mod client;
 mod commands;
 mod containers;
 mod cores;
@@ -27,20 +35,16 @@ mod large;
 mod memory;
 mod openapi;
 mod ops;
-mod process;
 mod proxy;
 mod readme;
 mod real_clients;
 mod reshard;
 mod resource_limits;
 mod salvage;
-#[path = "../uring/seccomp.rs"]
-mod seccomp;
 mod settings;
 mod size;
 mod start;
 mod stop;
 mod syncs;
-mod test_ca;
 mod tls;
 mod tokens;

@@ -7,14 +7,16 @@
     clippy::disallowed_methods,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "the tests stand outside of rt: clients are plain threads, files are looked at directly"
+    reason = "the clients of these tests are plain threads, and files are inspected directly"
 )]
+
+#[path = "../support/seccomp.rs"]
+mod seccomp;
 
 mod durable;
 mod files;
 mod hangs;
 mod net;
-mod seccomp;
 mod start;
 
 use std::future::Future;

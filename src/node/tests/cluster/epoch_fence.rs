@@ -12,7 +12,7 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::version::Version;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
 use crate::cluster::vote::Ballot;
-use crate::node::tests::single::{Client, get};
+use crate::node::tests::client::{Client, get};
 use crate::wire::epochs::{EpochMessage, put_epoch, put_rpc};
 use crate::wire::frame;
 use crate::wire::message::{Message, RefusalReason};

@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,13 +10,11 @@ use crate::base::member::NodeId;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::Config;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
-use crate::node::tests::single::{
-    Client, CoreResults, Log, PORT, config, get, put, start, until_announced,
-};
+use crate::node::tests::boot::{CoreResults, Log, PORT, config, init_disk, start, until_announced};
+use crate::node::tests::client::{Client, get, put, with_client};
 use crate::rt::Rt;
 use crate::rt::resolve::AddressCache;
 use crate::rt::sim::World;
-use crate::store::format::initial_current;
 use crate::wire::proof::Secret;
 
 pub(super) const NODES: u16 = 3;
@@ -122,13 +120,7 @@ impl TestCluster {
     /// Kills the node, and gives it an empty data directory with this identity.
     pub(super) fn wipe(&self, node: u16, uuid: u128) {
         self.world.kill(ip_of(node));
-        let disk = self.world.disk(ip_of(node));
-        for (path, _) in disk.files() {
-            disk.remove(&path);
-        }
-        for (path, bytes) in (0..self.setup(node).shards.get()).map(initial_current) {
-            disk.write(&Path::new("/data").join(path), &bytes);
-        }
+        init_disk(&self.world, ip_of(node), self.setup(node).shards.get());
         self.setup(node).uuid.set(uuid);
     }
 
@@ -221,12 +213,8 @@ impl TestCluster {
 
     /// Sends one request on a new connection, and returns the response.
     pub(super) fn request(&self, node: u16, request: &str) -> String {
-        let (rt, seed) = (self.client.clone(), self.world.seed());
-        self.world.run(&self.client, async move {
-            Client::connect(&rt, address(node), seed)
-                .request(request)
-                .await
-        })
+        let send = async |client: &mut Client| client.request(request).await;
+        with_client(&self.world, &self.client, address(node), send)
     }
 
     /// Like [`TestCluster::request`], but retries while the node's port is not open yet.

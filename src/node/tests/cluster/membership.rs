@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, fill, ip_of};
 use crate::http::request::Method;
-use crate::node::tests::single::{Client, get, post, put};
+use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
 
 pub(super) const KEYS: usize = 400;

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::single::{Client, PORT, get, post, put};
+use super::boot::PORT;
+use super::client::{Client, get, post, put};
 use crate::base::limits::OUTPUT_BYTES_HIGH;
 use crate::node::run;
 use crate::rt::mesh::mesh;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{A, B, C, NAMES, SETTLE_TIME, TestCluster, fill, ip_of, uuid};
-use crate::node::tests::single::get;
+use crate::node::tests::client::get;
 
 const KEYS: usize = 1200;
 

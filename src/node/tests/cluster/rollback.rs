@@ -8,7 +8,7 @@ use super::membership::{Files, KEYS};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
-use crate::node::tests::single::{get, post};
+use crate::node::tests::client::{get, post};
 use crate::rt::sim::disk::Fault;
 
 /// A rollback is detected if it undoes at least this much of the member's running time.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, ip_of, put_with, with_majorities};
 use crate::base::hash::KeyHash;
 use crate::http::request::Method;
-use crate::node::tests::single::{Client, get, post, put};
+use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::Rt;
 use crate::rt::net::{Event, Net};
 use crate::store::format::Owner;

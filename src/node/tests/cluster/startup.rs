@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::fixture::*;
-use crate::node::tests::single::{Client, get, post, put};
+use crate::node::tests::client::{Client, get, post, put};
 
 /// An operator starts all nodes with one command, and writes immediately.
 #[test]

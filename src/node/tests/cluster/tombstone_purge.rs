@@ -11,7 +11,7 @@ use super::replication::{read_local, wait_for_peer_state, write};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::PurgeBug;
-use crate::node::tests::single::{get, post};
+use crate::node::tests::client::{get, post};
 
 const GRACE: Duration = Duration::from_secs(60);
 const DELETED_KEYS: usize = 20;

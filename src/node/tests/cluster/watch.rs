@@ -311,13 +311,13 @@ fn standalone_with_memory(request_bytes: u64) -> TestCluster {
     };
     let cores = cluster.world.boot(ip_of(A), 1);
     cores[0].memory_pool().resize(request_bytes);
-    let started = crate::node::tests::single::start(
+    let started = crate::node::tests::boot::start(
         cores,
         standalone_config,
         &cluster.setup(A).log,
         &cluster.setup(A).core_results,
     );
-    crate::node::tests::single::until_announced(&cluster.world, &started);
+    crate::node::tests::boot::until_announced(&cluster.world, &started);
     cluster
 }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
+use crate::node::tests::client::POLL_PAUSE_MIN;
 
 #[test]
 fn a_client_that_does_not_read_is_paused_and_later_gets_all_responses() {
@@ -153,7 +154,7 @@ fn rejected_concurrent_puts(seed: u64) -> usize {
     node.world.widen_sockets();
     let cores = node.world.boot(SERVER, 1);
     cores[0].memory_pool().resize(8 << 20);
-    let announced = start(cores, || config(1), &node.log, &node.exited_cores);
+    let announced = start(cores, || config(1), &node.log, &node.core_results);
     until_announced(&node.world, &announced);
     let server = node.server();
     node.client(async |client: &mut Client| {

@@ -1,6 +1,7 @@
 //! Tests of backups during writes, flushes and compactions, with a fault injected at each disk operation.
 
-use std::path::Path;
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::base::checksummed;
@@ -28,7 +29,7 @@ fn restart(node: &TestNode, dir: &str, node_uuid: u128) {
         node.world.boot(SERVER, 2),
         config,
         &node.log,
-        &node.exited_cores,
+        &node.core_results,
     );
     until_announced(&node.world, &announced);
 }
@@ -154,7 +155,7 @@ fn a_backup_that_hits_a_full_disk_is_removed() {
         disk.fail_from(disk.ops() + op, Fault::Full);
         let response = request_during_writes(&node, post("/backup?name=b", ""));
         // A failed write to the manifest stops the node.
-        if node.exited_cores.borrow().is_empty() {
+        if node.core_results.borrow().is_empty() {
             assert!(response.starts_with("507 "), "{op}: {response}");
             assert_eq!(send_request(&node, &get("/backup")), "200 []\n", "{op}");
         }

@@ -162,7 +162,7 @@ fn graceful_shutdown_finishes_requests_in_flight() {
             "SEED={seed}: {responses:?}"
         );
         node.world.run_for(Duration::from_secs(3));
-        let core_results = node.exited_cores.borrow();
+        let core_results = node.core_results.borrow();
         assert_eq!(
             core_results.len(),
             2,
@@ -207,7 +207,7 @@ fn keep_alive_clients_lose_no_request_during_shutdown() {
         });
         drop(clients);
         node.world.run_for(Duration::from_secs(4));
-        let exited_cores = node.exited_cores.borrow().len();
+        let exited_cores = node.core_results.borrow().len();
         assert_eq!(
             exited_cores, 2,
             "SEED={seed}: well before the grace is over"

@@ -1,27 +1,23 @@
-//! Tests of a single node in a simulated world, and their fixtures. The node has several cores and a disk. Its clients
+//! Tests of a single node in a simulated world, and their fixture. The node has several cores and a disk. Its clients
 //! send raw bytes over a slow network that fragments them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+pub(in crate::node) use super::boot::config;
+use super::boot::{CoreResults, Log, PORT, SERVER, init_disk, start, until_announced};
+use super::client::with_client;
+pub(super) use super::client::{Client, get, post, put};
 use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };
-use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::request::Method;
-use crate::node::api::auth::access_policy::AccessPolicy;
-use crate::node::{Config, NodeError, Started, run};
+use crate::node::NodeError;
 use crate::rt::Rt;
-use crate::rt::mesh::mesh;
-use crate::rt::net::{Net, Token};
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
-use crate::store::format::compress::Compression;
-use crate::store::format::initial_current;
-use crate::store::options::Options;
 
 mod backpressure;
 mod backup;
@@ -29,86 +25,15 @@ mod connection_close;
 mod corruption;
 mod multi_key;
 
-const SERVER: u16 = 1;
-pub(super) const CLIENT: u16 = 2;
-pub(super) const PORT: u16 = 8081;
-/// The shortest pause of a client that polls the network.
-const POLL_PAUSE_MIN: Duration = Duration::from_micros(50);
-/// The longest pause of a client that polls the network.
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
-
-/// The results of the cores of a node that have exited.
-pub(in crate::node) type CoreResults = Rc<RefCell<Vec<Result<(), NodeError>>>>;
-/// The lines that a node has written to its log.
-pub(in crate::node) type Log = Rc<RefCell<Vec<String>>>;
+const CLIENT: u16 = 2;
 
 /// A running node under test, and a simulated host for its clients.
 struct TestNode {
     world: World,
     client: Rt,
-    exited_cores: CoreResults,
+    core_results: CoreResults,
     log: Log,
     cores: Cell<usize>,
-}
-
-pub(in crate::node) fn config(shards: u16) -> Config {
-    Config {
-        store: Options {
-            dir: PathBuf::from("/data"),
-            shard: 0,
-            node_uuid: 7,
-            memtable_bytes: 1 << 20,
-            l0_files_max: 4,
-            keys_per_block_max: 128,
-            bloom_l0: 10,
-            bloom_l1: 10,
-            wal_records_per_group_max: 512,
-            wal_segment_bytes: 1 << 20,
-            gc_grace: Duration::from_secs(3600),
-        },
-        shards,
-        cache_bytes: 1 << 20,
-        table_bytes: 1 << 30,
-        compression: Compression::Off,
-        listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
-        credentials: None,
-        door: AccessPolicy::default(),
-        cluster: None,
-    }
-}
-
-/// Starts a node on these cores. The returned flag is set when the node announces that it has started.
-pub(super) fn start(
-    cores: Vec<Rt>,
-    config: impl Fn() -> Config,
-    log: &Log,
-    core_results: &CoreResults,
-) -> Rc<Cell<bool>> {
-    let announced = Rc::new(Cell::new(false));
-    core_results.borrow_mut().clear();
-    let ports = mesh(cores.len());
-    for (rt, port) in cores.into_iter().zip(ports) {
-        let (log, core_results) = (Rc::clone(log), Rc::clone(core_results));
-        let flag = Rc::clone(&announced);
-        let announce = move |_: &Started| assert!(!flag.replace(true), "announced once");
-        let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));
-        let node = run(rt.clone(), port, config(), Box::new(announce), log);
-        rt.spawn(async move {
-            let result = node.await;
-            core_results.borrow_mut().push(result);
-        });
-    }
-    announced
-}
-
-pub(super) fn until_announced(world: &World, announced: &Cell<bool>) {
-    for _ in 0..10_000 {
-        world.run_for(Duration::from_millis(1));
-        if announced.get() {
-            return;
-        }
-    }
-    panic!("SEED={}: a node did not start", world.seed());
 }
 
 impl TestNode {
@@ -119,21 +44,18 @@ impl TestNode {
         let node = TestNode {
             world,
             client,
-            exited_cores: Rc::default(),
+            core_results: Rc::default(),
             log: Rc::default(),
             cores: Cell::new(cores),
         };
-        let disk = node.world.disk(SERVER);
-        for (path, bytes) in (0..shards).map(initial_current) {
-            disk.write(&config(shards).store.dir.join(path), &bytes);
-        }
+        init_disk(&node.world, SERVER, shards);
         node.boot(shards);
         node
     }
 
     fn boot(&self, shards: u16) {
         let cores = self.world.boot(SERVER, self.cores.get());
-        let announced = start(cores, || config(shards), &self.log, &self.exited_cores);
+        let announced = start(cores, || config(shards), &self.log, &self.core_results);
         until_announced(&self.world, &announced);
     }
 
@@ -143,12 +65,7 @@ impl TestNode {
 
     /// Runs `body` to completion on a new connection to the node.
     fn client<T>(&self, body: impl AsyncFnOnce(&mut Client) -> T) -> T {
-        let (rt, server) = (self.client.clone(), self.server());
-        let seed = self.world.seed();
-        self.world.run(&self.client, async move {
-            let mut client = Client::connect(&rt, server, seed);
-            body(&mut client).await
-        })
+        with_client(&self.world, &self.client, self.server(), body)
     }
 
     /// Requests a graceful shutdown, and waits for `timeout`. Returns true if every core has returned `Ok` and nothing
@@ -156,179 +73,12 @@ impl TestNode {
     fn stop(&self, timeout: Duration) -> bool {
         self.world.stop(SERVER);
         self.world.run_for(timeout);
-        let core_results = self.exited_cores.borrow();
+        let core_results = self.core_results.borrow();
         let is_log_empty = self.log.borrow().is_empty();
         is_log_empty
             && core_results.len() == self.cores.get()
             && core_results.iter().all(Result::is_ok)
     }
-}
-
-/// A client connection that sends raw bytes.
-pub(in crate::node) struct Client {
-    pub(super) rt: Rt,
-    net: Net,
-    token: Token,
-    seed: u64,
-    /// The bytes that have been received but not yet consumed.
-    input: Vec<u8>,
-    /// Set once the server has closed the connection: `Some(true)` for a reset, `Some(false)` for an orderly close.
-    closed: Option<bool>,
-    /// The `X-Kv-Next` header of the last response.
-    next: Option<String>,
-}
-
-impl Client {
-    pub(super) fn connect(rt: &Rt, server: SocketAddr, seed: u64) -> Client {
-        let mut net = rt.net(&[]).expect("a client");
-        let token = net.connect(server).expect("a socket");
-        Client {
-            rt: rt.clone(),
-            net,
-            token,
-            seed,
-            input: Vec::new(),
-            closed: None,
-            next: None,
-        }
-    }
-
-    /// Writes all of `bytes`, in as many calls as that takes.
-    pub(super) async fn send(&mut self, bytes: &[u8]) {
-        let (mut sent, mut pause) = (0, POLL_PAUSE_MIN);
-        while sent < bytes.len() {
-            match self.net.write(self.token, &bytes[sent..]) {
-                Ok(taken) => sent += taken,
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    // Read meanwhile, or both sides would deadlock with full buffers.
-                    self.receive();
-                    self.wait(&mut pause).await;
-                }
-                Err(_) => return,
-            }
-        }
-    }
-
-    /// Sleeps, and doubles the pause. Single responses are thus seen soon, while bulk data moves in large pieces.
-    async fn wait(&mut self, pause: &mut Duration) {
-        self.rt.sleep(*pause).await;
-        *pause = (*pause * 2).min(POLL_PAUSE_MAX);
-    }
-
-    /// Reads from the socket into `input`. Returns false if nothing has arrived.
-    fn receive(&mut self) -> bool {
-        let mut buf = [0; 64 << 10];
-        match self.net.read(self.token, &mut buf) {
-            Ok(0) => self.closed = Some(false),
-            Ok(read) => {
-                self.input.extend_from_slice(&buf[..read]);
-                return true;
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(_) => self.closed = Some(true),
-        }
-        false
-    }
-
-    /// Receives at least `bytes` more bytes of a response, and leaves the rest in the socket.
-    pub(super) async fn receive_more(&mut self, bytes: usize) {
-        let (target_len, mut pause) = (self.input.len() + bytes, POLL_PAUSE_MIN);
-        while self.input.len() < target_len && self.closed.is_none() {
-            if !self.receive() {
-                self.wait(&mut pause).await;
-            }
-        }
-    }
-
-    /// Receives for this duration, and returns all unconsumed bytes.
-    pub(super) async fn receive_for(&mut self, span: Duration) -> Vec<u8> {
-        let (until, mut pause) = (self.rt.now() + span, POLL_PAUSE_MIN);
-        while self.rt.now() < until {
-            match self.receive() {
-                true => pause = POLL_PAUSE_MIN,
-                false => self.wait(&mut pause).await,
-            }
-        }
-        std::mem::take(&mut self.input)
-    }
-
-    /// Waits until the server closes the connection. Returns true if it was reset.
-    pub(super) async fn until_closed(&mut self) -> bool {
-        let mut pause = POLL_PAUSE_MIN;
-        loop {
-            if !self.receive() {
-                if let Some(reset) = self.closed {
-                    return reset;
-                }
-                self.wait(&mut pause).await;
-            }
-        }
-    }
-
-    /// Returns the next response as `status body`, with ` close` after the status if it ends the connection. Returns
-    /// `closed` or `reset` if the connection ends before the response is complete.
-    pub(super) async fn read_response(&mut self, method: Method) -> String {
-        let mut parser = ResponseParser::new(64 << 20);
-        let mut pause = POLL_PAUSE_MIN;
-        loop {
-            match parser.next(&self.input, method) {
-                ParsedResponse::NeedMore { consumed } => {
-                    self.input.drain(..consumed);
-                }
-                ParsedResponse::Interim { consumed } => {
-                    self.input.drain(..consumed);
-                    return "100".to_owned();
-                }
-                ParsedResponse::Answer {
-                    answer: response,
-                    consumed,
-                } => {
-                    let body = String::from_utf8_lossy(response.body);
-                    let close = if response.keep_alive { "" } else { " close" };
-                    let text = format!("{}{close} {body}", response.status);
-                    let next = response.field("X-Kv-Next");
-                    self.next = next.map(|next| String::from_utf8_lossy(next).into_owned());
-                    self.input.drain(..consumed);
-                    return text;
-                }
-                ParsedResponse::Bad { text } => panic!("SEED={}: {text}", self.seed),
-            }
-            if !self.receive() {
-                match self.closed {
-                    Some(true) => return "reset".to_owned(),
-                    Some(false) => return "closed".to_owned(),
-                    None => self.wait(&mut pause).await,
-                }
-            }
-        }
-    }
-
-    /// Sends a request, and returns its response in the format of [`Client::read_response`].
-    pub(super) async fn request(&mut self, request: &str) -> String {
-        self.send(request.as_bytes()).await;
-        let method = if request.starts_with("HEAD") {
-            Method::Head
-        } else {
-            Method::Get
-        };
-        self.read_response(method).await
-    }
-}
-
-pub(super) fn get(target: &str) -> String {
-    format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n")
-}
-
-pub(super) fn post(target: &str, body: &str) -> String {
-    let length = body.len();
-    format!("POST {target} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n\r\n{body}")
-}
-
-pub(super) fn put(key: &str, value: &str) -> String {
-    post(
-        "/put",
-        &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"),
-    )
 }
 
 #[test]
@@ -545,7 +295,7 @@ fn a_wal_failure_stops_the_node_and_reports_an_unknown_outcome() {
         let is_unknown = outcomes.iter().any(|text| response.starts_with(text));
         assert!(is_unknown, "SEED={seed}: {response}");
         node.world.run_for(Duration::from_secs(5));
-        let core_results = node.exited_cores.borrow();
+        let core_results = node.core_results.borrow();
         assert_eq!(core_results.len(), 2, "SEED={seed}");
         let faults = core_results
             .iter()

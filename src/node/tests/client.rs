@@ -1,0 +1,195 @@
+//! The HTTP client of the simulated tests, and the requests that most of them send.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::http::client::{ParsedResponse, ResponseParser};
+use crate::http::request::Method;
+use crate::rt::Rt;
+use crate::rt::net::{Net, Token};
+use crate::rt::sim::World;
+
+/// The shortest pause of a client that polls the network.
+pub(super) const POLL_PAUSE_MIN: Duration = Duration::from_micros(50);
+/// The longest pause of a client that polls the network.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// A client connection that sends raw bytes.
+pub(super) struct Client {
+    pub(super) rt: Rt,
+    pub(super) net: Net,
+    pub(super) token: Token,
+    pub(super) seed: u64,
+    /// The bytes that have been received but not yet consumed.
+    pub(super) input: Vec<u8>,
+    /// Set once the server has closed the connection: `Some(true)` for a reset, `Some(false)` for an orderly close.
+    pub(super) closed: Option<bool>,
+    /// The `X-Kv-Next` header of the last response.
+    pub(super) next: Option<String>,
+}
+
+impl Client {
+    pub(super) fn connect(rt: &Rt, server: SocketAddr, seed: u64) -> Client {
+        let mut net = rt.net(&[]).expect("a client");
+        let token = net.connect(server).expect("a socket");
+        Client {
+            rt: rt.clone(),
+            net,
+            token,
+            seed,
+            input: Vec::new(),
+            closed: None,
+            next: None,
+        }
+    }
+
+    /// Writes all of `bytes`, in as many calls as that takes.
+    pub(super) async fn send(&mut self, bytes: &[u8]) {
+        let (mut sent, mut pause) = (0, POLL_PAUSE_MIN);
+        while sent < bytes.len() {
+            match self.net.write(self.token, &bytes[sent..]) {
+                Ok(taken) => sent += taken,
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                    // Read meanwhile, or both sides would deadlock with full buffers.
+                    self.receive();
+                    self.wait(&mut pause).await;
+                }
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Sleeps, and doubles the pause. Single responses are thus seen soon, while bulk data moves in large pieces.
+    pub(super) async fn wait(&mut self, pause: &mut Duration) {
+        self.rt.sleep(*pause).await;
+        *pause = (*pause * 2).min(POLL_PAUSE_MAX);
+    }
+
+    /// Reads from the socket into `input`. Returns false if nothing has arrived.
+    pub(super) fn receive(&mut self) -> bool {
+        let mut buf = [0; 64 << 10];
+        match self.net.read(self.token, &mut buf) {
+            Ok(0) => self.closed = Some(false),
+            Ok(read) => {
+                self.input.extend_from_slice(&buf[..read]);
+                return true;
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+            Err(_) => self.closed = Some(true),
+        }
+        false
+    }
+
+    /// Receives at least `bytes` more bytes of a response, and leaves the rest in the socket.
+    pub(super) async fn receive_more(&mut self, bytes: usize) {
+        let (target_len, mut pause) = (self.input.len() + bytes, POLL_PAUSE_MIN);
+        while self.input.len() < target_len && self.closed.is_none() {
+            if !self.receive() {
+                self.wait(&mut pause).await;
+            }
+        }
+    }
+
+    /// Receives for this duration, and returns all unconsumed bytes.
+    pub(super) async fn receive_for(&mut self, span: Duration) -> Vec<u8> {
+        let (until, mut pause) = (self.rt.now() + span, POLL_PAUSE_MIN);
+        while self.rt.now() < until {
+            match self.receive() {
+                true => pause = POLL_PAUSE_MIN,
+                false => self.wait(&mut pause).await,
+            }
+        }
+        std::mem::take(&mut self.input)
+    }
+
+    /// Waits until the server closes the connection. Returns true if it was reset.
+    pub(super) async fn until_closed(&mut self) -> bool {
+        let mut pause = POLL_PAUSE_MIN;
+        loop {
+            if !self.receive() {
+                if let Some(reset) = self.closed {
+                    return reset;
+                }
+                self.wait(&mut pause).await;
+            }
+        }
+    }
+
+    /// Returns the next response as `status body`, with ` close` after the status if it ends the connection. Returns
+    /// `closed` or `reset` if the connection ends before the response is complete.
+    pub(super) async fn read_response(&mut self, method: Method) -> String {
+        let mut parser = ResponseParser::new(64 << 20);
+        let mut pause = POLL_PAUSE_MIN;
+        loop {
+            match parser.next(&self.input, method) {
+                ParsedResponse::NeedMore { consumed } => {
+                    self.input.drain(..consumed);
+                }
+                ParsedResponse::Interim { consumed } => {
+                    self.input.drain(..consumed);
+                    return "100".to_owned();
+                }
+                ParsedResponse::Answer {
+                    answer: response,
+                    consumed,
+                } => {
+                    let body = String::from_utf8_lossy(response.body);
+                    let close = if response.keep_alive { "" } else { " close" };
+                    let text = format!("{}{close} {body}", response.status);
+                    let next = response.field("X-Kv-Next");
+                    self.next = next.map(|next| String::from_utf8_lossy(next).into_owned());
+                    self.input.drain(..consumed);
+                    return text;
+                }
+                ParsedResponse::Bad { text } => panic!("SEED={}: {text}", self.seed),
+            }
+            if !self.receive() {
+                match self.closed {
+                    Some(true) => return "reset".to_owned(),
+                    Some(false) => return "closed".to_owned(),
+                    None => self.wait(&mut pause).await,
+                }
+            }
+        }
+    }
+
+    /// Sends a request, and returns its response in the format of [`Client::read_response`].
+    pub(super) async fn request(&mut self, request: &str) -> String {
+        self.send(request.as_bytes()).await;
+        let method = if request.starts_with("HEAD") {
+            Method::Head
+        } else {
+            Method::Get
+        };
+        self.read_response(method).await
+    }
+}
+
+/// Runs `body` to completion on the host `rt`, with a new connection to `server`.
+pub(super) fn with_client<T>(
+    world: &World,
+    rt: &Rt,
+    server: SocketAddr,
+    body: impl AsyncFnOnce(&mut Client) -> T,
+) -> T {
+    world.run(rt, async move {
+        let mut client = Client::connect(rt, server, world.seed());
+        body(&mut client).await
+    })
+}
+
+pub(super) fn get(target: &str) -> String {
+    format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n")
+}
+
+pub(super) fn post(target: &str, body: &str) -> String {
+    let length = body.len();
+    format!("POST {target} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n\r\n{body}")
+}
+
+pub(super) fn put(key: &str, value: &str) -> String {
+    post(
+        "/put",
+        &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"),
+    )
+}
