@@ -11,7 +11,7 @@
 //!
 //! Of two writes, the one with the higher version wins, and a version begins with the coordinator's wall clock. The
 //! writes of a node whose clock is behind would lose to older writes, and those of a node whose clock is ahead would
-//! win over newer ones. A node with a skewed clock therefore refuses client writes ([`SkewDetector::fenced`]). It still
+//! win over newer ones. A node with a skewed clock therefore refuses client writes ([`SkewDetector::excessive_skew_ms`]). It still
 //! serves reads, and stores the writes that other nodes coordinate.
 //!
 //! The local clock is skewed if the clocks of more than half of the members are known, and it differs from their median

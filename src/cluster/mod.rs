@@ -1,5 +1,5 @@
-//! Pure. The replication logic, without I/O: replica placement, quorum reads and writes, repair, failure detection,
-//! compare-and-set and membership changes.
+//! Pure. The logic of leaderless replication, without I/O: replica placement, quorum reads and writes, repair, failure
+//! detection, compare-and-set and membership changes.
 //!
 //! Each state machine is synchronous: it takes events and returns actions. A driver in `node` sends the messages, runs
 //! the timers and frees the request at the end. Each read or write has its own state machine, on the core that

@@ -1,7 +1,7 @@
 //! Pure. Quorums: which sets of replicas are enough for a request.
 //!
 //! A request needs a number of replicas from the configuration or, in a joint epoch, from each of the two
-//! configurations. In this example, d replaces c:
+//! configurations, which is a joint quorum. In this example, d replaces c:
 //!
 //! ```text
 //!  index      0 1 2 3

@@ -35,8 +35,8 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
     }
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
-    let (stop, patience) = (Stop::default(), Duration::from_secs(60));
-    let settled = live::settle(&plan, &nodes, clock, &stop, patience, &mut watched);
+    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
     assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));

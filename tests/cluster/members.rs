@@ -37,8 +37,8 @@ pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
     let (_, nodes) = live::present(servers, None);
-    let (stop, patience) = (Stop::default(), Duration::from_secs(60));
-    let settled = live::settle(&plan, &nodes, clock, &stop, patience, &mut watched);
+    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
     assert!(live::is_checkable(&watched.history) && !watched.calls.is_empty());

@@ -237,21 +237,21 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (mut fleet, browser) = (SixNodes::start(&[("MOVE_RATE", "1KB")]), &mut browser);
-    fleet.start_node(3);
-    browser.open(fleet.node(3).port, "/ui");
+    let (mut cluster, browser) = (SixNodes::start(&[("MOVE_RATE", "1KB")]), &mut browser);
+    cluster.start_node(3);
+    browser.open(cluster.node(3).port, "/ui");
     wait_for_element_text(
         browser,
         "#sentence",
         "waits to be taken in: kvstore cluster add",
     );
-    fleet.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
-    browser.open(fleet.node(1).port, "/ui");
+    cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
+    browser.open(cluster.node(1).port, "/ui");
     wait_for_element_text(browser, "#sentence", "The members are changing (replace ");
     wait_for_element_text(
         browser,
         "#change",
-        &format!("Still handing over: {}", fleet.name(2)),
+        &format!("Still handing over: {}", cluster.name(2)),
     );
     assert_no_overflow(browser);
 }

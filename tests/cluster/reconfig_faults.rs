@@ -74,10 +74,10 @@ fn run_steps(networks: &mut Networks) {
             networks.start_node(3, &SETTINGS);
         }
         start_change_with_faults(networks, step);
-        let calm = format!("epoch {}: {} members", 2 * done + 2, step.members.len());
+        let stable = format!("epoch {}: {} members", 2 * done + 2, step.members.len());
         step.members
             .iter()
-            .for_each(|at| wait_for_status(networks, *at, &calm));
+            .for_each(|at| wait_for_status(networks, *at, &stable));
         members = step.members;
         wait_until_healthy(networks, members);
         for at in members {

@@ -121,8 +121,8 @@ impl MixedCluster {
     fn replace(&mut self, at: usize, program: Option<&Path>) {
         self.restart(at, program);
         for node in &self.nodes {
-            let owed = || metric(node, &["hint_bytes"]);
-            wait_until("without hints", || match owed() {
+            let hint_bytes = || metric(node, &["hint_bytes"]);
+            wait_until("without hints", || match hint_bytes() {
                 0 => Ok(()),
                 bytes => Err(format!("{bytes} bytes")),
             });
@@ -187,8 +187,8 @@ fn upgrade_and_downgrade(released: &Path) {
     }
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
-    let (stop, patience) = (Stop::default(), Duration::from_secs(60));
-    let settled = live::settle(&plan, &servers, clock, &stop, patience, &mut watched);
+    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let settled = live::settle(&plan, &servers, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
     assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));

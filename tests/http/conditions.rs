@@ -31,20 +31,20 @@ pub(crate) fn conditions_hold_and_a_retry_gets_the_first_response() {
         first
     );
     let delete = format!("DELETE /kv/k?if={first} | Idempotency-Key: one");
-    let grave = ask(&delete, "", 200);
-    assert_eq!(ask(&delete, "", 200), grave);
-    assert_eq!(ask("GET /kv/k", "", 404), grave);
+    let tombstone = ask(&delete, "", 200);
+    assert_eq!(ask(&delete, "", 200), tombstone);
+    assert_eq!(ask("GET /kv/k", "", 404), tombstone);
     assert_eq!(
         expect_response(&server, "scan", &request("GET /scan", ""), 200).body,
         b"{}\n"
     );
     assert_eq!(
         ask("POST /delete", r#"{"key":"k","if":"present"}"#, 412),
-        grave
+        tombstone
     );
-    let again = ask(&format!("PUT /kv/k | If-Match: \"{grave}\""), "c", 200);
+    let again = ask(&format!("PUT /kv/k | If-Match: \"{tombstone}\""), "c", 200);
     assert_eq!(ask(&delete, "", 412), again);
-    assert!(first < grave && grave < again);
+    assert!(first < tombstone && tombstone < again);
 }
 
 #[test]

@@ -165,8 +165,8 @@ fn wrk() {
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(stdout.contains(" requests in "), "{stdout}");
         assert!(!stdout.contains("\n  0 requests in "), "{stdout}");
-        for trouble in ["Non-2xx", "Socket errors"] {
-            assert!(!stdout.contains(trouble), "{stdout}");
+        for problem in ["Non-2xx", "Socket errors"] {
+            assert!(!stdout.contains(problem), "{stdout}");
         }
     };
     let mut put = Command::new("wrk");

@@ -1,24 +1,25 @@
-//! The documentation as a test: sizes of pages, links, and what tables and pages say about the code.
+//! Rules for the documentation: the length of the README, links, and what the pages say about the code.
 //!
-//! A fact stands on one page and the others link to it, so every link must lead somewhere. Lists that the code has too
-//! (settings, error codes, names of tests) are compared with it.
+//! Each fact is stated on one page and the others link to it, so every link must have a target. The lists of settings
+//! and error codes, the names of tests, and quoted Rust paths are compared with the code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use crate::paths::Names;
 use crate::rules::{check_documents, check_evidence, check_numbered_rows, evidence};
 use crate::source::Source;
 
 /// The most lines of the front page. Other pages have no limit: they are split by topic, not by length.
 const README_LINES_MAX: usize = 100;
 
-/// The page that lists all error codes, and that of all settings.
+/// The pages that list all error codes and all settings.
 const ERRORS: &str = "docs/errors.md";
 const CONFIGURATION: &str = "docs/configuration.md";
 
 /// A page in Markdown.
 struct Page {
-    /// From the root of the repository, with `/`.
+    /// The path from the root of the repository.
     path: String,
     text: String,
 }
@@ -40,7 +41,7 @@ impl Page {
         })
     }
 
-    /// The names of its headings in links, as GitHub and most others make them.
+    /// Returns the anchors of the headings, as GitHub generates them.
     fn anchors(&self) -> BTreeSet<String> {
         let mut anchors = BTreeSet::new();
         for (_, line) in self.prose() {
@@ -69,7 +70,7 @@ impl Page {
         found.collect()
     }
 
-    /// The cells of its tables, row by row.
+    /// Returns the cells of all tables, row by row.
     fn rows(&self) -> impl Iterator<Item = Vec<&str>> {
         let rows = self.text.lines().filter(|line| line.starts_with('|'));
         rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
@@ -82,7 +83,7 @@ fn check_length(page: &Page) -> Option<String> {
     (page.path == "README.md" && lines > README_LINES_MAX).then_some(what)
 }
 
-/// History is in the commits; what still holds is on the page of its subject.
+/// There is no changelog: the commits record the history, and the pages describe the current product.
 fn check_no_changelog(pages: &[Page]) -> Vec<String> {
     let is_one = |page: &&Page| page.path.to_lowercase().contains("changelog");
     let found = pages.iter().filter(is_one);
@@ -91,7 +92,7 @@ fn check_no_changelog(pages: &[Page]) -> Vec<String> {
         .collect()
 }
 
-/// The path that `link` means on a page in `folder`; `None` if it leaves the repository.
+/// Returns the target of `link` on a page in `folder`, or `None` if it leaves the repository.
 fn resolve(folder: &str, link: &str) -> Option<String> {
     let mut parts: Vec<&str> = folder.split('/').filter(|part| !part.is_empty()).collect();
     for part in link.split('/') {
@@ -133,7 +134,7 @@ fn check_links(pages: &[Page], exists: impl Fn(&str) -> bool) -> Vec<String> {
     complaints
 }
 
-/// A row for every setting, with its flag and its default. `settings`: environment name, flag, default.
+/// The page has exactly one row for each of `settings`, which are given as environment variable, flag and default.
 fn check_settings(page: &Page, settings: &[(&str, Option<&str>, &str)]) -> Vec<String> {
     let has = |cell: &str, name: &str| match name {
         "" => cell.is_empty(),
@@ -149,17 +150,17 @@ fn check_settings(page: &Page, settings: &[(&str, Option<&str>, &str)]) -> Vec<S
         }
     }
     let known = |name: &str| settings.iter().any(|(env, ..)| has(name, env));
-    let strange = page
+    let unknown = page
         .rows()
         .filter(|row| row[0].starts_with('`') && !known(row[0]));
-    complaints.extend(strange.map(|row| format!("{}: no setting {}", page.path, row[0])));
+    complaints.extend(unknown.map(|row| format!("{}: no setting {}", page.path, row[0])));
     complaints
 }
 
-/// The codes that error answers have in the code, each with its statuses where the text tells them.
+/// Returns the error codes in the sources, each with the HTTP statuses that can be read from the text.
 ///
-/// A code is worded as `(status, "code", text)`, or as `("code", why)` by files that refuse requests as
-/// `NotServing`. The answer to a missing key is spelt out: `{"error":"not_found",`.
+/// A code is written as `(status, "code", text)`, or as `("code", why)` by files that refuse requests as
+/// `NotServing`. The response for a missing key is a literal: `{"error":"not_found",`.
 fn codes_in(sources: &[Source], numbers: &str) -> BTreeMap<String, BTreeSet<u16>> {
     let mut codes: BTreeMap<String, BTreeSet<u16>> = BTreeMap::new();
     for source in sources.iter().filter(|it| it.path.starts_with("src/node/")) {
@@ -192,8 +193,8 @@ fn codes_in(sources: &[Source], numbers: &str) -> BTreeMap<String, BTreeSet<u16>
     codes
 }
 
-/// The status at the end of `before`: `Status::X`, a name for one, or a field `status`, whose number is not told.
-/// `None`: something else.
+/// Returns the status at the end of `before`, which is a variant of `Status` or a name for one. Returns `Some(None)`
+/// for a field `status`, whose value is unknown, and `None` if `before` does not end with a status.
 fn status_of(before: &str, sources: &[Source], numbers: &str) -> Option<Option<u16>> {
     let is_part = |c: char| c.is_alphanumeric() || "_:.".contains(c);
     let name = &before[before.trim_end_matches(is_part).len()..];
@@ -218,28 +219,28 @@ fn status_of(before: &str, sources: &[Source], numbers: &str) -> Option<Option<u
     Some(line.split_once(',')?.0.parse().ok())
 }
 
-/// The table of error codes has all that the code has, with their statuses, and no others.
+/// The table of error codes lists exactly the codes of the sources, with their statuses.
 fn check_codes(page: &Page, codes: &BTreeMap<String, BTreeSet<u16>>) -> Vec<String> {
     let mut complaints = Vec::new();
-    let mut told = BTreeMap::new();
+    let mut listed = BTreeMap::new();
     for row in page.rows().filter(|row| row.len() > 2) {
         let statuses: Result<BTreeSet<u16>, _> = row[0].split(", ").map(str::parse).collect();
         if let (Ok(statuses), Some(code)) = (statuses, row[1].strip_prefix('`')) {
-            told.insert(code.trim_end_matches('`'), statuses);
+            listed.insert(code.trim_end_matches('`'), statuses);
         }
     }
     for (code, statuses) in codes {
-        match told.remove(code.as_str()) {
+        match listed.remove(code.as_str()) {
             None => complaints.push(format!("{}: no row for the error {code}", page.path)),
-            Some(told) if !statuses.is_subset(&told) => {
-                let what = format!("{}: {code} is {statuses:?}, not {told:?}", page.path);
+            Some(listed) if !statuses.is_subset(&listed) => {
+                let what = format!("{}: {code} is {statuses:?}, not {listed:?}", page.path);
                 complaints.push(what);
             }
             Some(_) => {}
         }
     }
-    let strange = told.keys();
-    complaints.extend(strange.map(|code| format!("{}: no error is called {code}", page.path)));
+    let unknown = listed.keys();
+    complaints.extend(unknown.map(|code| format!("{}: no error is called {code}", page.path)));
     complaints
 }
 
@@ -251,7 +252,7 @@ fn read_pages(root: &Path, folder: &str, into: &mut Vec<Page>) {
         let name = entry.file_name().into_string().expect("names are UTF-8");
         let path = format!("{folder}{name}");
         if entry.path().is_dir() {
-            // What is built, what is hidden, and nothing of ours.
+            // Build output and hidden folders contain no pages of ours.
             if name != "target" && !name.starts_with('.') {
                 read_pages(root, &format!("{path}/"), into);
             }
@@ -322,9 +323,12 @@ fn pages_name_real_tests() {
             .then(|| std::fs::read_to_string(path).unwrap_or_default())
     };
     let pages = pages();
-    let [promises, faults] = ["docs/guarantees.md", "docs/original-bugs.md"];
-    let promises = &named(&pages, promises).text;
-    assert!(evidence(promises).count() > 20, "a page of promises");
+    let [guarantees, faults] = ["docs/guarantees.md", "docs/original-bugs.md"];
+    let guarantees = &named(&pages, guarantees).text;
+    assert!(
+        evidence(guarantees).count() > 20,
+        "the guarantees cite their tests"
+    );
     let mut complaints = check_numbered_rows(faults, &named(&pages, faults).text, FAULTS);
     for page in &pages {
         complaints.extend(check_evidence(&page.path, &page.text, read));
@@ -332,7 +336,16 @@ fn pages_name_real_tests() {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 
-// ---- Each guard finds its planted mistake, and only that.
+#[test]
+fn pages_quote_real_rust_paths() {
+    let (_, sources) = crate::repository();
+    let names = Names::of(&sources);
+    let check = |page: &Page| names.check_quoted(&page.path, page.prose());
+    let complaints: Vec<String> = pages().iter().flat_map(check).collect();
+    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+}
+
+// Each rule detects its planted mistake, and accepts a correct page.
 
 #[test]
 fn planted_lengths_and_changelogs() {
@@ -393,10 +406,11 @@ fn planted_error_codes() {
     let numbers = "    Gone = 410,\n    Bad = 400,\n";
     let words = "let bad = Status::Bad; (bad, \"odd\", x); (Status::Gone,\n \"gone\", x); (it.status, \"any\", x);\n\
                  f(1, \"none\", x); Some(\"none\");\n#[cfg(test)]\nmod tests { (bad, \"none\", x) }";
-    let doors = "(\"away\", why); Refusal::NotServing { code }; b\"{\\\"error\\\":\\\"lost\\\",\"";
+    let serving =
+        "(\"away\", why); Refusal::NotServing { code }; b\"{\\\"error\\\":\\\"lost\\\",\"";
     let sources = [
         Source::new("src/node/a.rs", words),
-        Source::new("src/node/b.rs", doors),
+        Source::new("src/node/b.rs", serving),
     ];
     let codes = codes_in(&sources, numbers);
     let found: Vec<&str> = codes.keys().map(String::as_str).collect();

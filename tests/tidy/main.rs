@@ -1,30 +1,44 @@
-//! The house rules as a test: layers, purity, sizes, dead files, words, reasons.
+//! Checks the house rules: layers, purity, sizes, layout, names, and the agreement of the documentation with the code.
 //!
-//! Each rule is a function from sources to complaints (`file:line: what`); the repository must have none, and
-//! for each rule a planted mistake in `planted` shows that it still bites. The layer table is the one people read, at
-//! the top of `src/lib.rs`. The rules for the documentation are in `docs`.
+//! Each rule is a function from sources to complaints of the form `file:line: what`, and the repository must cause
+//! none. Each rule also has a test with a planted mistake, which shows that the rule detects it. The tables of layers
+//! are read from the comments at the top of `src/lib.rs` and `src/node/mod.rs`.
 
 #![expect(clippy::disallowed_methods, reason = "it reads the sources")]
 
 mod docs;
 mod imports;
+mod layout;
 mod modules;
+mod paths;
 mod planted;
 mod rules;
 mod source;
+mod vocabulary;
 
 use std::path::Path;
 
+use layout::{check_comment_width, check_folder_sizes, check_test_layout};
 use modules::{check_import_cycles, check_methods, check_node_modules};
+use paths::{Names, check_released_aliases};
 use rules::*;
 use source::Source;
+use vocabulary::check_vocabulary;
 
 /// Violations that are being removed. A complaint that contains both strings of an entry is ignored.
 const TOLERATED: &[[&str; 2]] = &[
     ["src/store/recovery/open.rs", "fn recover has"],
+    ["src/", "files import each other"],
+    ["", "a comment line is wider"],
+    ["src/node/admin/", "roster: say"],
+    ["src/node/", "healing: say"],
+    [
+        "src/node/coordinator/write.rs",
+        "Level::Default does not exist",
+    ],
+    ["src/node/mod.rs", "rt::Net does not exist"],
     ["src/node/admin/", "oordinator"],
     ["src/node/watch/", "oordinator"],
-    ["files import each other", "src/"],
 ];
 
 /// Adds every `.rs` file below `folder` to `into`, in path order.
@@ -75,6 +89,9 @@ fn the_repository_is_tidy() {
     complaints.extend(check_node_modules(&layer_table(&node), &sources));
     complaints.extend(check_import_cycles(&sources));
     complaints.extend(check_methods(&sources));
+    complaints.extend(check_folder_sizes(&sources));
+    complaints.extend(check_released_aliases(&sources));
+    let names = Names::of(&sources);
     for source in &sources {
         // These files are generated, with one line for each released item.
         if source.path.starts_with("tests/compat/api/v") {
@@ -89,6 +106,10 @@ fn the_repository_is_tidy() {
         complaints.extend(check_file_size(source));
         complaints.extend(check_function_sizes(source));
         complaints.extend(check_header(source));
+        complaints.extend(check_test_layout(source));
+        complaints.extend(check_comment_width(source));
+        complaints.extend(check_vocabulary(source));
+        complaints.extend(names.check_quoted(&source.path, source.comment_lines()));
         complaints.extend(check_words(source));
         complaints.extend(check_reasons(source));
         complaints.extend(check_unsafe(source));

@@ -7,7 +7,7 @@ use crate::rules::Layer;
 use crate::source::{Source, leading_word};
 
 /// The most files that may import each other in a cycle.
-const CYCLE_FILES_MAX: usize = 7;
+const CYCLE_FILES_MAX: usize = 3;
 /// The top row of the table in `src/node/mod.rs`. The items of that file itself belong to it.
 const TOP_MODULE: &str = "event_loop";
 

@@ -1,9 +1,9 @@
-//! Each rule finds its planted mistake, and only that.
+//! Shows that each rule in `rules` detects a planted mistake, and accepts correct code.
 
 use crate::rules::*;
 use crate::source::{Source, blank};
 
-const TABLE: &str = "//! | module | may name | pure | what\n//! | base | | yes | words\n//! | rt | base | | door\n//! | store | base rt | | tree\n";
+const TABLE: &str = "//! | module | may name | pure | what\n//! | base | | yes | words\n//! | rt | base | | I/O\n//! | store | base rt | | tree\n";
 
 fn file(path: &str, text: &str) -> Source {
     Source::new(path, text)
@@ -131,7 +131,7 @@ fn io_and_purity() {
 }
 
 #[test]
-fn a_file_is_short_or_listed_as_long() {
+fn a_file_is_short() {
     let with = |path, lines: usize| file(path, &"x\n".repeat(lines));
     let tests = format!(
         "#[cfg(test)]\nmod tests {{\n{}}}\n",

@@ -1,4 +1,4 @@
-//! The rules: from sources to complaints.
+//! The basic rules: layers, I/O, purity, sizes, dead files, unfinished work, and the files and tests that pages cite.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::source::{Source, functions, names_below};
 pub(crate) const FILE_LINES_MAX: usize = 600;
 pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 
-/// One row of the table in `src/lib.rs`.
+/// One row of the table in `src/lib.rs` or `src/node/mod.rs`.
 pub(crate) struct Layer {
     pub(crate) name: String,
     pub(crate) may_name: Vec<String>,
@@ -42,7 +42,7 @@ pub(crate) fn check_table(table: &[Layer], sources: &[Source]) -> Vec<String> {
         for named in &layer.may_name {
             if !above.contains(named.as_str()) {
                 complaints.push(format!(
-                    "src/lib.rs: {} may name {named}, which is no row above it",
+                    "src/lib.rs: {} may name {named}, which is not above it",
                     layer.name
                 ));
             }
@@ -98,8 +98,8 @@ pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// The types of `std::net` that are plain data, and so allowed everywhere. The rest of it reaches outside.
-pub(crate) const NET_WORDS: [&str; 7] = [
+/// The types of `std::net` that are plain data, and so allowed everywhere. The rest of that module does I/O.
+pub(crate) const NET_DATA_TYPES: [&str; 7] = [
     "SocketAddr",
     "SocketAddrV4",
     "SocketAddrV6",
@@ -109,7 +109,7 @@ pub(crate) const NET_WORDS: [&str; 7] = [
     "AddrParseError",
 ];
 
-/// Returns the places where a file names what only `rt` may touch.
+/// Returns the offset and name of each use of a file, socket, thread, lock or clock outside the tests of a file.
 pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (at, name) in names_below(&source.code, "std") {
@@ -118,7 +118,7 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
         }
     }
     for (at, name) in names_below(&source.code, "std::net") {
-        if !NET_WORDS.contains(&name.as_str()) {
+        if !NET_DATA_TYPES.contains(&name.as_str()) {
             found.push((at, format!("std::net::{name}")));
         }
     }
@@ -152,19 +152,19 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
 
 /// Only `rt` names files, sockets, threads and clocks. The command line may use `std::process` and `std::env`.
 pub(crate) fn check_io(source: &Source) -> Vec<String> {
-    let words_of_cli = ["std::process", "std::env"];
+    let allowed_in_cli = ["std::process", "std::env"];
     io_uses(source)
         .into_iter()
         .filter(|(_, name)| match source.layer() {
             "rt" => false,
-            "cli" | "" => !words_of_cli.contains(&name.as_str()),
+            "cli" | "" => !allowed_in_cli.contains(&name.as_str()),
             _ => true,
         })
         .map(|(at, name)| source.complain(source.line_of(at), format!("only rt may name {name}")))
         .collect()
 }
 
-/// A pure layer, and a file whose header says `Pure.`, neither awaits anything nor touches the outside.
+/// A pure layer, and a file whose header says `Pure.`, has no `async` code and does no I/O.
 pub(crate) fn check_purity(table: &[Layer], source: &Source) -> Vec<String> {
     let header_says_so = source
         .text
@@ -186,7 +186,7 @@ pub(crate) fn check_purity(table: &[Layer], source: &Source) -> Vec<String> {
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .collect();
         if words.contains(&"async") || line.contains(".await") {
-            complaints.push(source.complain(number, "a pure file waits"));
+            complaints.push(source.complain(number, "a pure file has async code"));
         }
     }
     complaints
@@ -221,7 +221,10 @@ pub(crate) fn check_header(source: &Source) -> Vec<String> {
     if source.text.starts_with("//!") {
         Vec::new()
     } else {
-        vec![source.complain(1, "a file begins with //! and what it is")]
+        vec![source.complain(
+            1,
+            "a file must begin with a //! comment that says what it is",
+        )]
     }
 }
 
@@ -262,7 +265,7 @@ pub(crate) fn check_dead_files(sources: &[Source]) -> Vec<String> {
 
 pub(crate) fn check_words(source: &Source) -> Vec<String> {
     // Spelled in two halves, or this file would break the rule itself.
-    let promises = [
+    let markers = [
         concat!("TO", "DO"),
         concat!("FIX", "ME"),
         concat!("XX", "X"),
@@ -275,7 +278,7 @@ pub(crate) fn check_words(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();
     for (at, line) in source.text.lines().enumerate() {
         let words: Vec<&str> = line.split(|c: char| !c.is_alphanumeric()).collect();
-        for word in promises.iter().filter(|word| words.contains(word)) {
+        for word in markers.iter().filter(|word| words.contains(word)) {
             complaints.push(source.complain(
                 at + 1,
                 format!("{word}: write the limit or the decision instead"),
@@ -287,7 +290,7 @@ pub(crate) fn check_words(source: &Source) -> Vec<String> {
             complaints.push(source.complain(at + 1, format!("{word}...) is unfinished")));
         }
         if at < source.tests_from && line.contains("let _ =") {
-            complaints.push(source.complain(at + 1, "a result is dropped without a word"));
+            complaints.push(source.complain(at + 1, "a result is silently dropped"));
         }
     }
     let stem = source
@@ -386,7 +389,7 @@ pub(crate) fn check_evidence(
                 |found: String| test.is_empty() || found.contains(&format!("fn {test}("));
             !read(path).is_some_and(is_there)
         })
-        .map(|name| format!("{page}: {name} is not there"))
+        .map(|name| format!("{page}: {name} does not exist"))
         .collect()
 }
 

@@ -2,12 +2,12 @@
 
 /// A Rust file.
 pub(crate) struct Source {
-    /// From the root of the repository, with `/`.
+    /// The path from the root of the repository.
     pub(crate) path: String,
     pub(crate) text: String,
-    /// The text with comments, strings and characters blanked out; same lines, same columns.
+    /// The text with its comments and literals replaced by spaces, so that all offsets are unchanged.
     pub(crate) code: String,
-    /// Lines before the test module (all of them when there is none).
+    /// The number of lines before the inline test module: all lines if there is none, and 0 in a file of tests.
     pub(crate) tests_from: usize,
 }
 
@@ -28,7 +28,7 @@ impl Source {
                             .find(|line| {
                                 !line.trim().is_empty() && !line.trim_start().starts_with('#')
                             })
-                            .is_some_and(|line| line.contains("mod "))
+                            .is_some_and(|line| line.contains("mod ") && line.contains('{'))
                 })
                 .unwrap_or(lines.len())
         };
@@ -40,7 +40,7 @@ impl Source {
         }
     }
 
-    /// `store` for `src/store/wal.rs`; empty for lib.rs and main.rs.
+    /// Returns the layer of the file: `store` for `src/store/mod.rs`, and an empty string for lib.rs and main.rs.
     pub(crate) fn layer(&self) -> &str {
         let inner = self.path.strip_prefix("src/").unwrap_or("");
         match inner.split_once('/') {
@@ -52,7 +52,7 @@ impl Source {
         }
     }
 
-    /// Modules from the crate's root to this file.
+    /// Returns the number of modules from the root of the crate down to this file.
     pub(crate) fn depth(&self) -> usize {
         let parts = self.path.split('/').count() - 1;
         if self.path.ends_with("/mod.rs") || self.layer().is_empty() {
@@ -71,6 +71,18 @@ impl Source {
             .map(|(at, line)| (at + 1, line))
     }
 
+    /// Returns every line that consists of a comment, with its number, counted from 1.
+    pub(crate) fn comment_lines(&self) -> impl Iterator<Item = (usize, &str)> {
+        (1..)
+            .zip(self.text.lines())
+            .filter(|(_, line)| line.trim_start().starts_with("//"))
+    }
+
+    /// Returns true for the files that define or test the released aliases, and therefore contain old names.
+    pub(crate) fn has_released_names(&self) -> bool {
+        self.path.ends_with("/released.rs") || self.path.starts_with("tests/compat/api/")
+    }
+
     pub(crate) fn line_of(&self, offset: usize) -> usize {
         self.text[..offset].matches('\n').count() + 1
     }
@@ -82,6 +94,14 @@ impl Source {
 
 pub(crate) fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
+}
+
+/// Returns the identifiers, keywords and numbers in `code`.
+pub(crate) fn identifiers(code: &str) -> impl Iterator<Item = &str> {
+    let tokens = code
+        .split_ascii_whitespace()
+        .flat_map(|it| it.split(|c| !is_word_char(c)));
+    tokens.filter(|it| !it.is_empty())
 }
 
 /// Returns the identifier at the start of `text`, which may be empty.
@@ -106,7 +126,7 @@ pub(crate) fn blank(text: &str) -> String {
     String::from_utf8(out).expect("only whole literals were replaced, by ASCII")
 }
 
-/// End of the comment or literal that starts at `at`; `at` itself when none does.
+/// Returns the end of the comment or literal that starts at `at`, or `at` itself if none starts there.
 pub(crate) fn literal_end(bytes: &[u8], at: usize) -> usize {
     let rest = &bytes[at..];
     let find = |needle: &[u8], from: usize| {
@@ -191,13 +211,9 @@ pub(crate) fn functions(source: &Source) -> Vec<(String, usize, usize)> {
     found
 }
 
-/// Names directly below `root::` in a piece of code: `root::a`, `root::{a::x, b}`.
+/// Returns the names directly below `root` in `code`, with their offsets: `a` and `b` for `root::{a::x, b}`.
 pub(crate) fn names_below(code: &str, root: &str) -> Vec<(usize, String)> {
-    let word = |text: &str| -> String {
-        text.chars()
-            .take_while(|c| c.is_alphanumeric() || *c == '_')
-            .collect()
-    };
+    let word = |text: &str| leading_word(text).to_owned();
     let needle = format!("{root}::");
     let mut found = Vec::new();
     for (at, _) in code.match_indices(&needle) {

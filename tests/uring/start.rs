@@ -90,15 +90,15 @@ fn two_nodes_may_have_one_port_on_different_addresses() {
 
 #[test]
 fn another_program_on_the_port_is_reported() {
-    let stranger = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
-    let addr = stranger.local_addr().expect("bound");
+    let other_listener = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
+    let addr = other_listener.local_addr().expect("bound");
     let error = claim_port(&[addr]).map(drop).expect_err("in use");
     assert!(error.to_string().starts_with(&format!(
         "port {} is in use by pid {} (",
         addr.port(),
         std::process::id()
     )));
-    drop(stranger);
+    drop(other_listener);
     // Connections left over from an earlier process are not a listener. Another process may be given the freed port for
     // a connection of its own, and then there is nobody to name: try again with another port.
     let claimed = (0..10).find_map(|_| {

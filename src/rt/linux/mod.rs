@@ -28,7 +28,6 @@ mod paths;
 pub(super) mod preflight;
 mod reactor_yield;
 mod ready_queue;
-mod sigbus;
 mod signals;
 mod tls_socket;
 mod uring;

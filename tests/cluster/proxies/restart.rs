@@ -74,9 +74,9 @@ impl Drop for StopClients<'_> {
 
 #[test]
 fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
-    let mut trio = cluster();
-    prepare(&trio);
-    let (proxies, is_over) = (&Proxy::all(ports_of(&trio)), &AtomicBool::new(false));
+    let mut nodes = cluster();
+    prepare(&nodes);
+    let (proxies, is_over) = (&Proxy::all(ports_of(&nodes)), &AtomicBool::new(false));
     std::thread::scope(|scope| {
         let _stop = StopClients { is_over, proxies };
         for proxy in proxies {
@@ -91,9 +91,9 @@ fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
             });
         }
         for at in 0..3 {
-            trio.stop(at);
-            trio.start_node(at);
-            wait_until_ready(trio.node(at));
+            nodes.stop(at);
+            nodes.start_node(at);
+            wait_until_ready(nodes.node(at));
         }
     });
 }
@@ -101,9 +101,9 @@ fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
 /// The proxies have not yet noticed that the node is gone, so they try it too.
 #[test]
 fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
-    let mut trio = cluster();
-    let proxies = Proxy::all(ports_of(&trio));
-    trio.kill(0);
+    let mut nodes = cluster();
+    let proxies = Proxy::all(ports_of(&nodes));
+    nodes.kill(0);
     // This is more than nginx buffers in memory.
     let value = vec![b'v'; 100_000];
     for round in 0..4 {
@@ -113,7 +113,7 @@ fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
                 let sent = send(proxy.port, &format!("{method} {key}"), "", body);
                 sent.and_then(|mut it| it.answer()).map(|it| it.status).ok()
             };
-            let stored = || send_expecting_response(trio.port(1), &format!("GET {key}"), "", b"");
+            let stored = || send_expecting_response(nodes.port(1), &format!("GET {key}"), "", b"");
             let what = format!("{:?}: {key}", proxy.program);
             if through("PUT", &value) == Some(200) {
                 assert!(stored().body == value, "{what}");

@@ -2,11 +2,13 @@
 
 #![expect(unsafe_code, reason = "a memory map has no safe wrapper")]
 
+mod sigbus;
+
 use std::io;
 use std::path::Path;
 
+use self::sigbus::SigbusGuard;
 use super::paths::with_context;
-use super::sigbus::SigbusGuard;
 use super::usage::memory_page_bytes;
 
 /// A memory-mapped file. A page that the disk cannot deliver ends the process with a message (`sigbus.rs`).

@@ -1,0 +1,107 @@
+//! Rules for the layout: the size of folders, the place of unit tests, and the width of comments.
+
+use std::collections::BTreeMap;
+
+use crate::source::Source;
+
+/// The most Rust files that a folder of `src` may contain directly.
+const FOLDER_FILES_MAX: usize = 25;
+const COMMENT_COLUMNS_MAX: usize = 120;
+
+pub(crate) fn check_folder_sizes(sources: &[Source]) -> Vec<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for source in sources.iter().filter(|it| it.path.starts_with("src/")) {
+        let folder = source
+            .path
+            .rsplit_once('/')
+            .map_or("", |(folder, _)| folder);
+        *counts.entry(folder).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > FOLDER_FILES_MAX);
+    let complain =
+        |(folder, count)| format!("{folder}: {count} files, {FOLDER_FILES_MAX} is the limit");
+    counts.into_iter().map(complain).collect()
+}
+
+/// The unit tests of a module `x` are inline, in `x/tests.rs`, or in `x/tests/topic.rs`.
+pub(crate) fn check_test_layout(source: &Source) -> Option<String> {
+    let has_affix = |name: &str| {
+        name.ends_with("_tests") || name.ends_with("_test") || name.starts_with("tests_")
+    };
+    let first_test = source
+        .code
+        .lines()
+        .position(|line| line.trim() == "#[test]");
+    // A file that is compiled only for tests has no `#[cfg(test)]` of its own.
+    let is_misplaced = first_test.is_some_and(|at| at < source.tests_from)
+        || source
+            .path
+            .trim_end_matches(".rs")
+            .split('/')
+            .any(has_affix);
+    let what = "unit tests are inline, in x/tests.rs or in x/tests/topic.rs";
+    (source.path.starts_with("src/") && is_misplaced).then(|| source.complain(1, what))
+}
+
+/// rustfmt does not wrap comments. Rows of tables are exempt, because they cannot be wrapped.
+pub(crate) fn check_comment_width(source: &Source) -> Vec<String> {
+    let is_row = |comment: &str| comment.trim_start_matches(['/', '!', ' ']).starts_with('|');
+    let what = format!("a comment line is wider than {COMMENT_COLUMNS_MAX} columns");
+    source
+        .comment_lines()
+        .filter(|(_, line)| line.chars().count() > COMMENT_COLUMNS_MAX && !is_row(line))
+        .map(|(number, _)| source.complain(number, &what))
+        .collect()
+}
+
+#[cfg(test)]
+mod planted {
+    use super::*;
+
+    #[test]
+    fn a_crowded_folder_is_found() {
+        let files = |folder: &str, count: usize| -> Vec<Source> {
+            (0..count)
+                .map(|at| Source::new(&format!("{folder}/f{at}.rs"), ""))
+                .collect()
+        };
+        let mut sources = files("src/a", FOLDER_FILES_MAX);
+        sources.extend(files("src/a/b", FOLDER_FILES_MAX + 1));
+        assert_eq!(
+            check_folder_sizes(&sources),
+            ["src/a/b: 26 files, 25 is the limit"]
+        );
+    }
+
+    #[test]
+    fn unit_tests_follow_one_layout() {
+        let test = "#[test]\nfn f() {}\n";
+        let inline = format!("fn g() {{}}\n#[cfg(test)]\nmod tests {{\n{test}}}\n");
+        for (path, text, is_good) in [
+            ("src/a/x.rs", inline.as_str(), true),
+            ("src/a/x/tests.rs", test, true),
+            ("src/a/x/tests/topic.rs", test, true),
+            ("src/a/x_tests.rs", test, false),
+            ("src/a/tests/x_tests.rs", test, false),
+            ("src/a/cluster_tests/mod.rs", "", false),
+            ("src/a/x/checks.rs", test, false),
+        ] {
+            assert_eq!(
+                check_test_layout(&Source::new(path, text)).is_none(),
+                is_good,
+                "{path}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_wide_comment_is_found() {
+        let check = |start: &str, columns: usize| {
+            let line = start.to_owned() + &"é".repeat(columns - start.len());
+            check_comment_width(&Source::new("src/a.rs", &line)).len()
+        };
+        assert_eq!(check("    /// ", COMMENT_COLUMNS_MAX), 0);
+        assert_eq!(check("    /// ", COMMENT_COLUMNS_MAX + 1), 1);
+        assert_eq!(check("//! | ", COMMENT_COLUMNS_MAX + 1), 0);
+    }
+}

@@ -1,0 +1,222 @@
+//! Rules for Rust paths: code does not use the released aliases, and the paths that comments and pages quote exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::imports::{imports_from, module_of};
+use crate::source::{Source, identifiers, is_word_char, leading_word};
+
+/// Returns the names that the items directly inside a module's `body` export.
+fn exported_names(body: &str) -> Vec<&str> {
+    let (mut names, mut depth) = (Vec::new(), 0);
+    for (at, c) in body.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match body[at..]
+            .strip_prefix("pub ")
+            .and_then(|item| item.split_once(' '))
+        {
+            _ if depth < 0 => break,
+            Some(("use", rest)) if depth == 0 => {
+                let entries = rest.split(';').next().unwrap_or("").split(',');
+                let entries =
+                    entries.map(|it| it.trim_end_matches(|c: char| c == '}' || c.is_whitespace()));
+                names.extend(entries.filter_map(|it| it.rsplit(|c| !is_word_char(c)).next()));
+            }
+            Some((_, rest)) if depth == 0 => names.push(leading_word(rest)),
+            _ => {}
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+/// Returns the path of every alias. A module gets its aliases from a glob import of a `released.rs` or a part of one.
+fn alias_paths(sources: &[Source]) -> BTreeSet<Vec<String>> {
+    let mut aliases = BTreeSet::new();
+    for source in sources
+        .iter()
+        .filter(|it| it.path.starts_with("src/") && it.code.contains("released::"))
+    {
+        for import in imports_from(source, &["crate", "self"]) {
+            let [layer, released, part @ ..] = &import.path[..] else {
+                continue;
+            };
+            let file = format!("src/{layer}/released.rs");
+            let Some(file) = sources
+                .iter()
+                .find(|it| released == "released" && it.path == file)
+            else {
+                continue;
+            };
+            let body = match part.first() {
+                Some(part) => file
+                    .code
+                    .split_once(&format!("mod {part} {{"))
+                    .map_or("", |(_, body)| body),
+                None => &file.code,
+            };
+            for name in exported_names(body) {
+                aliases.insert([module_of(&source.path), vec![name.to_owned()]].concat());
+            }
+        }
+    }
+    aliases
+}
+
+/// No import or qualified path goes through a released alias. Aliases of methods are not checked.
+pub(crate) fn check_released_aliases(sources: &[Source]) -> Vec<String> {
+    let aliases = alias_paths(sources);
+    let mut complaints = Vec::new();
+    for source in sources.iter().filter(|it| !it.has_released_names()) {
+        let roots: &[&str] = if source.path.starts_with("src/") {
+            &["crate", "self", "super"]
+        } else {
+            &["kvstore"]
+        };
+        for import in imports_from(source, roots) {
+            let mut prefixes = (1..=import.path.len()).map(|length| &import.path[..length]);
+            if let Some(alias) = prefixes.find(|prefix| aliases.contains(*prefix)) {
+                let what = format!(
+                    "{} is a released alias: use the current name",
+                    alias.join("::")
+                );
+                complaints.push(source.complain(import.line, what));
+            }
+        }
+    }
+    complaints
+}
+
+/// The modules and identifiers of the code, against which quoted paths are checked.
+pub(crate) struct Names<'a> {
+    /// The module of each file, and the identifiers in its code.
+    files: Vec<(Vec<String>, BTreeSet<&'a str>)>,
+}
+
+impl<'a> Names<'a> {
+    pub(crate) fn of(sources: &'a [Source]) -> Names<'a> {
+        let index =
+            |source: &'a Source| (module_of(&source.path), identifiers(&source.code).collect());
+        let files = sources
+            .iter()
+            .filter(|it| !it.has_released_names())
+            .map(index)
+            .collect();
+        Names { files }
+    }
+
+    /// Returns true if each segment of the path occurs in the file of the module before it or, after a type, in a file
+    /// that also names the type. A path may begin at any module or type. This approximation needs no compiler.
+    fn contains(&self, path: &[&str]) -> bool {
+        path.windows(2).all(|pair| {
+            let (outer, inner) = (pair[0], pair[1]);
+            let is_outer = |module: &[String]| module.last().is_some_and(|last| last == outer);
+            let is_module = self.files.iter().any(|(module, _)| is_outer(module));
+            self.files.iter().any(|(module, words)| {
+                let has_outer = if is_module {
+                    is_outer(module)
+                } else {
+                    words.contains(outer)
+                };
+                has_outer && words.contains(inner)
+            })
+        })
+    }
+
+    /// Every path in backquotes on these lines exists, such as `store::wal` or `Store::write`.
+    pub(crate) fn check_quoted<'t>(
+        &self,
+        file: &str,
+        lines: impl Iterator<Item = (usize, &'t str)>,
+    ) -> Vec<String> {
+        let mut complaints = Vec::new();
+        for (number, line) in lines {
+            for quoted in line.split('`').skip(1).step_by(2) {
+                let path: Vec<&str> = quoted.trim_end_matches("()").split("::").collect();
+                let is_name =
+                    |it: &&str| it.starts_with(char::is_alphabetic) && it.chars().all(is_word_char);
+                let relative = path
+                    .iter()
+                    .take_while(|it| ["crate", "super", "self", "Self"].contains(it))
+                    .count();
+                if path.iter().all(is_name) && path[0] != "std" && !self.contains(&path[relative..])
+                {
+                    complaints.push(format!("{file}:{number}: {quoted} does not exist"));
+                }
+            }
+        }
+        complaints
+    }
+}
+
+#[cfg(test)]
+mod planted {
+    use super::*;
+
+    fn tree(path: &str, text: &str) -> Vec<Source> {
+        let released = "pub use crate::a::{New as Old, new as old};\npub mod gone {\n pub use crate::a::Kept;\n}\n\
+                        pub(crate) mod in_new {\n pub use crate::a::new::Item as Thing;\n}\n";
+        let files = BTreeMap::from([
+            (
+                "src/a/mod.rs",
+                "pub mod new; pub use self::released::*; pub struct New;",
+            ),
+            (
+                "src/a/new.rs",
+                "pub use crate::a::released::in_new::*; pub enum Item { One }",
+            ),
+            ("src/a/released.rs", released),
+            (path, text),
+        ]);
+        files
+            .iter()
+            .map(|(path, text)| Source::new(path, text))
+            .collect()
+    }
+
+    #[test]
+    fn a_use_of_a_released_alias_is_found() {
+        for (path, text, count) in [
+            (
+                "src/b.rs",
+                "use crate::a::{Kept, New, Thing, new::Item};",
+                0,
+            ),
+            ("src/b.rs", "use crate::a::{New, Old};", 1),
+            ("src/b.rs", "fn f() { crate::a::old::f() }", 1),
+            ("src/a/c.rs", "use super::new::Thing;", 1),
+            ("tests/t.rs", "use kvstore::a::gone::Kept;", 1),
+            ("tests/compat/api/v1.rs", "use kvstore::a::Old;", 0),
+        ] {
+            assert_eq!(
+                check_released_aliases(&tree(path, text)).len(),
+                count,
+                "{path}: {text}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_quoted_path_that_does_not_exist_is_found() {
+        let sources = tree("src/b.rs", "");
+        let check = |text| {
+            Names::of(&sources)
+                .check_quoted("p", [(1, text)].into_iter())
+                .len()
+        };
+        assert_eq!(
+            check(
+                "`crate::a::new`, `new::Item`, `Item::One`, `std::fs`, `[::1]:80`, `::1`, `other`"
+            ),
+            0
+        );
+        for bad in [
+            "`a::old`",
+            "`router::new`",
+            "`new::Thing`",
+            "`Item::Two`",
+            "`a::new::Item::Two()`",
+        ] {
+            assert_eq!(check(bad), 1, "{bad}");
+        }
+    }
+}
