@@ -17,7 +17,7 @@ use super::format::edit::Edit;
 use super::format::{Owner, initial_current, shard_dir, table_name};
 use super::manifest::{AppendError, RecoveredManifest};
 
-/// The interval at which the progress of the flush is polled. `Store::wait_until` supports only one waiter, and `close`
+/// The interval at which the progress of the flush is polled. `Scheduler::wait_until` supports only one waiter, and `close`
 /// needs it.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -82,7 +82,7 @@ impl Store {
             if self.closing.get() {
                 return Err(io::Error::other("the node is stopping"));
             }
-            if self.flush_is_blocked.get() || !self.is_writable.get() {
+            if self.scheduler.flush_is_blocked.get() || !self.is_writable.get() {
                 let why = "the writes that are in memory cannot be flushed to the disk";
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why));
             }

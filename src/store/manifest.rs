@@ -39,6 +39,7 @@ use super::format::{
     manifest_name, segment_id, table_id,
 };
 use super::recovery::gaps::Gaps;
+use super::space::footprint::MANIFEST_BYTES;
 use super::space::reserve::is_out_of_space;
 use super::wal::log_writer::LogWriter;
 use crate::base::limits::DISK_PAGE_BYTES;
@@ -47,9 +48,6 @@ use crate::rt::Rt;
 use crate::rt::file::Mode;
 
 const PAGE: usize = DISK_PAGE_BYTES;
-/// The length of a manifest with a small snapshot, unless the disk is small too. It holds about 120 edits before the
-/// next rollover.
-pub(crate) const MANIFEST_BYTES: u64 = 1 << 20;
 /// The numbers of pages left for edits in a short manifest, which are tried in turn on a full disk. They hold 15 and 3
 /// edits.
 const SHORT_PAGES: [usize; 2] = [32, 8];

@@ -13,9 +13,11 @@
 //!   stop early, and the `late` bit of a row marks the cases in which it must not.
 //! - Every table that the manifest lists is complete and synced. A WAL segment is released only after the manifest
 //!   lists the tables that replace it.
-//! - A failed sync of the WAL or the manifest is never retried. The shard refuses writes, and the node exits.
+//! - A file whose sync has failed is never synced again. After a failed sync of the WAL, the shard refuses writes and
+//!   the node exits. After a failed append to the manifest, the whole state is written to a new manifest, and the node
+//!   exits only if that fails too.
 //!
-//! A good reading order is this file, `memtable`, `wal`, `levels`, `merge`, the flush and compaction code, `scan`, and
+//! A good reading order is this file, `write`, `memtable`, `wal`, `levels`, `merge`, the flush and compaction code, `scan`, and
 //! then recovery and scrubbing. The file formats are in `format`.
 //!
 //! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
@@ -44,22 +46,17 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod wal;
+mod write;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::task::Poll;
 use std::time::Duration;
 
-use self::compaction::backoff::Backoff;
-use self::compaction::scheduler::Lane;
-use self::compaction::tombstone_flush::IdleDetector;
-use self::completions::{Completion, WriteFailure};
+use self::compaction::scheduler::Scheduler;
 use self::feed::Feed;
-use self::format::record::Ops;
 use self::format::table::BlockHandle;
 use self::levels::Levels;
 use self::manifest::Manifest;
@@ -68,18 +65,16 @@ use self::options::Options;
 use self::paxos::promises::Promises;
 use self::recovery::gaps::Gaps;
 use self::shared::Shared;
+use self::space::admission::Admission;
 use self::space::disk_space::DiskSpace;
-use self::space::reserve::Reserve;
-use self::space::throttle::Throttle;
 use self::table::Table;
-use self::wal::{Group, Wal, WalStats};
-use crate::base::notify::Notify;
+use self::wal::{Wal, WalStats};
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::slices::Slices;
-use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::rt::usage::Space;
 
 #[doc(hidden)]
 pub use self::released::*;
@@ -95,16 +90,8 @@ pub struct Store {
     /// The log of changes to the set of tables. Background jobs append to it, as do the closing of a gap and the
     /// upgrade to the format with row metadata.
     manifest: Manifest,
-    reserve: Rc<Reserve>,
-    /// The latest classification of the shard's free disk space.
-    space_state: Cell<DiskSpace>,
-    /// The disk space state that was last reported in the operator's log.
-    logged_space_state: Cell<DiskSpace>,
-    /// The number of bytes that the running compaction has yet to write.
-    compaction_pending_bytes: Cell<u64>,
-    throttle: Cell<Throttle>,
-    /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
-    last_space_check: Cell<(Instant, u64)>,
+    admission: Admission,
+    scheduler: Scheduler,
     state: RefCell<State>,
     /// The change feed, or `None` while it has no subscribers.
     feed: RefCell<Option<Feed>>,
@@ -112,15 +99,6 @@ pub struct Store {
     cleanup: RefCell<Option<compaction::cleanup::Cleanup>>,
     next_table_id: Cell<u64>,
     counters: Counters,
-    /// The number of background jobs running.
-    jobs: Cell<u32>,
-    /// The retry backoff of each lane of background jobs.
-    backoffs: [RefCell<Backoff>; Lane::ALL.len()],
-    idle_detector: RefCell<IdleDetector>,
-    /// Set after the WAL has shrunk: the segments up to this group are to be released when no frozen memtable is left.
-    release_due: Cell<Option<u64>>,
-    /// The last flush failed because the disk was full, returned an error or damaged the new table.
-    flush_is_blocked: Cell<bool>,
     /// A task is waiting to unlink replaced tables that are still being read.
     has_unlink_task: Cell<bool>,
     /// True once the WAL and the manifest can be written. Until then neither the commit loop nor a background job runs.
@@ -130,8 +108,6 @@ pub struct Store {
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
-    /// Notified when a background job or the commit loop ends.
-    task_ended: Notify,
 }
 
 /// The state that readers see. Every change is made without an await point, so readers never see part of one.
@@ -283,84 +259,10 @@ pub struct Stats {
 }
 
 impl Store {
-    /// Returns true if the WAL queue is more than half full. The other half is meant for the clients of this node.
+    /// Returns the size and free space of the shard's file system, or `None` if they are unknown.
     #[must_use]
-    pub fn is_queue_half_full(&self) -> bool {
-        self.wal.is_queue_half_full()
-    }
-
-    /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
-    fn apply_group(&self, group: &Group<'_>) {
-        let mut state = self.state.borrow_mut();
-        for row in Ops::new(group.body) {
-            let row = row.expect("the body was encoded by this process");
-            state.insert(row, group.seq);
-        }
-        if let Some(feed) = &mut *self.feed.borrow_mut() {
-            Ops::new(group.body)
-                .flatten()
-                .for_each(|row| feed.push(row));
-        }
-        let memtable_is_full = state.active.borrow().bytes() >= self.options.memtable_bytes;
-        let wal_bytes = self.wal.stats().bytes;
-        let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
-        drop(state);
-        if memtable_is_full || wal_is_long {
-            self.freeze();
-        }
-        self.check_space_if_due();
-        for ticket in group.tickets {
-            self.shared.completions().push(Completion {
-                ticket: *ticket,
-                result: Ok(()),
-            });
-        }
-    }
-
-    /// Queues the active memtable for its flush, and then updates write admission.
-    fn freeze(&self) {
-        self.queue_flush();
-        self.update_admission();
-    }
-
-    /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
-    fn queue_flush(&self) {
-        let mut state = self.state.borrow_mut();
-        let wal_bytes = self.wal.stats().bytes;
-        let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
-        if !state.active.borrow().is_empty() {
-            self.update_throttle(|throttle| throttle.record_memtable(filled));
-        }
-        state.freeze();
-        drop(state);
-        self.idle_detector.borrow_mut().on_new_memtable();
-        self.shared.wake();
-    }
-
-    /// Runs the commit loop of this shard until `close` is called or the WAL fails.
-    async fn run_commit_loop(self: Rc<Self>) {
-        let apply = |group: Group<'_>| self.apply_group(&group);
-        let failed = |tickets: &[u64], error: &io::Error| {
-            let why = match error.kind() {
-                io::ErrorKind::StorageFull => WriteFailure::Full,
-                _ => WriteFailure::Unknown,
-            };
-            if why == WriteFailure::Full {
-                self.update_admission();
-            }
-            for ticket in tickets {
-                self.shared.completions().push(Completion {
-                    ticket: *ticket,
-                    result: Err(why),
-                });
-            }
-        };
-        let ended = Rc::clone(&self.wal).run(apply, failed).await;
-        self.wal_ended.set(true);
-        self.task_ended.notify();
-        if let Err(error) = ended {
-            self.fail(&format!("write-ahead log: {error}"));
-        }
+    pub fn disk_space(&self) -> Option<Space> {
+        self.rt.space(&self.dir)
     }
 
     /// Handles a fatal error. The shard refuses further writes and notifies the core, which ends the process.
@@ -387,7 +289,7 @@ impl Store {
             log_queue_bytes: self.wal.queued_bytes() as u64,
             full: self.wal.is_rejecting_puts(),
             gaps: state.gaps.iter().count() as u64,
-            room: self.space_state.get(),
+            room: self.admission.space_state(),
             l0_files: state.levels.level(0).len() as u64,
             index_bytes: state.levels.memory_bytes(),
             ..Stats::default()
@@ -406,7 +308,8 @@ impl Store {
     /// Freezes the active memtable and waits until everything frozen is in tables. For tests and tools.
     pub async fn flush(&self) {
         self.freeze();
-        self.wait_until(|| self.closing.get() || self.state.borrow().frozen.is_empty())
+        self.scheduler
+            .wait_until(|| self.closing.get() || self.state.borrow().frozen.is_empty())
             .await;
     }
 
@@ -414,26 +317,15 @@ impl Store {
     pub async fn close(&self) {
         self.closing.set(true);
         self.wal.close();
-        self.wait_until(|| {
-            let ended = self.wal_ended.get() || !self.is_writable.get();
-            ended && self.jobs.get() == 0
-        })
-        .await;
+        self.scheduler
+            .wait_until(|| {
+                let ended = self.wal_ended.get() || !self.is_writable.get();
+                ended && !self.scheduler.has_running_jobs()
+            })
+            .await;
         // The next start needs disk space, whatever other programs write until then.
-        self.reserve.wait_until_idle().await;
+        self.admission.reserve.wait_until_idle().await;
         self.replenish_reserve().await;
-    }
-
-    /// Waits until `done` returns true; it is called again whenever a job or the commit loop ends.
-    async fn wait_until(&self, done: impl Fn() -> bool) {
-        poll_fn(|cx| {
-            if done() {
-                return Poll::Ready(());
-            }
-            self.task_ended.register(cx);
-            Poll::Pending
-        })
-        .await;
     }
 }
 

@@ -9,8 +9,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::Store;
+use super::compaction::job::{JobError, Lane, Work};
 use super::compaction::pace::Pace;
-use super::compaction::scheduler::{JobError, Lane, Work};
+use super::compaction::scheduler;
 use super::completions::Completions;
 use super::format::compress::Compression;
 use super::options::Options;
@@ -262,7 +263,7 @@ impl Shared {
         stores.retain(|store| store.strong_count() > 0);
         let last = self.last_served[lane as usize].get();
         let jobs = stores.iter().filter_map(Weak::upgrade).filter_map(|store| {
-            let (urgency, work) = store.next_work(lane)?;
+            let (urgency, work) = store.scheduler.next_work(&store, lane)?;
             let shard = store.options.shard;
             let rank = (shard > last, Reverse(shard));
             Some((urgency, rank, store, work))
@@ -296,7 +297,7 @@ impl Shared {
             Err(JobError::Damaged(why)) => Some((why.clone(), why)),
         };
         let (shard, what) = (store.options.shard, lane.name());
-        let mut backoff = store.backoffs[lane as usize].borrow_mut();
+        let mut backoff = store.scheduler.backoff(lane).borrow_mut();
         let Some((why, reason)) = failure else {
             if backoff.record_success() {
                 (self.log)(&format!("shard {shard}: {what} works again"));
@@ -332,12 +333,12 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {
             store.update_admission();
-            store.log_space_state();
-            store.freeze_for_tombstones();
+            store.admission.log_space_state();
+            store.scheduler.freeze_for_tombstones(&store);
             store.shrink_if_idle().await;
             store.replenish_reserve().await;
             if is_stale_check_due {
-                store.freeze_if_cold();
+                scheduler::freeze_if_cold(&store);
             }
         }
         if is_stale_check_due {

@@ -10,8 +10,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use super::job::JobError;
+use super::new_tables::NewTables;
 use super::pace::Pace;
-use super::scheduler::{JobError, NewTables};
 use crate::base::limits::MEMTABLE_BYTES_LARGE;
 use crate::store::Store;
 use crate::store::format::edit::{Edit, TableMeta};
@@ -34,7 +35,8 @@ impl Store {
     ) -> Result<(), JobError> {
         let memtables: Vec<Rc<RefCell<Memtable>>> = {
             let state = self.state.borrow();
-            let all = self.space_state.get() == DiskSpace::Full || self.flush_is_blocked.get();
+            let all = self.admission.space_state() == DiskSpace::Full
+                || self.scheduler.flush_is_blocked.get();
             let count = if all { state.frozen.len() } else { 1 };
             state.frozen.iter().take(count).cloned().collect()
         };
@@ -59,7 +61,7 @@ impl Store {
         if bytes >= MEMTABLE_BYTES_LARGE {
             self.rt.trim_heap();
         }
-        self.flush_is_blocked.set(false);
+        self.scheduler.flush_is_blocked.set(false);
         self.update_admission();
         self.counters.flushes.update(|count| count + 1);
         let released = self.wal.release(flushed_seq).await;

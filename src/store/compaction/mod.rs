@@ -1,12 +1,16 @@
 //! The background work of a shard: choosing, pacing and running flushes, compactions and cleanup.
 
-pub(super) mod backoff;
+mod backoff;
 pub(super) mod cleanup;
 pub(super) mod expiry;
 mod flush;
 pub(crate) mod in_flight;
+mod install;
+pub(super) mod job;
+pub(super) mod new_tables;
 pub(super) mod pace;
 mod picker;
+mod retention;
 mod run;
 pub(super) mod scheduler;
-pub(super) mod tombstone_flush;
+mod tombstone_flush;

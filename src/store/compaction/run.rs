@@ -21,9 +21,10 @@ use std::io;
 use std::rc::Rc;
 
 use super::in_flight::InFlight;
+use super::job::JobError;
+use super::new_tables::{COMPRESSED_FROM, NewTables};
 use super::pace::Pace;
 use super::picker::Compaction;
-use super::scheduler::{COMPRESSED_FROM, JobError, NewTables};
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
@@ -62,7 +63,7 @@ impl Store {
     fn should_rewrite_to_compress(&self, job: &Compaction) -> bool {
         let enters = job.from < COMPRESSED_FROM && job.to >= COMPRESSED_FROM;
         let compresses = self.shared.compression() != Compression::Off;
-        enters && compresses && self.space_state.get() == DiskSpace::Ample
+        enters && compresses && self.admission.space_state() == DiskSpace::Ample
     }
 
     /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
@@ -132,7 +133,7 @@ impl Store {
                 .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
         };
         while let Some((key, stored)) = merge.head() {
-            let is_low_on_space = may_not_fit || self.space_state.get() > DiskSpace::Ample;
+            let is_low_on_space = may_not_fit || self.admission.space_state() > DiskSpace::Ample;
             if may_install_steps
                 && is_low_on_space
                 && outputs.is_worth_a_step()
@@ -175,9 +176,12 @@ impl Store {
             tables.iter().map(|table| table.meta().bytes).sum()
         };
         let (upper, lower) = (bytes(&job.upper), bytes(&job.lower));
-        let may_not_fit = upper + lower > self.spare_bytes(&self.state.borrow());
-        self.compaction_pending_bytes
-            .set(if may_not_fit { upper } else { upper + lower });
+        let may_not_fit = upper + lower > self.admission.spare_bytes(&self.state.borrow());
+        self.admission.compaction_pending_bytes.set(if may_not_fit {
+            upper
+        } else {
+            upper + lower
+        });
         may_not_fit
     }
 
@@ -285,11 +289,15 @@ impl Outputs<'_> {
         let writer = self.writer.as_mut().expect("a writer was just created");
         writer.add(key, entry, late);
         if writer.is_full() {
-            if !self.store.has_space_for_flushes() {
+            if !self
+                .store
+                .admission
+                .has_space_for_flushes(&self.store.state.borrow())
+            {
                 return Err(JobError::Disk(io::ErrorKind::StorageFull.into()));
             }
             let written = writer.drain().await.map_err(JobError::Disk)?;
-            let pending = &self.store.compaction_pending_bytes;
+            let pending = &self.store.admission.compaction_pending_bytes;
             pending.update(|left| left.saturating_sub(written));
         }
         Ok(())

@@ -20,7 +20,7 @@ use super::{Damage, ShardFiles};
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::store::compaction::scheduler::BLOCK_BYTES_MAX;
+use crate::store::compaction::new_tables::BLOCK_BYTES_MAX;
 use crate::store::error::FileError;
 use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;

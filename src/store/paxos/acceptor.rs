@@ -4,7 +4,7 @@
 use super::promises::Promises;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
-use crate::store::compaction::scheduler::JobError;
+use crate::store::compaction::job::JobError;
 use crate::store::format::edit::{Edit, OpenPromises};
 use crate::store::{Store, WriteRejected};
 

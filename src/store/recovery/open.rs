@@ -12,9 +12,9 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::gaps::Gaps;
-use crate::base::notify::Notify;
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::store::compaction::scheduler::Scheduler;
 use crate::store::error::FileError;
 use crate::store::format::edit::TableMeta;
 use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, shard_dir, table_id, table_name};
@@ -24,6 +24,7 @@ use crate::store::memtable::Memtable;
 use crate::store::options::Options;
 use crate::store::paxos::promises::Promises;
 use crate::store::shared::Shared;
+use crate::store::space::admission::Admission;
 use crate::store::space::disk_space;
 use crate::store::space::reserve::Reserve;
 use crate::store::table::Table;
@@ -81,11 +82,13 @@ impl Store {
             state.promises.get_mut().resume(opened.max_version);
         }
         let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
+        let wal = Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve);
         let store = Rc::new(Store {
             rt: rt.clone(),
-            wal: Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve),
+            admission: Admission::new(rt, &options, shared, &wal, reserve),
+            scheduler: Scheduler::default(),
+            wal,
             manifest: found.into_manifest(rt, disk_space::manifest_bytes(disk, shards)),
-            reserve,
             feed: RefCell::default(),
             dir,
             shared: Rc::clone(shared),
@@ -93,21 +96,10 @@ impl Store {
             cleanup: RefCell::default(),
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
-            jobs: Cell::new(0),
-            backoffs: Default::default(),
-            throttle: Cell::default(),
-            idle_detector: Default::default(),
-            release_due: Cell::new(None),
-            space_state: Cell::default(),
-            logged_space_state: Cell::default(),
-            compaction_pending_bytes: Cell::default(),
-            last_space_check: Cell::default(),
-            flush_is_blocked: Cell::new(false),
             has_unlink_task: Cell::new(false),
             has_row_meta: Cell::new(has_row_meta),
             is_writable: Cell::new(false),
             wal_ended: Cell::new(false),
-            task_ended: Notify::default(),
             closing: Cell::new(false),
             options,
         });

@@ -18,8 +18,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::gaps;
+use crate::store::compaction::job::JobError;
+use crate::store::compaction::new_tables::NewTables;
 use crate::store::compaction::pace::Pace;
-use crate::store::compaction::scheduler::{JobError, NewTables};
 use crate::store::error::FileError;
 use crate::store::format::block::{Block, BlockCursor};
 use crate::store::format::edit::{Edit, GAPS, TableMeta};
@@ -238,7 +239,7 @@ impl Store {
         if self.closing.get() || !self.gaps().iter().any(|gap| gap.id == id) {
             return Ok(());
         }
-        self.jobs.update(|jobs| jobs + 1);
+        self.scheduler.job_started();
         let edit = Edit {
             removed: vec![(GAPS, id)],
             ..self.empty_edit()
@@ -247,8 +248,7 @@ impl Store {
         if committed.is_ok() {
             self.state.borrow_mut().gaps.remove(id);
         }
-        self.jobs.update(|jobs| jobs - 1);
-        self.task_ended.notify();
+        self.scheduler.job_ended();
         committed.map_err(|error| match error {
             JobError::Manifest(why) => {
                 self.fail(&why);

@@ -56,11 +56,10 @@ impl Store {
             "shard {shard}: opened for reading only, because its disk rejects writes: {refused}"
         ));
         let store = Rc::clone(self);
-        self.jobs.update(|jobs| jobs + 1);
+        self.scheduler.job_started();
         self.rt.spawn(async move {
             store.retry_until_writable(resume).await;
-            store.jobs.update(|jobs| jobs - 1);
-            store.task_ended.notify();
+            store.scheduler.job_ended();
         });
         Ok(())
     }
@@ -89,7 +88,7 @@ impl Store {
         let result = self.start_manifest_and_wal(resume).await;
         let result = match result {
             Err(error) if error.io.is_some_and(|kind| is_out_of_space(&kind.into())) => {
-                match self.reserve.release().await {
+                match self.admission.reserve.release().await {
                     true => self.start_manifest_and_wal(resume).await,
                     false => Err(error),
                 }

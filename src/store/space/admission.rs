@@ -1,23 +1,33 @@
-//! The entry point for writes, and their admission control: the state of the memtables, level 0 and the disk decides
-//! whether the WAL accepts, delays or rejects records.
+//! Admission control for writes: the state of the memtables, level 0 and the disk decides whether the WAL accepts,
+//! delays or rejects records.
 //!
 //! Writers wait only for work that can be expected to finish. On a full disk, puts wait while a flush or a compaction
 //! may still free space, and are rejected otherwise. Deletions are accepted, and are soon flushed so that they free
 //! space.
 
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
-use super::disk_space::{DiskSpace, SpaceNeeds};
+use super::disk_space::{self, DiskSpace, SpaceNeeds};
+use super::footprint::Footprint;
+use super::reserve::Reserve;
 use super::throttle::Throttle;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::limits::L0_FILES_WAIT_MIN;
-use crate::base::record::Row;
+use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::rt::usage::Space;
-use crate::store::compaction::scheduler::Lane;
+use crate::rt::Rt;
+use crate::store::compaction::job::Lane;
+use crate::store::compaction::scheduler::Scheduler;
+use crate::store::format::shard_dir;
+use crate::store::options::Options;
+use crate::store::shared::Shared;
+use crate::store::wal::Wal;
 use crate::store::wal::queue::WriteStall;
-use crate::store::{FROZEN_MAX, State, Store, WriteRejected};
+use crate::store::{FROZEN_MAX, State};
 
 /// While puts are rejected, further write attempts trigger a check of the free space at most this often.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,58 +37,76 @@ const SPACE_CHECKS_PER_MEMTABLE: u64 = 16;
 /// the reserve grows ahead of the data.
 const SPACE_CHECK_BYTES_WHILE_SMALL: u64 = 256 << 10;
 
-impl Store {
-    /// Queues at least one row as one atomic WAL record.
-    ///
-    /// The outcome arrives exactly once in `Shared::completions` under `ticket`, and a successful write is visible from
-    /// then on. A row that is older than the stored row of its key has no effect.
-    pub fn write(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
-        let has_row_meta = rows.iter().any(|row| row.entry.version.has_meta());
-        self.write_with_format(rows, ticket, has_row_meta)
+/// The disk space accounting and the write admission of one shard.
+pub(crate) struct Admission {
+    rt: Rt,
+    options: Options,
+    /// The shard's directory.
+    dir: PathBuf,
+    shared: Rc<Shared>,
+    wal: Rc<Wal>,
+    pub(in crate::store) reserve: Rc<Reserve>,
+    /// The latest classification of the shard's free disk space.
+    space_state: Cell<DiskSpace>,
+    /// The disk space state that was last reported in the operator's log.
+    logged_space_state: Cell<DiskSpace>,
+    /// The number of bytes that the running compaction has yet to write.
+    pub(in crate::store) compaction_pending_bytes: Cell<u64>,
+    throttle: Cell<Throttle>,
+    /// The time of the last check of the free disk space, and the number of WAL bytes written by then.
+    last_space_check: Cell<(Instant, u64)>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        rt: &Rt,
+        options: &Options,
+        shared: &Rc<Shared>,
+        wal: &Rc<Wal>,
+        reserve: Rc<Reserve>,
+    ) -> Admission {
+        Admission {
+            rt: rt.clone(),
+            options: options.clone(),
+            dir: options.dir.join(shard_dir(options.shard)),
+            shared: Rc::clone(shared),
+            wal: Rc::clone(wal),
+            reserve,
+            space_state: Cell::default(),
+            logged_space_state: Cell::default(),
+            compaction_pending_bytes: Cell::default(),
+            throttle: Cell::default(),
+            last_space_check: Cell::default(),
+        }
     }
 
-    /// Like [`Store::write`], but the caller says whether the rows need the format with row metadata. If `has_row_meta`
-    /// is true, versions of the program that do not know that format must not read these rows.
-    pub(crate) fn write_with_format(
-        &self,
-        rows: &[Row<'_>],
-        ticket: u64,
-        has_row_meta: bool,
-    ) -> Result<(), WriteRejected> {
-        if self.closing.get() {
-            return Err(WriteRejected::Closed);
-        }
-        let appended = self.wal.append(rows, ticket);
-        if appended.is_ok() && has_row_meta && !self.has_row_meta.get() {
-            self.wal.require_hook_for_last();
-        }
-        if appended == Err(WriteRejected::Full)
-            && self.rt.now().since(self.last_space_check.get().0) >= SPACE_CHECK_INTERVAL
-        {
-            self.update_admission();
-        }
-        appended
+    /// Returns the classification of the free space at the last check.
+    pub(crate) fn space_state(&self) -> DiskSpace {
+        self.space_state.get()
     }
 
-    /// Updates write admission if a check of the free space is due. Called after each WAL group.
-    pub(crate) fn check_space_if_due(&self) {
+    /// Returns true if a rejected put should trigger another check of the free space.
+    pub(crate) fn is_last_check_old(&self) -> bool {
+        self.rt.now().since(self.last_space_check.get().0) >= SPACE_CHECK_INTERVAL
+    }
+
+    /// Returns true if the WAL has grown so much that the free space should be checked again.
+    pub(crate) fn is_check_due(&self) -> bool {
         let checked_at = self.last_space_check.get().1;
         let (written, is_first) = (self.wal.stats().bytes - checked_at, checked_at == 0);
         let mut every = self.options.memtable_bytes / SPACE_CHECKS_PER_MEMTABLE;
         if self.reserve.may_grow() {
             every = every.min(SPACE_CHECK_BYTES_WHILE_SMALL);
         }
-        if is_first || written > every || self.wal.is_out_of_segments() {
-            self.update_admission();
-        }
+        is_first || written > every || self.wal.is_out_of_segments()
     }
 
-    /// Checks the free space and the backlog of background work, and sets whether writes are admitted, throttled,
-    /// stalled or rejected.
-    pub(crate) fn update_admission(&self) {
+    /// Classifies the free space, and adapts the reserve and the limits of the WAL to it. Returns the amounts of data
+    /// that the shard must be able to write.
+    pub(crate) fn check_space(&self, state: &State, is_writable: bool) -> SpaceNeeds {
         self.last_space_check
             .set((self.rt.now(), self.wal.stats().bytes));
-        let needs = self.space_needs(&self.state.borrow());
+        let needs = self.space_needs(state);
         let free = self.free_bytes();
         let space_state = match free {
             Some(free) => self.space_state.get().next_state(free, &needs),
@@ -88,30 +116,41 @@ impl Store {
             // With less free space, more compactions become worthwhile.
             self.shared.wake();
         }
-        self.grow_with_data();
+        self.grow_with_data(state, is_writable);
         let queued = self.wal.queued_bytes() as u64;
         let puts = free.map_or(u64::MAX, |free| needs.put_bytes_max(free + queued));
         // A shard that has never held a row preallocates no segment. Its reserve holds the space for the next start.
-        let is_unused = self.state.borrow().max_version() == Version::ZERO && needs.reserve > 0;
+        let is_unused = state.max_version() == Version::ZERO && needs.reserve > 0;
         self.wal
             .set_space_limits(puts, space_state == DiskSpace::Full || is_unused);
-        if self.is_writable.get()
-            && (space_state > DiskSpace::Ample || self.wal.is_rejecting_puts())
-        {
-            self.flush_to_release_wal();
+        needs
+    }
+
+    /// Returns the sizes of the WAL and the reserve that suit the amount of data in the shard.
+    pub(crate) fn footprint(&self, state: &State) -> Footprint {
+        let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
+        let tables = state.levels.with_levels().map(|(_, it)| it.meta().bytes);
+        let data_bytes = memtables.chain(tables).sum();
+        Footprint::of(data_bytes, self.options.wal_segment_bytes)
+    }
+
+    /// Adapts the base size of segments to the data, and enlarges the reserve in the background if the data has grown.
+    fn grow_with_data(&self, state: &State, is_writable: bool) {
+        let footprint = self.footprint(state);
+        self.wal
+            .set_base_segment_bytes(footprint.base_segment_bytes);
+        if is_writable && self.space_state.get() == DiskSpace::Ample {
+            self.reserve
+                .grow(footprint.reserve_bytes(self.reserve.bytes()));
         }
-        let state = self.state.borrow();
-        self.wal.set_stall(self.write_stall(&state, &needs));
+    }
+
+    /// Returns the limit on the WAL bytes per second, or `None` if writes are not throttled.
+    pub(crate) fn write_rate(&self, state: &State, scheduler: &Scheduler) -> Option<f64> {
         let waiting = state.levels.level(0).len() + state.frozen.len();
         let bounds = (2 * self.options.l0_files_max, self.l0_stall_threshold());
         let rate = self.throttle.get().rate(waiting, bounds);
-        self.wal
-            .set_rate(rate.filter(|_| self.is_compaction_working()));
-    }
-
-    /// Whether compactions can be expected to shorten level 0.
-    fn is_compaction_working(&self) -> bool {
-        !self.backoffs[Lane::Compact as usize].borrow().is_failing()
+        rate.filter(|_| scheduler.is_compaction_working())
     }
 
     /// Returns the number of tables in level 0 at which all writes stall.
@@ -126,31 +165,20 @@ impl Store {
         self.throttle.set(throttle);
     }
 
-    /// Flushes what can be flushed, and returns true if space for the WAL can be expected soon.
-    pub(crate) fn try_reclaim_space(&self) -> bool {
-        self.update_admission();
-        let flushes = !self.state.borrow().frozen.is_empty() || self.jobs.get() > 0;
-        flushes && !self.flush_is_blocked.get() && !self.closing.get()
-    }
-
-    /// Starts a flush so that old WAL segments can be released. When space is short this pays, because the WAL may be
-    /// many times larger than the memtable.
-    fn flush_to_release_wal(&self) {
-        if self.wal.retained_bytes() > 0 && self.state.borrow().frozen.is_empty() {
-            self.queue_flush();
-        }
-    }
-
-    /// Decides which writes are accepted, and whether they must wait.
-    fn write_stall(&self, state: &State, needs: &SpaceNeeds) -> WriteStall {
-        if !self.is_writable.get() {
-            return WriteStall::RejectAll;
-        }
+    /// Decides which writes a writable shard accepts, and whether they must wait. `has_compaction` returns true if a
+    /// compaction is due.
+    pub(crate) fn write_stall(
+        &self,
+        state: &State,
+        needs: &SpaceNeeds,
+        scheduler: &Scheduler,
+        has_compaction: impl FnOnce() -> bool,
+    ) -> WriteStall {
         if injected_bugs::is_active(Bug::ReserveSpent) {
             return WriteStall::Off;
         }
         let memtables_full = state.is_frozen_limit_reached(self.options.memtable_bytes);
-        let stuck = self.flush_is_blocked.get();
+        let stuck = scheduler.flush_is_blocked.get();
         if memtables_full && stuck {
             // Deletions may shrink the pending flush so much that it fits on the disk.
             let memory_max = (FROZEN_MAX as u64 + 2) * self.options.memtable_bytes;
@@ -160,7 +188,7 @@ impl Store {
                 WriteStall::RejectAll
             };
         }
-        let l0_full = self.is_compaction_working()
+        let l0_full = scheduler.is_compaction_working()
             && state.levels.level(0).len() >= self.l0_stall_threshold();
         let is_full = self.space_state.get() == DiskSpace::Full;
         // Records that have waited are written in the end. If each flush let more puts wait, they would use up the
@@ -177,10 +205,8 @@ impl Store {
         }
         let flushes = !stuck && !state.frozen.is_empty();
         // A compaction that failed for lack of space may succeed at its next attempt.
-        let may_compact = !self.backoffs[Lane::Compact as usize]
-            .borrow()
-            .is_exhausted();
-        if flushes || may_compact && self.next_compaction(state).is_some() {
+        let may_compact = !scheduler.backoff(Lane::Compact).borrow().is_exhausted();
+        if flushes || may_compact && has_compaction() {
             return wait;
         }
         if is_full {
@@ -217,26 +243,14 @@ impl Store {
         SpaceNeeds {
             in_memory: memtables.sum::<u64>() + self.wal.queued_bytes() as u64,
             compaction_pending: self.compaction_pending_bytes.get(),
-            table: tables.fold(self.table_bytes_target(), u64::max),
+            table: tables.fold(disk_space::table_bytes(&self.options), u64::max),
             reserve: self.reserve.bytes(),
         }
     }
 
-    /// Whether puts are refused now.
-    #[must_use]
-    pub fn refuses_puts(&self) -> bool {
-        self.wal.is_rejecting_puts()
-    }
-
-    /// Returns the size and free space of the shard's file system, or `None` if they are unknown.
-    #[must_use]
-    pub fn disk_space(&self) -> Option<Space> {
-        self.rt.space(&self.dir)
-    }
-
     /// Returns this shard's share of the free space, including its reserve, or `None` if it is unknown.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        let space = self.disk_space()?;
+        let space = self.rt.space(&self.dir)?;
         Some(space.free_bytes / self.shared.shards_on_disk() + self.reserve.held())
     }
 
@@ -249,8 +263,8 @@ impl Store {
     }
 
     /// Returns true if the memtables and the queued records would still fit on the disk.
-    pub(crate) fn has_space_for_flushes(&self) -> bool {
-        let needed = self.space_needs(&self.state.borrow()).in_memory;
+    pub(crate) fn has_space_for_flushes(&self, state: &State) -> bool {
+        let needed = self.space_needs(state).in_memory;
         self.free_bytes().is_none_or(|free| free > needed)
     }
 }

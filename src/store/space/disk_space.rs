@@ -12,10 +12,9 @@
 //! compaction. A flush therefore always has space. It frees WAL segments, and compactions free what was overwritten or
 //! deleted. Each shard budgets with its share of the free space, because all shards of a node are on one disk.
 
-use super::footprint::first_bytes;
+use super::footprint::{MANIFEST_BYTES, first_bytes};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::rt::usage::Space;
-use crate::store::manifest::MANIFEST_BYTES;
 use crate::store::options::Options;
 
 /// A memtable is at most the shard's share of the disk divided by this number.

@@ -3,8 +3,9 @@
 //! Both exist so that data can be written, deleted and compacted, so a shard with little data needs little of them.
 //! A shard with more than 8 MiB has the full sizes. See docs/decisions/0020-small-shards.md.
 
-use crate::store::manifest::MANIFEST_BYTES;
-
+/// The length of a manifest with a small snapshot, unless the disk is small too. It holds about 120 edits before the
+/// next rollover.
+pub(crate) const MANIFEST_BYTES: u64 = 1 << 20;
 /// The base size of a log segment in a shard with much data. Segments double below this size and grow fourfold from it.
 pub(crate) const FIRST_SEGMENT_BYTES: u64 = 4 << 20;
 /// The base size of a log segment in an empty shard.

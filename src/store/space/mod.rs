@@ -1,6 +1,6 @@
 //! Disk space accounting and write admission: the reserve, preallocation, throttling and write stalls.
 
-mod admission;
+pub(super) mod admission;
 pub mod disk_space;
 pub(super) mod footprint;
 pub(super) mod reserve;

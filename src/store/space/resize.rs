@@ -11,41 +11,25 @@
 use std::rc::Rc;
 
 use super::disk_space::{DiskSpace, SpaceNeeds};
-use super::footprint::Footprint;
 use crate::store::Store;
-use crate::store::compaction::scheduler::JobError;
+use crate::store::compaction::job::JobError;
 use crate::store::format::edit::Edit;
 
 impl Store {
-    pub(in crate::store) fn footprint(&self) -> Footprint {
-        let state = self.state.borrow();
-        let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state.levels.with_levels().map(|(_, it)| it.meta().bytes);
-        let data_bytes = memtables.chain(tables).sum();
-        Footprint::of(data_bytes, self.options.wal_segment_bytes)
-    }
-
-    /// Adapts the base size of segments to the data, and enlarges the reserve in the background if the data has grown.
-    pub(super) fn grow_with_data(&self) {
-        let footprint = self.footprint();
-        self.wal
-            .set_base_segment_bytes(footprint.base_segment_bytes);
-        if self.is_writable.get() && self.space_state.get() == DiskSpace::Ample {
-            self.reserve
-                .grow(footprint.reserve_bytes(self.reserve.bytes()));
-        }
-    }
-
     /// Enlarges the reserve to the size that it should have, unless a running job may depend on that space.
     pub(in crate::store) async fn replenish_reserve(&self) {
-        let may_take_space = self.jobs.get() == 0 || self.space_state.get() == DiskSpace::Ample;
+        let may_take_space =
+            !self.scheduler.has_running_jobs() || self.admission.space_state() == DiskSpace::Ample;
         if self.is_writable.get() && may_take_space {
-            let (footprint, needs) = (self.footprint(), self.space_needs(&self.state.borrow()));
+            let (footprint, needs) = (
+                self.admission.footprint(&self.state.borrow()),
+                self.admission.space_needs(&self.state.borrow()),
+            );
             let table = needs.table.min(footprint.table_bytes);
-            let available =
-                SpaceNeeds { table, ..needs }.available_for_reserve(self.free_bytes().unwrap_or(0));
-            let target = footprint.reserve_bytes(self.reserve.bytes());
-            self.reserve.enlarge(target.min(available)).await;
+            let available = SpaceNeeds { table, ..needs }
+                .available_for_reserve(self.admission.free_bytes().unwrap_or(0));
+            let target = footprint.reserve_bytes(self.admission.reserve.bytes());
+            self.admission.reserve.enlarge(target.min(available)).await;
         }
     }
 
@@ -53,27 +37,27 @@ impl Store {
     /// deletions need that space and another program would take it.
     pub(in crate::store) async fn shrink_if_idle(self: &Rc<Self>) {
         let is_writable = self.is_writable.get() && !self.closing.get();
-        let is_full = self.space_state.get() == DiskSpace::Full || self.wal.is_rejecting_puts();
-        let is_idle =
-            self.idle_detector.borrow().is_idle(self.rt.now()) && self.wal.queued_bytes() == 0;
+        let is_full =
+            self.admission.space_state() == DiskSpace::Full || self.wal.is_rejecting_puts();
+        let is_idle = self.scheduler.is_shard_idle(self.rt.now()) && self.wal.queued_bytes() == 0;
         if !is_writable || is_full || !is_idle {
             return;
         }
-        let footprint = self.footprint();
+        let footprint = self.admission.footprint(&self.state.borrow());
         // Every shrink adds a segment, so none starts while the release of the last one's segments is pending.
         if self.wal.disk_bytes() > footprint.idle_log_bytes_max()
-            && self.release_due.get().is_none()
+            && self.scheduler.release_due.get().is_none()
         {
             let store = Rc::downgrade(self);
             self.wal.shrink(Box::new(move |last_seq| {
                 if let Some(store) = store.upgrade() {
-                    store.release_due.set(Some(last_seq));
+                    store.scheduler.release_due.set(Some(last_seq));
                     store.freeze();
                 }
             }));
         }
-        let reserve_bytes = footprint.reserve_bytes(self.reserve.bytes());
-        self.reserve.shrink(reserve_bytes).await;
+        let reserve_bytes = footprint.reserve_bytes(self.admission.reserve.bytes());
+        self.admission.reserve.shrink(reserve_bytes).await;
     }
 
     /// Removes the segments up to group `seq`, whose rows must all be in tables. A flush does not suffice: the memtable
@@ -88,7 +72,7 @@ impl Store {
             self.commit_edit(edit).await?;
             self.wal.release(seq).await.map_err(JobError::Release)?;
         }
-        self.release_due.set(None);
+        self.scheduler.release_due.set(None);
         Ok(())
     }
 }

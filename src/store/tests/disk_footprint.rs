@@ -281,7 +281,11 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             rt.sleep(LONG_WAIT).await;
             // A failed write to the WAL or the manifest stops the node. After any other failure the shrink is retried.
             let has_failed = shard.shared.completions().failure().is_some();
-            let bytes_max = shard.store.footprint().idle_log_bytes_max();
+            let bytes_max = shard
+                .store
+                .admission
+                .footprint(&shard.store.state.borrow())
+                .idle_log_bytes_max();
             let has_shrunk = shard.store.wal.disk_bytes() <= bytes_max;
             assert!(has_failed || has_shrunk, "operation {op}");
         });

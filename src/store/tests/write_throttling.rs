@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{TestShard, options, world};
-use crate::store::compaction::scheduler::Lane;
+use crate::store::compaction::job::Lane;
 use crate::store::options::Options;
 
 #[test]
@@ -46,11 +46,11 @@ fn writes_are_not_throttled_while_compactions_fail() {
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options(), 0).await;
         let store = Rc::clone(&shard.store);
-        store.update_throttle(|throttle| {
+        store.admission.update_throttle(|throttle| {
             throttle.compaction_started(rt.now());
             throttle.compaction_finished(rt.now() + Duration::from_secs(1), 1, false);
         });
-        let backoff = &store.backoffs[Lane::Compact as usize];
+        let backoff = store.scheduler.backoff(Lane::Compact);
         let long = Duration::from_secs(3600);
         for _ in 0..20 {
             backoff

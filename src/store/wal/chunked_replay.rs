@@ -133,9 +133,10 @@ impl Store {
             self.freeze();
         }
         let is_at_limit = || self.state.borrow().is_frozen_limit_reached(memtable_bytes);
-        self.wait_until(|| {
-            !is_at_limit() || self.flush_is_blocked.get() || !self.is_writable.get()
-        })
-        .await;
+        self.scheduler
+            .wait_until(|| {
+                !is_at_limit() || self.scheduler.flush_is_blocked.get() || !self.is_writable.get()
+            })
+            .await;
     }
 }

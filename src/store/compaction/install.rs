@@ -1,0 +1,112 @@
+//! Changes the set of tables: first in the manifest, then for readers, and last on the disk, where a replaced table is
+//! unlinked once nobody reads it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::job::JobError;
+use crate::store::format::edit::Edit;
+use crate::store::format::table_name;
+use crate::store::levels::Levels;
+use crate::store::manifest::AppendError;
+use crate::store::table::Table;
+use crate::store::{State, Store};
+
+/// Pause between two attempts to unlink replaced tables that are still being read.
+const UNLINK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Store {
+    pub(crate) fn levels(&self) -> Rc<Levels> {
+        Rc::clone(&self.state.borrow().levels)
+    }
+
+    /// Returns a manifest edit that changes no table, but records the next file id and the highest sealed version.
+    pub(crate) fn empty_edit(&self) -> Edit {
+        Edit {
+            next_file_id: self.next_table_id.get(),
+            sealed_max: self.state.borrow().sealed_max,
+            ..Edit::default()
+        }
+    }
+
+    /// Appends an edit to the manifest, and converts its error into that of a job.
+    pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
+        self.manifest
+            .append(&edit)
+            .await
+            .map_err(|error| match error {
+                AppendError::Unwritten(error) => JobError::Disk(error),
+                AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
+            })
+    }
+
+    /// Replaces the set of tables that readers see. `also` runs in the same atomic step, so no reader sees half a
+    /// change.
+    pub(crate) fn install_tables(
+        &self,
+        removed: &[u64],
+        added: Vec<(u8, Rc<Table>)>,
+        also: impl FnOnce(&mut State),
+    ) {
+        let mut state = self.state.borrow_mut();
+        let moved: Vec<u64> = added.iter().map(|(_, table)| table.meta().id).collect();
+        let gone = state.levels.with_levels().map(|(_, table)| table);
+        let gone: Vec<Rc<Table>> = gone
+            .filter(|table| removed.contains(&table.meta().id) && !moved.contains(&table.meta().id))
+            .cloned()
+            .collect();
+        state.levels = Rc::new(state.levels.with_edit(removed, added));
+        state.obsolete.extend(gone);
+        also(&mut state);
+    }
+
+    /// Keeps trying to unlink replaced tables that are still being read, until the last one is gone.
+    pub(super) fn unlink_later(self: &Rc<Self>) {
+        if self.state.borrow().obsolete.is_empty() || self.has_unlink_task.replace(true) {
+            return;
+        }
+        let (rt, store) = (self.rt.clone(), Rc::downgrade(self));
+        self.rt.spawn(async move {
+            loop {
+                rt.sleep(UNLINK_RETRY_INTERVAL).await;
+                let Some(store) = store.upgrade().filter(|store| !store.closing.get()) else {
+                    return;
+                };
+                store.unlink_obsolete().await;
+                if store.state.borrow().obsolete.is_empty() {
+                    store.has_unlink_task.set(false);
+                    return;
+                }
+            }
+        });
+    }
+
+    /// Unlinks replaced tables that no reader holds any more. A failure leaves an orphan for the next open.
+    pub(crate) async fn unlink_obsolete(&self) {
+        let free: Vec<Rc<Table>> = {
+            let mut state = self.state.borrow_mut();
+            let (free, held) = state
+                .obsolete
+                .drain(..)
+                .partition(|table| Rc::strong_count(table) == 1);
+            state.obsolete = held;
+            free
+        };
+        if free.is_empty() {
+            return;
+        }
+        let ids: Vec<u64> = free.iter().map(|table| table.meta().id).collect();
+        for table in free {
+            table.erase_from(self.shared.cache());
+        }
+        // The files are closed when the reactor runs. If they were unlinked first, closing them would free their
+        // blocks, which takes long and would hold up this core.
+        self.rt.yield_now().await;
+        for id in ids {
+            let path = self.dir.join("sst").join(table_name(id));
+            if self.rt.remove(&path).await.is_err() {
+                self.counters.unlink_failures.update(|count| count + 1);
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Creates, finishes and opens the output tables of a background job, and removes them if the job fails.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::task::Poll;
+
+use super::in_flight::InFlight;
+use super::job::JobError;
+use crate::base::notify::Notify;
+use crate::rt::Rt;
+use crate::store::Store;
+use crate::store::format::bloom::BloomSize;
+use crate::store::format::compress::Compression;
+use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::format::{TMP_SUFFIX, table_name};
+use crate::store::space::disk_space;
+use crate::store::table::Table;
+use crate::store::table::writer::{TablePolicy, TableWriter};
+
+/// The maximum size of a data block with more than one entry. A read that misses the cache fetches a whole block.
+pub(in crate::store) const BLOCK_BYTES_MAX: usize = 4 << 10;
+/// The first level with compressed tables. Tables in the levels above are read most often, and are soon rewritten.
+pub(crate) const COMPRESSED_FROM: usize = 2;
+
+/// The tables that a job has created, so that they can be removed if it fails.
+#[derive(Default)]
+pub(crate) struct NewTables {
+    ids: RefCell<Vec<u64>>,
+    finishing: Rc<Finishing>,
+}
+
+/// Counts the tables that separate tasks are finishing while the job continues.
+#[derive(Default)]
+struct Finishing {
+    count: Cell<usize>,
+    /// Notified when `count` decreases.
+    decreased: Notify,
+}
+
+impl NewTables {
+    /// Waits until none of the job's files is being written or renamed.
+    async fn wait_until_finished(&self) {
+        poll_fn(|cx| {
+            if self.finishing.count.get() == 0 {
+                return Poll::Ready(());
+            }
+            self.finishing.decreased.register(cx);
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+impl Store {
+    /// Removes the tables that a failed job has made, complete or not, except any that are already in use.
+    pub(super) async fn discard_new_tables(&self, new_tables: &NewTables) {
+        let sst = self.dir.join("sst");
+        new_tables.wait_until_finished().await;
+        let ids = new_tables.ids.take();
+        for id in ids
+            .into_iter()
+            .filter(|id| !self.state.borrow().references_table(*id))
+        {
+            let name = table_name(id);
+            for name in [name.clone() + TMP_SUFFIX, name] {
+                // Usually only one of the two exists. A file that stays is removed at the next open.
+                self.rt.remove(&sst.join(name)).await.ok();
+            }
+        }
+    }
+
+    /// Target size of one table.
+    pub(crate) fn table_bytes_target(&self) -> u64 {
+        disk_space::table_bytes(&self.options)
+    }
+
+    /// Starts a table file under its temporary name.
+    pub(crate) async fn new_table(
+        &self,
+        level: usize,
+        new_tables: &NewTables,
+    ) -> Result<TableWriter, JobError> {
+        let id = self.next_table_id.get();
+        new_tables.ids.borrow_mut().push(id);
+        self.next_table_id.set(id + 1);
+        let bloom = if level == 0 {
+            self.options.bloom_l0
+        } else {
+            self.options.bloom_l1
+        };
+        let bloom = BloomSize::new(bloom);
+        let levels = self.levels();
+        let is_last = (level + 1..LEVELS).all(|below| levels.level(below).is_empty());
+        let policy = TablePolicy {
+            keys_per_block_max: self.options.keys_per_block_max,
+            block_bytes_max: BLOCK_BYTES_MAX,
+            bloom: if is_last {
+                bloom
+            } else {
+                bloom.for_upper_level()
+            },
+            compression: match level >= COMPRESSED_FROM {
+                true => self.shared.compression(),
+                false => Compression::Off,
+            },
+        };
+        let path = self.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
+        TableWriter::create(&self.rt, &path, id, policy)
+            .await
+            .map_err(JobError::Disk)
+    }
+
+    /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the
+    /// tree when the manifest lists it.
+    pub(crate) fn finish_table(
+        &self,
+        writer: TableWriter,
+        new_tables: &NewTables,
+    ) -> InFlight<io::Result<TableMeta>> {
+        let (rt, sst, finishing) = (
+            self.rt.clone(),
+            self.dir.join("sst"),
+            Rc::clone(&new_tables.finishing),
+        );
+        finishing.count.update(|count| count + 1);
+        InFlight::start(&self.rt, async move {
+            let finished = finish(&rt, &sst, writer).await;
+            finishing.count.update(|count| count - 1);
+            finishing.decreased.notify();
+            finished
+        })
+    }
+
+    pub(crate) async fn open_table(&self, meta: TableMeta) -> Result<Rc<Table>, JobError> {
+        let path = self.dir.join("sst").join(table_name(meta.id));
+        Ok(Table::open(&self.rt, &path, self.options.shard, meta).await?)
+    }
+}
+
+async fn finish(rt: &Rt, sst: &Path, writer: TableWriter) -> io::Result<TableMeta> {
+    let meta = writer.finish().await?;
+    let name = table_name(meta.id);
+    let tmp = sst.join(name.clone() + TMP_SUFFIX);
+    rt.rename(&tmp, &sst.join(name)).await?;
+    rt.sync_dir(sst).await?;
+    Ok(meta)
+}

@@ -1,0 +1,35 @@
+//! Decides which tombstones and expired values are old enough for a compaction to drop them.
+
+use std::time::Duration;
+
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::version::Version;
+use crate::store::Store;
+
+impl Store {
+    /// Returns the version below which tombstones may be purged.
+    pub(crate) fn purge_before(&self) -> Version {
+        let grace = self.options.gc_grace;
+        let replicated = Version::at_ms(self.shared.purge_limit_ms());
+        match self.shared.clock_is_trusted() || grace.is_zero() {
+            true => self.version_at_age(grace).min(replicated),
+            false => Version::ZERO,
+        }
+    }
+
+    /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.
+    pub(crate) fn expired_ms(&self) -> u64 {
+        match self.shared.clock_is_trusted() {
+            true => self
+                .version_at_age(2 * CLOCK_SKEW_MAX)
+                .wall_ms()
+                .min(self.erasable_expiry_ms()),
+            false => 0,
+        }
+    }
+
+    /// Returns the version below which all versions were assigned longer than `age` ago.
+    pub(crate) fn version_at_age(&self, age: Duration) -> Version {
+        Version::at_ms(self.rt.wall_ms().saturating_sub(age.as_millis() as u64))
+    }
+}

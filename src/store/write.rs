@@ -1,0 +1,168 @@
+//! The write path of a shard: a write joins the WAL queue, and the commit loop applies each durable group to the
+//! memtable and then acknowledges it.
+
+use std::io;
+use std::rc::Rc;
+
+use super::compaction::scheduler;
+use super::completions::{Completion, WriteFailure};
+use super::format::record::Ops;
+use super::space::disk_space::DiskSpace;
+use super::wal::Group;
+use super::wal::queue::WriteStall;
+use super::{Store, WriteRejected};
+use crate::base::record::Row;
+
+impl Store {
+    /// Queues at least one row as one atomic WAL record.
+    ///
+    /// The outcome arrives exactly once in `Shared::completions` under `ticket`, and a successful write is visible from
+    /// then on. A row that is older than the stored row of its key has no effect.
+    pub fn write(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
+        let has_row_meta = rows.iter().any(|row| row.entry.version.has_meta());
+        self.write_with_format(rows, ticket, has_row_meta)
+    }
+
+    /// Like [`Store::write`], but the caller says whether the rows need the format with row metadata. If `has_row_meta`
+    /// is true, versions of the program that do not know that format must not read these rows.
+    pub(crate) fn write_with_format(
+        &self,
+        rows: &[Row<'_>],
+        ticket: u64,
+        has_row_meta: bool,
+    ) -> Result<(), WriteRejected> {
+        if self.closing.get() {
+            return Err(WriteRejected::Closed);
+        }
+        let appended = self.wal.append(rows, ticket);
+        if appended.is_ok() && has_row_meta && !self.has_row_meta.get() {
+            self.wal.require_hook_for_last();
+        }
+        if appended == Err(WriteRejected::Full) && self.admission.is_last_check_old() {
+            self.update_admission();
+        }
+        appended
+    }
+
+    /// Whether puts are refused now.
+    #[must_use]
+    pub fn refuses_puts(&self) -> bool {
+        self.wal.is_rejecting_puts()
+    }
+
+    /// Returns true if the WAL queue is more than half full. The other half is meant for the clients of this node.
+    #[must_use]
+    pub fn is_queue_half_full(&self) -> bool {
+        self.wal.is_queue_half_full()
+    }
+
+    /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
+    fn apply_group(&self, group: &Group<'_>) {
+        let mut state = self.state.borrow_mut();
+        for row in Ops::new(group.body) {
+            let row = row.expect("the body was encoded by this process");
+            state.insert(row, group.seq);
+        }
+        if let Some(feed) = &mut *self.feed.borrow_mut() {
+            Ops::new(group.body)
+                .flatten()
+                .for_each(|row| feed.push(row));
+        }
+        let memtable_is_full = state.active.borrow().bytes() >= self.options.memtable_bytes;
+        let wal_bytes = self.wal.stats().bytes;
+        let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
+        drop(state);
+        if memtable_is_full || wal_is_long {
+            self.freeze();
+        }
+        if self.admission.is_check_due() {
+            self.update_admission();
+        }
+        for ticket in group.tickets {
+            self.shared.completions().push(Completion {
+                ticket: *ticket,
+                result: Ok(()),
+            });
+        }
+    }
+
+    /// Queues the active memtable for its flush, and then updates write admission.
+    pub(super) fn freeze(&self) {
+        self.queue_flush();
+        self.update_admission();
+    }
+
+    /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
+    fn queue_flush(&self) {
+        let mut state = self.state.borrow_mut();
+        let wal_bytes = self.wal.stats().bytes;
+        let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
+        if !state.active.borrow().is_empty() {
+            self.admission
+                .update_throttle(|throttle| throttle.record_memtable(filled));
+        }
+        state.freeze();
+        drop(state);
+        self.scheduler.on_new_memtable();
+        self.shared.wake();
+    }
+
+    /// Runs the commit loop of this shard until `close` is called or the WAL fails.
+    pub(super) async fn run_commit_loop(self: Rc<Self>) {
+        let apply = |group: Group<'_>| self.apply_group(&group);
+        let failed = |tickets: &[u64], error: &io::Error| {
+            let why = match error.kind() {
+                io::ErrorKind::StorageFull => WriteFailure::Full,
+                _ => WriteFailure::Unknown,
+            };
+            if why == WriteFailure::Full {
+                self.update_admission();
+            }
+            for ticket in tickets {
+                self.shared.completions().push(Completion {
+                    ticket: *ticket,
+                    result: Err(why),
+                });
+            }
+        };
+        let ended = Rc::clone(&self.wal).run(apply, failed).await;
+        self.wal_ended.set(true);
+        self.scheduler.wake_waiter();
+        if let Err(error) = ended {
+            self.fail(&format!("write-ahead log: {error}"));
+        }
+    }
+
+    /// Checks the free space and the backlog of background work, and sets whether writes are admitted, throttled,
+    /// stalled or rejected.
+    pub(crate) fn update_admission(&self) {
+        let (admission, is_writable) = (&self.admission, self.is_writable.get());
+        let needs = admission.check_space(&self.state.borrow(), is_writable);
+        if is_writable && (admission.space_state() > DiskSpace::Ample || self.refuses_puts()) {
+            self.flush_to_release_wal();
+        }
+        let state = self.state.borrow();
+        let has_compaction = || scheduler::next_compaction(self, &state).is_some();
+        self.wal.set_stall(match is_writable {
+            true => admission.write_stall(&state, &needs, &self.scheduler, has_compaction),
+            false => WriteStall::RejectAll,
+        });
+        self.wal
+            .set_rate(admission.write_rate(&state, &self.scheduler));
+    }
+
+    /// Flushes what can be flushed, and returns true if space for the WAL can be expected soon.
+    pub(crate) fn try_reclaim_space(&self) -> bool {
+        self.update_admission();
+        let flushes = !self.state.borrow().frozen.is_empty() || self.scheduler.has_running_jobs();
+        flushes && !self.scheduler.flush_is_blocked.get() && !self.closing.get()
+    }
+
+    /// Starts a flush so that old WAL segments can be released. When space is short this pays, because the WAL may be
+    /// many times larger than the memtable.
+    fn flush_to_release_wal(&self) {
+        if self.wal.retained_bytes() > 0 && self.state.borrow().frozen.is_empty() {
+            self.queue_flush();
+        }
+    }
+}
