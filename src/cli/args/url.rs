@@ -72,10 +72,11 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
         Some(_) => format!("{scheme}{authority}"),
         None => format!("{scheme}{authority}:{default_port}"),
     };
-    Ok(Url {
-        authority,
-        path: crate::cli::bench::flags::template("URL", &path)?,
-    })
+    let path = Template::parse(&path).map_err(|(at, why)| {
+        let hint = "{{ begins a placeholder; kvstore bench -help lists them under -d";
+        StartError::usage(format!("URL, byte {at}: {why}"), hint)
+    })?;
+    Ok(Url { authority, path })
 }
 
 /// Returns the `host:port` of a node that is named by a URL, by a host alone or by a port alone. It is used by commands

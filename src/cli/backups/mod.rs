@@ -4,6 +4,7 @@
 //! set is a directory with one such backup for each member of a cluster. `client::backup` downloads sets.
 
 pub(super) mod coverage;
+pub(super) mod label;
 mod member_list;
 pub(super) mod restore;
 pub(super) mod set;
@@ -15,39 +16,19 @@ pub(super) mod unpack;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use self::label::read_label;
 use super::StartError;
 use super::offline::offline_dir::{OfflineDir, with_failure_exit};
 use super::offline::{damage_report, offline_dir};
 use crate::base::checksummed;
-use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
-use crate::node::shared::backup_files::{BackupLabel, LABEL};
+use crate::node::shared::backup_files::LABEL;
 use crate::rt::{blocking_fs, linux, tree};
 use crate::store::format::shard_dir;
 use crate::store::offline;
 use crate::store::offline::{Damage, Lost, LostWrites};
+
 /// A message names at most this many nested backups.
 const NESTED_SHOWN: usize = 3;
-
-/// Reads the file `BACKUP` of a directory. Returns `None` if there is none. The error describes what is wrong with the
-/// file.
-pub(super) fn read_label(dir: &Path) -> Result<Option<BackupLabel>, String> {
-    let bytes = blocking_fs::read_within(&dir.join(LABEL), BACKUP_LABEL_BYTES_MAX);
-    let Some(bytes) = bytes.map_err(|error| error.to_string())? else {
-        return Ok(None);
-    };
-    let label = BackupLabel::decode(&bytes).map_err(|bad| bad.to_string())?;
-    match label.files.iter().find(|(path, _)| !is_plain_path(path)) {
-        Some((path, _)) => Err(format!("it lists the path {path:?}, which no backup has")),
-        None => Ok(Some(label)),
-    }
-}
-
-/// True if `path` is relative, cannot escape its directory, and has only the characters that backups use.
-fn is_plain_path(path: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    path.split('/')
-        .all(|part| !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain))
-}
 
 /// True if `dir` is a backup on which no node has started, so that `BACKUP` still describes its files.
 pub(super) fn is_unused(dir: &Path) -> bool {

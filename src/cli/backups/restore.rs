@@ -11,11 +11,10 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction};
 
+use super::label::read_label;
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
-use super::{
-    check_listed_files, describe_nested, first_damage, io_failure, read_label, start_command,
-};
+use super::{check_listed_files, describe_nested, first_damage, io_failure, start_command};
 use crate::base::checksummed;
 use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
 use crate::cli::client::progress::Progress;

@@ -5,7 +5,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{io_failure, is_plain_path, read_label};
+use super::io_failure;
+use super::label::{is_plain_path, read_label};
 use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::node::shared::backup_files::Replication;

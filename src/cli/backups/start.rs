@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
+use super::label::read_label;
 use super::member_list::{MemberList, read_checksummed};
-use super::{describe_nested, is_unused, read_label, set};
+use super::{describe_nested, is_unused, set};
 use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::cli::config::cluster;

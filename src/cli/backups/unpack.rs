@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use super::{is_plain_path, read_label};
+use super::label::{is_plain_path, read_label};
 use crate::node::shared::backup_files::{IDENTITY, LABEL};
 use crate::rt::tree;
 

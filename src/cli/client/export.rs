@@ -6,9 +6,9 @@ use std::cmp::Ordering;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use super::flags::{CommonOptions, Range};
 use super::ndjson::ExportLine;
 use super::nodes::Nodes;
+use super::options::{CommonOptions, Range};
 use super::pages::Pages;
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
@@ -17,9 +17,9 @@ use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::Row;
 use crate::base::slices::{Slice, Slices};
 use crate::cli::StartError;
+use crate::cli::backups;
 use crate::cli::backups::coverage::Coverage;
 use crate::cli::backups::set::BackupSet;
-use crate::cli::backups::{self};
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
 use crate::node::api::response::row_format::{put_last_line, put_line};
@@ -187,7 +187,7 @@ fn requested_slices(
 fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     let mut earliest = u64::MAX;
     for dir in dirs {
-        let Ok(Some(label)) = backups::read_label(dir) else {
+        let Ok(Some(label)) = backups::label::read_label(dir) else {
             let error = format!(
                 "{} has no intact file BACKUP, which says when it was made",
                 dir.display()

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::flags::CommonOptions;
 use super::nodes::Nodes;
+use super::options::CommonOptions;
 use super::{NOT_DONE, confirm, print, warn};
 use crate::base::units::show_bytes;
 use crate::cli::StartError;

@@ -20,6 +20,7 @@ mod import;
 mod members;
 pub(super) mod ndjson;
 mod nodes;
+mod options;
 mod pages;
 pub(super) mod progress;
 mod response;
@@ -31,8 +32,9 @@ use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::process::ExitCode;
 
-use self::flags::{Action, CommonOptions, Invocation, Range, WriteOptions};
+use self::flags::{Action, Invocation};
 use self::nodes::{Nodes, put_parameter};
+use self::options::{CommonOptions, Range, WriteOptions};
 use self::pages::Pages;
 use super::{StartError, print_to, write_output_bytes};
 use crate::base::limits::{IMPORT_BATCH_ROWS, VALUE_BYTES_MAX};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::credentials::Credentials;
-use super::flags::{CommonOptions, WriteOptions, parse_node_list};
+use super::options::{CommonOptions, WriteOptions, parse_node_list};
 use super::response::{
     RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over,
     no_response_error,
@@ -17,7 +17,7 @@ use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
 use crate::base::limits::WATCH_HEARTBEAT;
 use crate::cli::StartError;
-use crate::cli::commands::status;
+use crate::cli::config::local_node;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
 use crate::remote::connection::{ClientError, Connection, Response};
@@ -472,13 +472,13 @@ pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
 /// Fills in the nodes from the settings (`KVSTORE_URL`, or else the local node) if the command line names none.
 fn with_default_nodes(mut options: CommonOptions) -> Result<CommonOptions, StartError> {
     if options.nodes.is_empty() {
-        let settings = status::local_settings()?;
+        let settings = local_node::settings()?;
         options.nodes = match &settings.url {
             Some(urls) => parse_node_list(urls).map_err(|refused| StartError {
                 error: format!("KVSTORE_URL: {}", refused.error),
                 ..refused
             })?,
-            None => vec![status::local_node_address(&settings)],
+            None => vec![local_node::address(&settings)],
         };
     }
     Ok(options)

@@ -1,7 +1,7 @@
 //! Runs a scan as a series of requests, one for each page.
 
-use super::flags::Range;
 use super::nodes::{Nodes, put_parameter};
+use super::options::Range;
 use super::{ndjson, not_done};
 use crate::cli::StartError;
 use crate::http::client::put_query_value;

@@ -6,7 +6,6 @@
 //! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
 
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -14,17 +13,14 @@ use clap::Arg;
 use serde_json::{Value, json};
 
 use crate::base::units::{show_duration, show_size};
-use crate::cli::args::{Args, command_with, is_on, parse_matches, switch, url};
-use crate::cli::config::load::load_settings;
-use crate::cli::config::settings::Settings;
-use crate::cli::config::{tls, tokens};
+use crate::cli::args::{command_with, is_on, parse_matches, switch, url};
+use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, help_if_requested, print_to};
-use crate::remote::{HTTPS, Server, once};
+use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
 use crate::rt::threaded::wall_ms;
-use crate::rt::tls::Mode;
 
 const USAGE: &str = "kvstore status [-q] [-json] [-ready] [URL..]\n\
     \x20 -q      print nothing; report only through the exit code\n\
@@ -70,7 +66,7 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     }
     let options = parse(argv)?;
     let authorities = match &options.authorities[..] {
-        [] => vec![local_node_address(&local_settings()?)],
+        [] => vec![local_node::address(&local_node::settings()?)],
         named => named.to_vec(),
     };
     tls::install_trust(&authorities)?;
@@ -115,33 +111,6 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
             .map(|text| url::authority(text, hint))
             .collect::<Result<_, _>>()?,
     })
-}
-
-/// Loads the settings with which a node would start in this environment and working directory.
-pub(in crate::cli) fn local_settings() -> Result<Settings, StartError> {
-    let loaded = load_settings(&Args::default());
-    loaded
-        .map(|(settings, _)| settings.released)
-        .map_err(|refused| StartError {
-            exit: EXIT_UNREACHABLE,
-            ..refused
-        })
-}
-
-/// Returns the address at which a node with these settings is reached from its own host.
-pub(in crate::cli) fn local_node_address(settings: &Settings) -> String {
-    let address = match settings.listen.first() {
-        Some(address) if !address.is_unspecified() => *address,
-        // A node that listens on all addresses of a family also listens on its loopback address.
-        Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
-        _ => Ipv4Addr::LOCALHOST.into(),
-    };
-    let scheme = if settings.tls.mode == Mode::Require {
-        HTTPS
-    } else {
-        ""
-    };
-    format!("{scheme}{}", SocketAddr::new(address, settings.port))
 }
 
 /// Requests `/health`, `/ready` and `/metrics` from one node.

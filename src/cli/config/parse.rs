@@ -105,16 +105,6 @@ pub(super) fn token(text: &str) -> Result<String, String> {
     ))
 }
 
-pub(super) fn join(value: &str) -> Result<super::settings::Join, String> {
-    use super::settings::Join;
-    match boolean(value) {
-        Ok(true) => Ok(Join::Waits),
-        Ok(false) => Ok(Join::No),
-        Err(_) if value.trim().eq_ignore_ascii_case("auto") => Ok(Join::Asks),
-        Err(_) => Err("true, false or auto".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,16 +7,17 @@ use std::sync::Once;
 
 use super::load::env_var;
 use super::settings::Settings;
-use super::tokens;
+use super::{local_node, tokens};
 use crate::base::limits::CERTIFICATE_EXPIRY_WARNING;
 use crate::base::text;
-use crate::cli::commands::status;
 use crate::cli::server::log;
 use crate::cli::{StartError, print_to};
 use crate::remote::split_scheme;
 use crate::rt::blocking_fs;
 use crate::rt::threaded::wall_ms;
 use crate::rt::tls::{Certificates, Key, Mode, Tls, Trust};
+
+pub use super::tls_settings::TlsSettings;
 
 /// The paths of the system's CA bundle on Debian, Red Hat, SUSE and Alpine.
 const SYSTEM_CA_BUNDLES: [&str; 4] = [
@@ -26,25 +27,6 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 const TLS_DOCS_HINT: &str = "docs/tls.md shows how to make these files";
-
-/// The `TLS_` settings. All fields except `mode` are file paths.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsSettings {
-    pub mode: Mode,
-    pub certificate: Option<String>,
-    pub key: Option<String>,
-    pub authorities: Option<String>,
-}
-
-/// Parses `TLS_MODE`. The error describes the allowed values.
-pub(super) fn mode(value: &str) -> Result<Mode, String> {
-    match value.to_ascii_lowercase().as_str() {
-        "off" => Ok(Mode::Off),
-        "offer" => Ok(Mode::Offer),
-        "require" => Ok(Mode::Require),
-        _ => Err("off, offer or require".to_owned()),
-    }
-}
 
 /// Loads the TLS files of a node, and rejects a certificate that its clients or peers would reject. `member` is the
 /// node's name if it is in a cluster. Returns `None` if TLS is off.
@@ -126,7 +108,7 @@ pub(in crate::cli) fn install_trust<'a>(
     if secure.is_empty() {
         return Ok(());
     }
-    let settings = status::local_settings()?;
+    let settings = local_node::settings()?;
     let configured = settings
         .tls
         .authorities
@@ -135,13 +117,12 @@ pub(in crate::cli) fn install_trust<'a>(
         .transpose();
     // Commands reserve exit code 1 for a negative result.
     let configured = configured.map_err(|error| StartError { exit: 2, ..error })?;
-    let local_node = status::local_node_address(&settings);
+    let local_address = local_node::address(&settings);
     let trust = match &settings.tls.certificate {
         // The local node is contacted by its IP address, which its certificate rarely lists. Public authorities are not
         // trusted in this case, because they issue certificates to anyone.
-        Some(path) if secure == [&local_node] => {
-            Trust::new(configured).with_own_node(split_scheme(&local_node).1, read_chain(path).ok())
-        }
+        Some(path) if secure == [&local_address] => Trust::new(configured)
+            .with_own_node(split_scheme(&local_address).1, read_chain(path).ok()),
         _ if configured.is_some() => Trust::new(configured),
         _ => Trust::new(system_authorities()),
     };

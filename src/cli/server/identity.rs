@@ -26,6 +26,7 @@ use crate::base::checksummed;
 use crate::base::checksummed::NODE_FORMAT;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
+use crate::cli::backups::label::read_label;
 use crate::cli::config::settings::Source;
 use crate::node::peer::membership::epoch_file;
 use crate::rt::blocking_fs;
@@ -228,7 +229,7 @@ pub(super) fn has_voted(dir: &Path) -> bool {
 
 /// If the directory was restored from a backup, returns a log message that names the backup.
 pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
-    let label = crate::cli::backups::read_label(dir).ok()??;
+    let label = read_label(dir).ok()??;
     let member = label.member.as_deref().unwrap_or("a single node");
     let (name, time) = (&label.name, super::log::format_time(label.began_ms));
     Some(format!(

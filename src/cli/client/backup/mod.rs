@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 
 pub(super) use self::download::Target;
-use super::flags::CommonOptions;
 use super::nodes::Nodes;
+use super::options::CommonOptions;
 use super::progress::megabytes;
 use super::response::RequestKind;
 use super::{UNKNOWN, not_done, print, warn};

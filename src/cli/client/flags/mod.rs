@@ -15,12 +15,13 @@ use super::backup::Backup;
 use super::export::Export;
 use super::import::Import;
 use super::members::ClusterAction;
+use super::options::{CommonOptions, Range, WriteOptions, parse_node_list};
 use super::watch::Watch;
 use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
-use crate::cli::args::{command_with, is_on, parse_matches, switch, url, value_flag};
+use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
 use crate::cli::config::parse::{duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 
@@ -66,36 +67,6 @@ pub(super) enum Action {
     Import(Import),
     Backup(Backup),
     Members(ClusterAction),
-}
-
-/// The optional condition and TTL of a write to one key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct WriteOptions {
-    pub(super) condition: Option<Condition>,
-    pub(super) ttl: Option<Duration>,
-}
-
-/// The keys that a scan reads. An empty field sets no bound.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Range {
-    pub(super) prefix: Vec<u8>,
-    pub(super) start: Vec<u8>,
-    pub(super) end: Vec<u8>,
-    /// Scan in descending order.
-    pub(super) reverse: bool,
-}
-
-/// The options that all client commands share.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CommonOptions {
-    /// The `host:port` of each node, or empty if the command line names none.
-    pub(super) nodes: Vec<String>,
-    /// The number of replicas that must store a write. `None` selects the default.
-    pub(super) w: Option<u8>,
-    /// The number of replicas that must answer a read. `None` selects the default.
-    pub(super) r: Option<u8>,
-    pub(super) timeout: Duration,
-    pub(super) quiet: bool,
 }
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -394,23 +365,6 @@ fn parse_common_options(action: &Action, raw: &RawFlags<'_>) -> Result<CommonOpt
         timeout: raw.value("timeout", timeout)?.unwrap_or(default_timeout),
         quiet: raw.is_on("q")?,
     })
-}
-
-/// Returns the `host:port` of each node in a comma-separated list of URLs.
-pub(super) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
-    let hint = "nodes are named like http://localhost:8081, separated by commas";
-    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-    let refused = |refused| StartError {
-        hint: hint.to_owned(),
-        ..refused
-    };
-    let nodes: Vec<String> = urls
-        .map(|url| url::authority(url, hint).map_err(refused))
-        .collect::<Result<_, _>>()?;
-    match nodes.is_empty() {
-        true => Err(StartError::usage("no node is named", hint)),
-        false => Ok(nodes),
-    }
 }
 
 #[cfg(test)]

@@ -18,9 +18,9 @@ use serde::Serialize;
 
 use self::batches::BatchGroup;
 pub(super) use self::format::Format;
-use super::flags::{CommonOptions, WriteOptions};
 use super::ndjson::{Expiry, Row};
 use super::nodes::{Nodes, format_ttl};
+use super::options::{CommonOptions, WriteOptions};
 use super::progress::Progress;
 use super::{NOT_FOUND, not_done, warn};
 use crate::base::condition::Condition;

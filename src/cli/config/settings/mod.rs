@@ -13,13 +13,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::addresses::{addresses, host_names, origins, peers, zones};
-use super::parse::{boolean, compression, duration, integer, io_backend, join, path, size, token};
-use super::tls::{self, TlsSettings};
+use super::join::join;
+use super::parse::{boolean, compression, duration, integer, io_backend, path, size, token};
+use super::tls_settings::{self, TlsSettings};
 use crate::base::limits::SHARDS_MAX;
 use crate::store::format::compress::Compression;
 
 mod all;
 pub(in crate::cli) use self::all::AllSettings;
+pub use super::join::Join;
 
 /// The validated settings of the process, in the units that the code uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,18 +85,6 @@ pub struct Settings {
     pub bloom_l1: u64,
     /// The source of each setting, by the name of its environment variable. A setting without an entry has its default.
     pub sources: BTreeMap<&'static str, Source>,
-}
-
-/// What a node does if `peers` does not list it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Join {
-    /// The node considers itself a member, in addition to those in `peers`.
-    #[default]
-    No,
-    /// The node waits until an operator adds it with `kvstore cluster add`.
-    Waits,
-    /// The node asks the members in `peers` to add it, and waits until they have.
-    Asks,
 }
 
 /// The source of one kind of token: a single token or a file. At most one of the two may be set.
@@ -269,7 +259,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: None,
         default: "off",
         help: "TLS for clients and members: off, offer (TLS and plain HTTP on one port) or require",
-        set: |s, v| store_valid(&mut s.tls.mode, tls::mode(v)),
+        set: |s, v| store_valid(&mut s.tls.mode, tls_settings::mode(v)),
     },
     Setting {
         env: "TLS_CERT_FILE",

@@ -1,0 +1,54 @@
+//! Pure. The options that several client commands share, as their command lines set them.
+
+use std::time::Duration;
+
+use crate::base::condition::Condition;
+use crate::cli::StartError;
+use crate::cli::args::url;
+
+/// The optional condition and TTL of a write to one key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct WriteOptions {
+    pub(super) condition: Option<Condition>,
+    pub(super) ttl: Option<Duration>,
+}
+
+/// The keys that a scan reads. An empty field sets no bound.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Range {
+    pub(super) prefix: Vec<u8>,
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    /// Scan in descending order.
+    pub(super) reverse: bool,
+}
+
+/// The options that all client commands share.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct CommonOptions {
+    /// The `host:port` of each node, or empty if the command line names none.
+    pub(super) nodes: Vec<String>,
+    /// The number of replicas that must store a write. `None` selects the default.
+    pub(super) w: Option<u8>,
+    /// The number of replicas that must answer a read. `None` selects the default.
+    pub(super) r: Option<u8>,
+    pub(super) timeout: Duration,
+    pub(super) quiet: bool,
+}
+
+/// Returns the `host:port` of each node in a comma-separated list of URLs.
+pub(super) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
+    let hint = "nodes are named like http://localhost:8081, separated by commas";
+    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let refused = |refused| StartError {
+        hint: hint.to_owned(),
+        ..refused
+    };
+    let nodes: Vec<String> = urls
+        .map(|url| url::authority(url, hint).map_err(refused))
+        .collect::<Result<_, _>>()?;
+    match nodes.is_empty() {
+        true => Err(StartError::usage("no node is named", hint)),
+        false => Ok(nodes),
+    }
+}

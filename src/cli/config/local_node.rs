@@ -1,0 +1,35 @@
+//! The node that the environment and `.env` describe. Commands contact it if their command line names no node.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use super::load::load_settings;
+use super::settings::Settings;
+use crate::cli::StartError;
+use crate::cli::args::Args;
+use crate::remote::HTTPS;
+use crate::rt::tls::Mode;
+
+/// Loads the settings with which a node would start in this environment and working directory. A failure is a
+/// usage error, because commands reserve exit code 1 for a negative result.
+pub(in crate::cli) fn settings() -> Result<Settings, StartError> {
+    let loaded = load_settings(&Args::default());
+    loaded
+        .map(|(settings, _)| settings.released)
+        .map_err(|refused| StartError::usage(refused.error, refused.hint))
+}
+
+/// Returns the address at which a node with these settings is reached from its own host.
+pub(in crate::cli) fn address(settings: &Settings) -> String {
+    let address = match settings.listen.first() {
+        Some(address) if !address.is_unspecified() => *address,
+        // A node that listens on all addresses of a family also listens on its loopback address.
+        Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::LOCALHOST.into(),
+    };
+    let scheme = if settings.tls.mode == Mode::Require {
+        HTTPS
+    } else {
+        ""
+    };
+    format!("{scheme}{}", SocketAddr::new(address, settings.port))
+}
