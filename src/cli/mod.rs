@@ -33,6 +33,7 @@ pub mod config;
 pub mod offline;
 mod released;
 pub mod server;
+mod text_table;
 
 use std::ffi::OsString;
 use std::io::Write;

@@ -14,8 +14,8 @@ use super::nodes::Nodes;
 use super::options::CommonOptions;
 use super::{NOT_DONE, confirm, print, warn};
 use crate::base::units::show_bytes;
-use crate::cli::StartError;
 use crate::cli::server::log;
+use crate::cli::{StartError, text_table};
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch::CANCEL;
 use crate::http::request::Method;
@@ -371,33 +371,28 @@ fn table(cluster: &Value) -> String {
             cluster["w"], cluster["r"], cluster["virtual_nodes"]
         ),
     };
-    let width = names(cluster)
-        .map(|name| name.len())
-        .max()
-        .unwrap_or(0)
-        .max(6);
-    let mut row = |[name, state, copies, data, zone, note]: [&str; 6]| {
-        out.push_str(
-            format!("{name:width$}  {state:8}  {copies:6}  {data:9}  {zone:8}  {note}").trim_end(),
-        );
+    let mut rows = vec![["MEMBER", "STATE", "COPIES", "DATA", "ZONE", ""].map(str::to_owned)];
+    rows.extend(members.iter().map(member_row));
+    // The minimum widths keep the columns in place while states and sizes change.
+    for line in text_table::align(&rows, [0, 8, 0, 9, 8, 0]) {
+        out.push_str(&line);
         out.push('\n');
-    };
-    row(["MEMBER", "STATE", "COPIES", "DATA", "ZONE", ""]);
-    for member in members {
-        let data = member["data_bytes"]
-            .as_u64()
-            .map_or("-".to_owned(), show_bytes);
-        let zone = Some(text(&member["zone"])).filter(|zone| !zone.is_empty());
-        row([
-            &text(&member["name"]),
-            &text(&member["state"]),
-            &member["copies"].to_string(),
-            &data,
-            zone.as_deref().unwrap_or("-"),
-            &note(member),
-        ]);
     }
     out
+}
+
+/// Returns the cells of the columns MEMBER, STATE, COPIES, DATA and ZONE, and the remark.
+fn member_row(member: &Value) -> [String; 6] {
+    let data = member["data_bytes"].as_u64().map(show_bytes);
+    let zone = Some(text(&member["zone"])).filter(|zone| !zone.is_empty());
+    [
+        text(&member["name"]),
+        text(&member["state"]),
+        member["copies"].to_string(),
+        data.unwrap_or_else(|| "-".to_owned()),
+        zone.unwrap_or_else(|| "-".to_owned()),
+        note(member),
+    ]
 }
 
 /// Returns the remark in the last column of a member's table row.

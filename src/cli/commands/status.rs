@@ -17,7 +17,7 @@ use crate::cli::args::{command_with, is_on, parse_matches, switch, url};
 use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
-use crate::cli::{StartError, help_if_requested, print_to};
+use crate::cli::{StartError, help_if_requested, print_to, text_table};
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
 use crate::rt::threaded::wall_ms;
@@ -271,16 +271,7 @@ fn format_table(reports: &[NodeReport]) -> String {
     ];
     let mut rows = vec![headings.map(str::to_owned)];
     rows.extend(reports.iter().map(NodeReport::row));
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths = std::array::from_fn::<_, 10, _>(|column| width(column).unwrap_or(0));
-    let mut lines = Vec::new();
-    for row in &rows {
-        let cells = row.iter().zip(widths);
-        let cells: Vec<String> = cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
-        lines.push(cells.join("  ").trim_end().to_owned());
-    }
+    let mut lines = text_table::align(&rows, [0; 10]);
     for node in reports {
         let expires_at = node
             .certificate_expiry()
