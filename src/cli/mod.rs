@@ -8,16 +8,16 @@
 //! | none | `server` | runs a node |
 //! | `get`, `put`, `del`, `scan`, `watch` | `client` | read and write through a running node |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
-//! | `config::cluster` | `client` | shows and changes the members |
+//! | `cluster` | `client` | shows and changes the members |
 //! | `bench` | `bench` | generates load |
 //! | `status` | `commands` | shows the state of running nodes |
 //! | `verify` | `commands` | checks the consistency guarantees of a live cluster |
-//! | `commands::sim` | `commands` | runs simulated clusters |
+//! | `sim` | `commands` | runs simulated clusters |
 //! | `check` | `offline` | finds corruption in the files of a stopped node |
 //! | `salvage` | `offline` | copies the readable data to a new directory |
 //! | `reshard` | `offline` | copies a data directory to a different number of shards |
 //! | `restore` | `backups` | creates a data directory from a backup |
-//! | `completion` | `args` | prints a shell completion script |
+//! | `completion` | `commands` | prints a shell completion script |
 //!
 //! A node exits with 0 after a requested shutdown, 1 if it cannot start, 2 on a usage error, 74 if the disk or the
 //! network fails while it serves, 78 if `IO_BACKEND` requires io_uring and that is unavailable, 130 after a second
@@ -39,6 +39,7 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
+use self::args::flag::Syntax;
 use self::args::subcommand::expand_help_and_version;
 use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
@@ -137,7 +138,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
     let out = &mut std::io::stdout();
     match argv.split_first().map(|(word, rest)| (&**word, rest)) {
         Some(("sim", rest)) => {
-            return match help_if_requested(rest, args::SIM_USAGE, out) {
+            return match help_if_requested(rest, &args::sim_syntax(), out) {
                 Some(code) => Ok(code),
                 None => Ok(commands::sim::run(args::parse_sim(rest)?, out)),
             };
@@ -145,7 +146,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
         Some(("bench", rest)) => return bench::bench(rest),
         Some(("verify", rest)) => return commands::verify::verify(rest, out),
         Some(("status", rest)) => return commands::status::status(rest, out),
-        Some(("completion", rest)) => return args::completion::completion(rest, out),
+        Some(("completion", rest)) => return commands::completion::completion(rest, out),
         Some(("check", rest)) => return offline::check::check(rest, out),
         Some(("salvage", rest)) => return offline::salvage::salvage(rest, out),
         Some(("restore", rest)) => return backups::restore::restore(rest, out),
@@ -178,12 +179,12 @@ fn invalid_setting(bad: BadValue) -> StartError {
     }
 }
 
-/// Prints `usage` and returns the exit code if `argv` contains a help flag. This is for commands with so few flags that
-/// they need no generated list.
-fn help_if_requested(argv: &[String], usage: &str, out: &mut dyn Write) -> Option<ExitCode> {
+/// Prints the help text and returns the exit code if `argv` contains a help flag, whatever else it contains. This is
+/// for commands that take no keys or values, so that `-h` cannot mean anything else.
+fn help_if_requested(argv: &[String], syntax: &Syntax, out: &mut dyn Write) -> Option<ExitCode> {
     let is_help_flag = |arg: &String| ["-h", "-help", "--help"].contains(&&**arg);
     argv.iter().any(is_help_flag).then(|| {
-        print_to(out, &format!("Usage: {usage}\n"));
+        print_to(out, &syntax.help());
         ExitCode::SUCCESS
     })
 }

@@ -1,26 +1,24 @@
-//! Pure. Parses the command line with clap, and accepts flags with a single dash, as Go programs do.
-//!
-//! kvstore is compatible with the original implementation in Go, so `-port 8081`, `-port=8081`, `--port 8081` and
-//! `--port=8081` are equivalent. clap needs two dashes for long flags, so `normalize_flags` adds the second one. It works on a
-//! copy of the arguments, so that `pkill -f "kvstore.*8083"` and `ps` still see the command as it was typed.
+//! Pure. Command lines. Every command describes its flags in a table (`flag`), from which one parser (`parser`), one
+//! help printer (`help_text`) and shell completion work. This file has the command lines of a node and of `sim`.
 
-pub(super) mod completion;
+pub(super) mod flag;
+mod help_text;
+pub(super) mod parser;
 pub(super) mod subcommand;
 pub(super) mod suggest;
 pub mod url;
 
-use std::ffi::{OsStr, OsString};
 use std::ops::Range;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command};
-
-use self::subcommand::nearest_command;
+use self::flag::{Flag, HELP, Operands, Syntax, flag, switch};
+use self::help_text::{entry, two_columns};
+use self::parser::ArgError;
+use self::subcommand::{COMMANDS, nearest_command};
 use self::suggest::nearest_setting;
 use super::StartError;
-use super::config::parse::boolean;
 use super::config::settings::{SETTINGS, Setting};
+
+pub(super) use self::parser::{describe_error, normalize_flags};
 
 /// The parsed command line of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -35,23 +33,64 @@ pub struct Args {
 
 /// Parses `argv` (without the program name).
 pub fn parse(argv: &[String]) -> Result<Args, StartError> {
-    let command = command();
-    let matches = command
-        .clone()
-        .try_get_matches_from(normalize_flags(&command, argv))
-        .map_err(|error| usage_error(&error))?;
-    let mut args = Args {
-        help: is_on(&matches, "help", ALL_FLAGS)?,
-        version: is_on(&matches, "version", ALL_FLAGS)?,
-        env_file: matches.get_one::<String>("env-file").cloned(),
-        values: Vec::new(),
+    let line = node_syntax()
+        .try_parse(argv, ALL_FLAGS)
+        .map_err(usage_error)?;
+    // Defaults are left out, because a flag overrides the environment and a default does not.
+    let given = |name: &str| line.texts(name).pop().map(str::to_owned);
+    let names = SETTINGS.iter().filter_map(|row| row.flag);
+    Ok(Args {
+        help: line.is_on("help")?,
+        version: line.is_on("version")?,
+        env_file: given("env-file"),
+        values: names
+            .filter_map(|name| Some((name, given(name)?)))
+            .collect(),
+    })
+}
+
+/// The command line of a node. Most of its flags come from the settings table.
+pub(super) fn node_syntax() -> Syntax {
+    let setting_flag = |row: &Setting| {
+        let name = row.flag?;
+        let is_switch = ["insecure-no-auth", "join", "reform"].contains(&name);
+        Some(flag(
+            name,
+            if is_switch { "" } else { "value" },
+            row.default,
+            row.help,
+        ))
     };
-    for flag in SETTINGS.iter().filter_map(|row| row.flag) {
-        if let Some(value) = matches.get_one::<String>(flag) {
-            args.values.push((flag, value.clone()));
-        }
+    let mut flags: Vec<Flag> = SETTINGS.iter().filter_map(setting_flag).collect();
+    flags.extend([
+        flag("env-file", "path", ".env", "file of NAME=value lines"),
+        switch("version", "print the version and exit"),
+        HELP,
+    ]);
+    let mut usage = vec![("kvstore [flags]", "run a node")];
+    usage.extend(
+        COMMANDS
+            .iter()
+            .map(|command| (command.usage, command.purpose)),
+    );
+    Syntax {
+        title: "kvstore: a key-value store, one shard per core",
+        usage,
+        about: "Flags of a node (one dash or two; -name value or -name=value):",
+        flags,
+        notes: vec!["Environment (flag > environment > .env > default in brackets):"],
+        operands: Operands::None,
+        ..Syntax::default()
     }
-    Ok(args)
+}
+
+/// Returns the text of `-help`, which is generated from the settings table.
+#[must_use]
+pub fn help() -> String {
+    let variables = SETTINGS
+        .iter()
+        .map(|row| entry(row.env, row.help, row.default));
+    format!("{}\n{}", node_syntax().help(), two_columns(variables))
 }
 
 /// The arguments of `kvstore sim`.
@@ -69,12 +108,46 @@ pub enum Sim {
 /// The usage text of `kvstore sim`.
 pub const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000 [-jobs 2]";
 
-/// Parses the arguments after `commands::sim`.
+/// The command line of `kvstore sim`.
+pub(super) fn sim_syntax() -> Syntax {
+    Syntax {
+        usage: vec![
+            ("kvstore sim -seed 72", ""),
+            ("kvstore sim -seeds 0..3000 [-jobs 2]", ""),
+        ],
+        about: "Runs simulated clusters with injected faults, and checks the guarantees. It uses no real disk or \
+                network. The same program and seed always give the same run.",
+        flags: vec![
+            flag(
+                "seed",
+                "number",
+                "",
+                "run this seed, and print its plan and totals",
+            ),
+            flag(
+                "seeds",
+                "first..end",
+                "",
+                "run these seeds, excluding the end; stop at the first violation",
+            ),
+            flag(
+                "jobs",
+                "number",
+                "",
+                "with -seeds: number of threads [one per CPU]",
+            ),
+        ],
+        notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage"],
+        operands: Operands::None,
+        ..Syntax::default()
+    }
+}
+
+/// Parses the arguments after `sim`.
 pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
-    let command = command_with([value_flag("seed"), value_flag("seeds"), value_flag("jobs")]);
-    let invalid = |error: String| StartError::usage(error, SIM_USAGE);
-    let matches = parse_matches(&command, argv, SIM_USAGE)?;
-    let value = |name: &str| matches.get_one::<String>(name);
+    let line = sim_syntax().parse(argv, SIM_USAGE)?;
+    let invalid = |error: String| line.usage_error(error);
+    let value = |name: &str| line.text(name);
     let number = |name: &str, text: &str| {
         let number = text.parse::<u64>();
         number.map_err(|_| invalid(format!("-{name} {text:?} is not a number")))
@@ -98,162 +171,13 @@ pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
 /// The maximum number of simulator threads. No host benefits from more.
 const JOBS_MAX: u64 = 1024;
 
-/// Returns the text of `-help`, which is generated from the settings table.
-#[must_use]
-pub fn help() -> String {
-    let mut text = String::from(
-        "kvstore: a key-value store, one shard per core\n\n\
-         Usage: kvstore [flags]              (runs a node)\n       \
-         kvstore get KEY              (prints a value: kvstore get -help)\n       \
-         kvstore put KEY [VALUE]      (stores a value: kvstore put -help)\n       \
-         kvstore del KEY..            (deletes keys: kvstore del -help)\n       \
-         kvstore scan [PREFIX]        (lists keys and values: kvstore scan -help)\n       \
-         kvstore watch [PREFIX]       (prints changes as they happen: kvstore watch -help)\n       \
-         kvstore export > FILE        (prints all rows: kvstore export -help)\n       \
-         kvstore import < FILE        (stores rows from a file: kvstore import -help)\n       \
-         kvstore backup -to DIR [URL] (backs up a running cluster: kvstore backup -help)\n       \
-         kvstore restore DIR DATA_DIR (restores one member from a backup: kvstore restore -help)\n       \
-         kvstore cluster [add ..]     (shows and changes the members: kvstore cluster -help)\n       \
-         kvstore bench [flags] URL... (runs a benchmark: kvstore bench -help)\n       \
-         kvstore status [URL...]      (shows the state of nodes: kvstore status -help)\n       \
-         kvstore verify URL...        (checks the consistency guarantees of a running cluster)\n       \
-         kvstore check DIR            (checks the files of a stopped node for damage)\n       \
-         kvstore salvage DIR OUT      (copies the readable data to a new directory)\n       \
-         kvstore reshard -shards N DIR OUT   (copies a stopped node to N shards: kvstore reshard -help)\n       \
-         kvstore sim -seed <number>   (replays a simulated cluster)\n       \
-         kvstore sim -seeds <first>..<end> [-jobs <threads>]   (runs many simulated clusters)\n       \
-         kvstore completion SHELL     (prints a completion script for bash, zsh or fish)\n       \
-         kvstore help [COMMAND]       (prints the usage of a command)\n       \
-         kvstore version\n\n\
-         Flags (one dash or two; -name value or -name=value):\n",
-    );
-    let mut entry = |left: String, help: &str, default: &str| {
-        let default = match default {
-            "" => String::new(),
-            value => format!(" [{value}]"),
-        };
-        text.push_str(&format!("  {left:<28}{help}{default}\n"));
-    };
-    for row in SETTINGS {
-        if let Some(flag) = row.flag {
-            let value = if is_switch(flag) { "" } else { " <value>" };
-            entry(format!("-{flag}{value}"), row.help, row.default);
-        }
-    }
-    entry(
-        "-env-file <path>".to_string(),
-        "file of NAME=value lines",
-        ".env",
-    );
-    entry("-version".to_string(), "print the version and exit", "");
-    entry("-help, -h".to_string(), "print this help and exit", "");
-    text.push_str("\nEnvironment (flag > environment > .env > default in brackets):\n");
-    for Setting {
-        env, help, default, ..
-    } in SETTINGS
-    {
-        let default = match *default {
-            "" => String::new(),
-            value => format!(" [{value}]"),
-        };
-        text.push_str(&format!("  {env:<28}{help}{default}\n"));
-    }
-    text
-}
-
-/// True if the flag is a boolean switch, which needs no value. As in Go, it may still be given one after `=`.
-fn is_switch(flag: &str) -> bool {
-    ["insecure-no-auth", "join", "reform"].contains(&flag)
-}
-
-fn command() -> Command {
-    command_with([switch("help"), switch("version"), value_flag("env-file")]).args(
-        SETTINGS.iter().filter_map(|row| row.flag).map(|flag| {
-            if is_switch(flag) {
-                switch(flag)
-            } else {
-                value_flag(flag)
-            }
-        }),
-    )
-}
-
-/// Builds a clap command with these arguments, and without clap's built-in help and version flags.
-pub(super) fn command_with(args: impl IntoIterator<Item = Arg>) -> Command {
-    Command::new("kvstore")
-        .disable_help_flag(true)
-        .disable_version_flag(true)
-        // As in Go, the last occurrence of a repeated flag wins.
-        .args_override_self(true)
-        .args(args)
-}
-
-/// Defines a flag that needs no value.
-pub(super) fn switch(name: &'static str) -> Arg {
-    Arg::new(name)
-        .long(name)
-        .num_args(0..=1)
-        .require_equals(true)
-        .default_missing_value("true")
-        .action(ArgAction::Set)
-}
-
-/// Defines a flag that takes one value.
-pub(super) fn value_flag(name: &'static str) -> Arg {
-    Arg::new(name).long(name).num_args(1)
-}
-
-/// Rewrites `-name[=value]` to `--name[=value]`. A known flag is joined to its value with `=`, so that the value may
-/// begin with a dash (`-dir -odd`), as in Go. Arguments after a bare `--` are left unchanged.
-pub(super) fn normalize_flags(command: &Command, argv: &[impl AsRef<OsStr>]) -> Vec<OsString> {
-    let takes_value = |name: &[u8]| {
-        command
-            .get_arguments()
-            .find(|arg| {
-                let aliases = arg.get_all_aliases().unwrap_or_default();
-                let mut names = arg.get_long().into_iter().chain(aliases);
-                names.any(|it| it.as_bytes() == name)
-            })
-            .is_some_and(|arg| !arg.is_require_equals_set())
-    };
-    let mut out = vec![OsString::from("kvstore")];
-    let mut argv = argv.iter().map(AsRef::as_ref);
-    while let Some(token) = argv.next() {
-        let bytes = token.as_bytes();
-        if bytes == b"--" {
-            out.push(token.to_owned());
-            break;
-        }
-        let name = match bytes.strip_prefix(b"--").or(bytes.strip_prefix(b"-")) {
-            Some(b"h") => &b"help"[..],
-            Some(name) if !name.is_empty() => name,
-            // A lone dash is a positional argument.
-            _ => {
-                out.push(token.to_owned());
-                continue;
-            }
-        };
-        let mut flag = [b"--", name].concat();
-        if !name.contains(&b'=')
-            && takes_value(name)
-            && let Some(value) = argv.next()
-        {
-            flag.push(b'=');
-            flag.extend(value.as_bytes());
-        }
-        out.push(OsString::from_vec(flag));
-    }
-    out.extend(argv.map(OsStr::to_owned));
-    out
-}
-
-/// Converts a clap error into a usage error whose hint suggests the intended flag, setting or command.
-fn usage_error(error: &clap::Error) -> StartError {
+/// Converts a parser error into a usage error whose hint suggests the intended flag, setting or command.
+fn usage_error(error: ArgError) -> StartError {
     let ArgError {
         message,
         argument,
         suggested,
-    } = describe_error(error);
+    } = error;
     let env = nearest_setting(&argument.trim_start_matches('-').replace('-', "_"));
     let hint = match (suggested, env) {
         (Some(flag), _) => format!("did you mean {flag}? {ALL_FLAGS}"),
@@ -281,62 +205,8 @@ fn usage_error(error: &clap::Error) -> StartError {
     StartError::usage(message, hint)
 }
 
-/// A clap error, reworded and with single-dash flags.
-pub(super) struct ArgError {
-    pub(super) message: String,
-    /// The argument that caused the error.
-    pub(super) argument: String,
-    /// A similar flag, if clap has found one.
-    pub(super) suggested: Option<String>,
-}
-
-pub(super) fn describe_error(error: &clap::Error) -> ArgError {
-    let context = |kind| match error.get(kind) {
-        Some(ContextValue::String(text)) => Some(text.replacen("--", "-", 1)),
-        Some(ContextValue::Strings(texts)) => texts.first().map(|text| text.replacen("--", "-", 1)),
-        _ => None,
-    };
-    let argument = context(ContextKind::InvalidArg).unwrap_or_default();
-    let argument = argument.split(' ').next().unwrap_or_default();
-    let message = match error.kind() {
-        ErrorKind::UnknownArgument if argument.starts_with('-') => {
-            format!("unknown flag {argument}")
-        }
-        ErrorKind::UnknownArgument => format!("{argument:?} is not a flag"),
-        ErrorKind::InvalidValue => format!("{argument} needs a value"),
-        kind => format!("{argument} cannot be understood ({kind})"),
-    };
-    ArgError {
-        message,
-        argument: argument.to_string(),
-        suggested: context(ContextKind::SuggestedArg),
-    }
-}
-
 const ALL_FLAGS: &str = "kvstore -help lists all flags";
 const ALL_COMMANDS: &str = "kvstore -help lists all commands and flags";
-
-/// Parses the arguments of a subcommand. `hint` is the hint of any usage error.
-pub(super) fn parse_matches(
-    command: &Command,
-    argv: &[impl AsRef<OsStr>],
-    hint: &str,
-) -> Result<ArgMatches, StartError> {
-    let matches = command
-        .clone()
-        .try_get_matches_from(normalize_flags(command, argv));
-    matches.map_err(|error| StartError::usage(describe_error(&error).message, hint))
-}
-
-/// True if the switch was given, unless its value is false.
-pub(super) fn is_on(matches: &ArgMatches, name: &str, hint: &str) -> Result<bool, StartError> {
-    let value = matches.get_one::<String>(name);
-    let on = value.map_or(Ok(false), |value| boolean(value));
-    on.map_err(|_| {
-        let error = format!("-{name} is a switch: -{name}, -{name}=true or -{name}=false");
-        StartError::usage(error, hint)
-    })
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,29 +1,148 @@
-//! Pure. Subcommand lookup: expands `help` and `version` into flags, and suggests a subcommand for an unknown word.
+//! Pure. The list of subcommands. Expands `help` and `version` into flags, and suggests a subcommand for an unknown
+//! word.
 
 use std::ffi::OsString;
 
-/// The subcommands, each with synonyms that users may try instead.
-const COMMANDS: [(&str, &[&str]); 20] = [
-    ("get", &["read", "fetch", "show", "cat"]),
-    ("put", &["set", "write", "store", "add", "insert"]),
-    ("del", &["delete", "remove", "rm", "unset", "erase"]),
-    ("scan", &["list", "ls", "keys", "range", "find"]),
-    ("watch", &["follow", "subscribe", "tail"]),
-    ("export", &["dump"]),
-    ("import", &[]),
-    ("backup", &["snapshot"]),
-    ("restore", &["recover"]),
-    ("cluster", &["members", "nodes", "ring"]),
-    ("completion", &["complete"]),
-    ("status", &["state", "health", "ping"]),
-    ("bench", &["benchmark", "load"]),
-    ("verify", &[]),
-    ("check", &["fsck"]),
-    ("salvage", &["rescue", "repair"]),
-    ("reshard", &["resize", "repartition", "split"]),
-    ("sim", &["simulate"]),
-    ("help", &["usage", "commands"]),
-    ("version", &[]),
+/// A subcommand, as `kvstore -help` lists it.
+pub(in crate::cli) struct Subcommand {
+    pub(in crate::cli) name: &'static str,
+    pub(super) usage: &'static str,
+    pub(super) purpose: &'static str,
+    /// Words that users may try instead of the name.
+    synonyms: &'static [&'static str],
+}
+
+const fn command(
+    name: &'static str,
+    usage: &'static str,
+    purpose: &'static str,
+    synonyms: &'static [&'static str],
+) -> Subcommand {
+    Subcommand {
+        name,
+        usage,
+        purpose,
+        synonyms,
+    }
+}
+
+/// All subcommands, in the order of the help text.
+pub(in crate::cli) const COMMANDS: [Subcommand; 20] = [
+    command(
+        "get",
+        "kvstore get KEY",
+        "print a value",
+        &["read", "fetch", "show", "cat"],
+    ),
+    command(
+        "put",
+        "kvstore put KEY [VALUE]",
+        "store a value",
+        &["set", "write", "store", "add", "insert"],
+    ),
+    command(
+        "del",
+        "kvstore del KEY..",
+        "delete keys",
+        &["delete", "remove", "rm", "unset", "erase"],
+    ),
+    command(
+        "scan",
+        "kvstore scan [PREFIX]",
+        "list keys and values",
+        &["list", "ls", "keys", "range", "find"],
+    ),
+    command(
+        "watch",
+        "kvstore watch [PREFIX]",
+        "print changes as they happen",
+        &["follow", "subscribe", "tail"],
+    ),
+    command(
+        "export",
+        "kvstore export > FILE",
+        "print all rows",
+        &["dump"],
+    ),
+    command(
+        "import",
+        "kvstore import < FILE",
+        "store rows from a file",
+        &[],
+    ),
+    command(
+        "backup",
+        "kvstore backup -to DIR [URL]",
+        "back up a running cluster",
+        &["snapshot"],
+    ),
+    command(
+        "restore",
+        "kvstore restore DIR DATA_DIR",
+        "restore one member from a backup",
+        &["recover"],
+    ),
+    command(
+        "cluster",
+        "kvstore cluster [add ..]",
+        "show and change the members",
+        &["members", "nodes", "ring"],
+    ),
+    command(
+        "status",
+        "kvstore status [URL..]",
+        "show the state of nodes",
+        &["state", "health", "ping"],
+    ),
+    command(
+        "bench",
+        "kvstore bench [flags] URL..",
+        "run a benchmark",
+        &["benchmark", "load"],
+    ),
+    command(
+        "verify",
+        "kvstore verify URL..",
+        "check the consistency guarantees of a running cluster",
+        &[],
+    ),
+    command(
+        "check",
+        "kvstore check DIR",
+        "check the files of a stopped node for damage",
+        &["fsck"],
+    ),
+    command(
+        "salvage",
+        "kvstore salvage DIR OUT",
+        "copy the readable data to a new directory",
+        &["rescue", "repair"],
+    ),
+    command(
+        "reshard",
+        "kvstore reshard -shards N DIR OUT",
+        "copy a stopped node to a directory with N shards",
+        &["resize", "repartition", "split"],
+    ),
+    command(
+        "sim",
+        "kvstore sim -seed N",
+        "run a simulated cluster",
+        &["simulate"],
+    ),
+    command(
+        "completion",
+        "kvstore completion SHELL",
+        "print a completion script for bash, zsh or fish",
+        &["complete"],
+    ),
+    command(
+        "help",
+        "kvstore help COMMAND",
+        "print the usage and the flags of a command",
+        &["usage", "commands"],
+    ),
+    command("version", "kvstore version", "print the version", &[]),
 ];
 
 /// Replaces the subcommands `help` and `version` with the equivalent flags. For example, `help get` becomes
@@ -48,13 +167,13 @@ pub(super) fn nearest_command(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
     let by_synonym = COMMANDS
         .iter()
-        .find(|(_, synonyms)| synonyms.contains(&&*word))
-        .map(|(name, _)| *name);
+        .find(|command| command.synonyms.contains(&&*word))
+        .map(|command| command.name);
     let distance = |name: &str| strsim::damerau_levenshtein(name, &word);
     let nearest = || {
         COMMANDS
             .iter()
-            .map(|(name, _)| (distance(name), *name))
+            .map(|command| (distance(command.name), command.name))
             .min()
             .filter(|(distance, name)| distance * 2 < name.len())
             .map(|(_, name)| name)

@@ -9,14 +9,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction};
-
 use super::label::read_label;
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
 use super::{check_listed_files, describe_nested, first_damage, io_failure, start_command};
 use crate::base::checksummed;
-use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
+use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
 use crate::cli::offline::offline_dir::{
@@ -31,14 +29,6 @@ use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, 
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
 use crate::store::format::shard_dir;
-
-const USAGE: &str = "kvstore restore [-member NAME] [-q] DIR DATA_DIR\n\n\
-    Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.\n\n\
-    \x20 DIR           the output of kvstore backup -to, or the backup of one node; it is not changed\n\
-    \x20 DATA_DIR      a new or empty directory\n\
-    \x20 -member NAME  the member to restore, as host:port; required if the backup has several\n\
-    \x20 -q            print only the command\n\n\
-    Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed";
 
 const HELP_HINT: &str = "kvstore restore -help";
 
@@ -66,7 +56,7 @@ pub(in crate::cli) fn restore(
     argv: &[String],
     out: &mut dyn Write,
 ) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let options = parse(argv)?;
@@ -116,24 +106,54 @@ pub(in crate::cli) fn restore(
     Ok(ExitCode::SUCCESS)
 }
 
+/// The command line of `kvstore restore`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
+        about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
+        operand_help: &[
+            (
+                "DIR",
+                "the output of kvstore backup -to, or the backup of one node; it is not changed",
+            ),
+            ("DATA_DIR", "a new or empty directory"),
+        ],
+        flags: vec![
+            flag(
+                "member",
+                "name",
+                "",
+                "the member to restore, as host:port; required if the backup has several",
+            )
+            .repeatable(),
+            switch("q", "print only the command"),
+        ],
+        notes: vec![
+            "Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed",
+        ],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
     let refused = |error: &str| StartError::usage(error, HELP_HINT);
-    let member = value_flag("member").action(ArgAction::Append);
-    let dirs = Arg::new("dirs").num_args(0..).action(ArgAction::Append);
-    let matches = parse_matches(&command_with([member, switch("q"), dirs]), argv, HELP_HINT)?;
-    let values = |name| matches.get_many::<String>(name).unwrap_or_default();
-    let [dir, data_dir] = values("dirs").collect::<Vec<_>>()[..] else {
+    let line = syntax().parse(argv, HELP_HINT)?;
+    let [dir, data_dir] = line.operands()[..] else {
         return Err(refused("restore needs a backup and a new data directory"));
     };
-    let member = values("member").next().cloned();
-    if values("member").any(|other| Some(other) != member.as_ref()) {
+    let member = line.text("member");
+    if line
+        .texts("member")
+        .into_iter()
+        .any(|other| Some(other) != member)
+    {
         return Err(refused("restore takes one -member; run it once for each"));
     }
     Ok(RestoreOptions {
         dir: dir.into(),
         data_dir: data_dir.into(),
-        member,
-        quiet: is_on(&matches, "q", HELP_HINT)?,
+        member: member.map(str::to_owned),
+        quiet: line.is_on("q")?,
     })
 }
 

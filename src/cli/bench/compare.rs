@@ -7,10 +7,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction};
-
 use crate::base::text;
-use crate::cli::args::{command_with, parse_matches, value_flag};
+use crate::cli::args::flag::{Syntax, flag};
 use crate::cli::{StartError, help_if_requested, write_output};
 use crate::load::report::fail_if::{FailIf, TriggeredCondition};
 use crate::load::report::json::Report;
@@ -33,7 +31,7 @@ struct CompareOptions {
 
 /// Runs `kvstore bench compare` with the arguments that follow `compare`.
 pub fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let options = parse(argv)?;
@@ -53,18 +51,33 @@ pub fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     })
 }
 
+/// The command line of `kvstore bench compare`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![(USAGE, "")],
+        about: "Prints the differences between two runs that kvstore bench -json has recorded.",
+        flags: vec![
+            flag(
+                "fail-if",
+                "conditions",
+                "",
+                "exit with code 4 if one of these holds by more than noise; may be repeated",
+            )
+            .repeatable(),
+        ],
+        notes: vec![
+            "Exit codes: 0 done, 1 a file cannot be read, 2 usage, 4 a -fail-if condition holds",
+        ],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<CompareOptions, StartError> {
     let refused = |error: String| StartError::usage(error, USAGE);
-    let files = Arg::new("files").num_args(0..).action(ArgAction::Append);
-    let command = command_with([value_flag("fail-if").action(ArgAction::Append), files]);
-    let matches = parse_matches(&command, argv, USAGE)?;
-    let all = |name: &str| -> Vec<String> {
-        let values = matches.get_many::<String>(name).unwrap_or_default();
-        values.cloned().collect()
-    };
+    let line = syntax().parse(argv, USAGE)?;
     let mut conditions = Vec::new();
-    for text in all("fail-if") {
-        let more = fail_if::parse(&text).map_err(|bad| {
+    for text in line.texts("fail-if") {
+        let more = fail_if::parse(text).map_err(|bad| {
             refused(format!(
                 "-fail-if {text:?}, byte {}: {}",
                 bad.offset, bad.why
@@ -72,10 +85,16 @@ fn parse(argv: &[String]) -> Result<CompareOptions, StartError> {
         })?;
         conditions.extend(more);
     }
-    let files: [String; 2] = all("files").try_into().map_err(|files: Vec<String>| {
-        refused(format!("compare needs two files, not {}", files.len()))
-    })?;
-    Ok(CompareOptions { files, conditions })
+    let files: [&str; 2] = line
+        .text_operands()
+        .try_into()
+        .map_err(|files: Vec<&str>| {
+            refused(format!("compare needs two files, not {}", files.len()))
+        })?;
+    Ok(CompareOptions {
+        files: files.map(str::to_owned),
+        conditions,
+    })
 }
 
 fn read(file: &str) -> Result<Report, StartError> {

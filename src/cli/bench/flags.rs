@@ -3,34 +3,12 @@
 
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, Command};
 
 use crate::base::units::parse_seconds;
 use crate::cli::StartError;
-use crate::cli::args::{command_with, switch, value_flag};
+use crate::cli::args::flag::{Flag, HELP, Syntax, flag};
 use crate::load::template::Template;
-
-/// One flag. `value` names its argument in the help text, and is empty for a switch.
-pub(super) struct Flag {
-    pub(super) name: &'static str,
-    pub(super) value: &'static str,
-    pub(super) default: &'static str,
-    pub(super) help: &'static str,
-}
-
-const fn flag(
-    name: &'static str,
-    value: &'static str,
-    default: &'static str,
-    help: &'static str,
-) -> Flag {
-    Flag {
-        name,
-        value,
-        default,
-        help,
-    }
-}
 
 /// All flags, in the order of the help text.
 pub(super) const FLAGS: &[Flag] = &[
@@ -41,7 +19,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "duration",
         "",
         "run for this long, 10s for example, instead of sending -n requests; also -duration",
-    ),
+    )
+    .or("duration"),
     flag("q", "rate", "", "requests per second on each connection"),
     flag("m", "method", "GET", "method of the request"),
     flag(
@@ -61,7 +40,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "field",
         "",
         "request header as \"Name: value\", with {{..}} as in -d; may be repeated",
-    ),
+    )
+    .repeatable(),
     flag("T", "type", "", "Content-Type, unless -H sets it"),
     flag("A", "types", "", "Accept, unless -H sets it"),
     flag("U", "name", "", "User-Agent, unless -H sets it"),
@@ -208,6 +188,7 @@ pub(super) const FLAGS: &[Flag] = &[
     flag("hdr", "file", "", "write an HdrHistogram interval log (V2)"),
     flag("html", "file", "", "write a report with plots"),
     flag("quiet", "", "", "show no progress on standard error"),
+    HELP,
 ];
 
 pub(super) const HELP_HINT: &str = "kvstore bench -help lists all flags";
@@ -262,15 +243,7 @@ pub(super) const THREADS_MAX: u64 = 1024;
 
 /// Builds the clap command from the flag table.
 pub(super) fn command() -> Command {
-    command_with(FLAGS.iter().map(|flag| match flag.value {
-        "" => switch(flag.name),
-        _ if flag.name == "H" => value_flag(flag.name).action(ArgAction::Append),
-        // `kvstore verify` calls this flag `-duration`.
-        _ if flag.name == "z" => value_flag(flag.name).alias("duration"),
-        _ => value_flag(flag.name),
-    }))
-    .arg(switch("help"))
-    .arg(Arg::new("url").num_args(0..))
+    syntax().clap_flags().arg(Arg::new("url").num_args(0..))
 }
 
 /// The flags as clap has split them, with accessors that parse the values and apply the defaults.
@@ -387,42 +360,40 @@ pub(super) fn redacted(argv: &[String]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the text of `kvstore bench -help`.
-#[must_use]
-pub(super) fn help() -> String {
-    let mut text = String::from(
-        "kvstore bench: a load generator for this server and others\n\n\
-         Usage: kvstore bench [flags] URL...            (sends the request of the URL, as hey does)\n       \
-         kvstore bench -workload <name> [flags] URL...   (sends kvstore requests to one node or several)\n       \
-         kvstore bench compare a.json b.json [-fail-if 'p99>+10%']\n\n\
-         Flags (one dash or two; -name value or -name=value):\n",
-    );
-    for flag in FLAGS {
-        let value = match flag.value {
-            "" => String::new(),
-            value => format!(" <{value}>"),
-        };
-        let default = match flag.default {
-            "" => String::new(),
-            default => format!(" [{default}]"),
-        };
-        text.push_str(&format!(
-            "  {:<26}{}{default}\n",
-            format!("-{}{value}", flag.name),
-            flag.help
-        ));
+/// The command line of `kvstore bench`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        title: "kvstore bench: a load generator for this server and others",
+        usage: vec![
+            (
+                "kvstore bench [flags] URL..",
+                "send the request of the URL, as hey does",
+            ),
+            (
+                "kvstore bench -workload <name> [flags] URL..",
+                "send kvstore requests to one node or several",
+            ),
+            (
+                "kvstore bench compare a.json b.json [-fail-if 'p99>+10%']",
+                "compare two runs",
+            ),
+        ],
+        about: "Flags (one dash or two; -name value or -name=value):",
+        flags: FLAGS.to_vec(),
+        notes: vec![
+            "A token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate \
+             the client. It is sent only to kvstore nodes.",
+            "Exit codes: 0 done, 1 no server answers or a file cannot be written, 2 usage, 3 more requests failed than \
+             -max-errors allows, 4 compare: a -fail-if condition holds by more than noise, 130 interrupted (the \
+             measurements so far are shown)",
+        ],
+        subcommands: &["compare"],
+        ..Syntax::default()
     }
-    text.push_str(
-        "\nA token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE in the environment, unless -H or -a authenticate the \
-         client. It is sent only to kvstore nodes.\n\nExit codes: 0 done, 1 no server answers or a file cannot be \
-         written, 2 usage, 3 more requests failed than -max-errors allows, 4 compare: a -fail-if condition holds by \
-         more than noise, 130 interrupted (the measurements so far are shown).\n",
-    );
-    text
 }
 
 /// Parses a template. `source` names its place on the command line, for the error message.
-pub(in crate::cli) fn template(source: &str, text: &str) -> Result<Template, StartError> {
+pub(super) fn template(source: &str, text: &str) -> Result<Template, StartError> {
     Template::parse(text)
         .map_err(|(at, why)| StartError::usage(format!("{source}, byte {at}: {why}"), HELP_HINT))
 }
@@ -476,7 +447,7 @@ mod tests {
 
     #[test]
     fn the_help_names_every_flag() {
-        let help = help();
+        let help = syntax().help();
         for flag in FLAGS {
             assert!(
                 help.contains(&format!("\n  -{} ", flag.name)),

@@ -55,7 +55,7 @@ pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
     }
     match options::parse(argv)? {
         Invocation::Help => {
-            print_to(&mut io::stdout(), &flags::help());
+            print_to(&mut io::stdout(), &flags::syntax().help());
             Ok(ExitCode::SUCCESS)
         }
         Invocation::Run(options) => measure(*options, argv),

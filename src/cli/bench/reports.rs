@@ -113,7 +113,7 @@ fn report(kind: ReportFormat, outcome: &Outcome, hlog: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::args::normalize_flags;
+    use crate::cli::args::parser::normalize_flags;
     use crate::cli::bench::flags::command;
 
     #[test]

@@ -1,6 +1,6 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del` and
 //! `scan` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints changes, and
-//! `config::cluster` changes the membership.
+//! `cluster` changes the membership.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -24,7 +24,7 @@ mod options;
 mod pages;
 pub(super) mod progress;
 mod response;
-mod usage;
+pub(super) mod syntax;
 mod watch;
 
 use std::ffi::{OsStr, OsString};
@@ -89,7 +89,7 @@ impl Command {
         }
     }
 
-    fn from_name(word: &OsStr) -> Option<Command> {
+    pub(super) fn from_name(word: &OsStr) -> Option<Command> {
         Command::ALL
             .into_iter()
             .find(|command| word == command.name())
@@ -108,7 +108,7 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
     let is_input_file = |path: &Path| tree::file_len(path).is_ok() && !tree::has_standard_input();
     let (action, options) = match flags::parse(command, argv, is_input_file)? {
         Invocation::Help => {
-            print(usage::usage(command).as_bytes())?;
+            print(syntax::syntax(command).help().as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
         Invocation::Run(action, options) => (action, options),

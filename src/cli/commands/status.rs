@@ -9,11 +9,11 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Arg;
 use serde_json::{Value, json};
 
 use crate::base::units::{show_duration, show_size};
-use crate::cli::args::{command_with, is_on, parse_matches, switch, url};
+use crate::cli::args::flag::{Syntax, switch};
+use crate::cli::args::url;
 use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
@@ -21,11 +21,6 @@ use crate::cli::{StartError, help_if_requested, print_to, text_table};
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
 use crate::rt::threaded::wall_ms;
-
-const USAGE: &str = "kvstore status [-q] [-json] [-ready] [URL..]\n\
-    \x20 -q      print nothing; report only through the exit code\n\
-    \x20 -json   print the nodes' full responses as JSON\n\
-    \x20 -ready  check only that these nodes serve requests, and ignore the state of their peers";
 
 /// The exit code if no node can be queried.
 const EXIT_UNREACHABLE: u8 = 2;
@@ -61,7 +56,7 @@ enum Health {
 
 /// Runs `kvstore status` with the arguments that follow the subcommand.
 pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let options = parse(argv)?;
@@ -96,17 +91,34 @@ fn exit_code(states: &[Health]) -> ExitCode {
     }
 }
 
+/// The command line of `kvstore status`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore status [flags] [URL..]", "")],
+        about: "Shows the state of nodes. Without a URL, it asks the node that the environment and .env describe.",
+        flags: vec![
+            switch("json", "print the nodes' full responses as JSON"),
+            switch(
+                "ready",
+                "check only that these nodes serve requests, and ignore the state of their peers",
+            ),
+            switch("q", "print nothing; report only through the exit code"),
+        ],
+        notes: vec![
+            "Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage",
+        ],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
-    let names = ["q", "json", "ready"];
-    let urls = Arg::new("urls").num_args(0..);
-    let command = command_with(names.map(switch)).arg(urls);
     let hint = "kvstore status -help";
-    let matches = parse_matches(&command, argv, hint)?;
-    let urls = matches.get_many::<String>("urls").unwrap_or_default();
+    let line = syntax().parse(argv, hint)?;
+    let urls = line.text_operands().into_iter();
     Ok(StatusOptions {
-        quiet: is_on(&matches, "q", hint)?,
-        json: is_on(&matches, "json", hint)?,
-        ready: is_on(&matches, "ready", hint)?,
+        quiet: line.is_on("q")?,
+        json: line.is_on("json")?,
+        ready: line.is_on("ready")?,
         authorities: urls
             .map(|text| url::authority(text, hint))
             .collect::<Result<_, _>>()?,

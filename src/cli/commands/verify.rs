@@ -18,14 +18,12 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Arg;
-
 use crate::base::units::{parse_seconds, show_duration};
 use crate::checker::history::Anomaly;
 use crate::checker::live;
 use crate::checker::live::{Node, Observations, Plan, Settled, is_checkable, summary};
+use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::authority;
-use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
 use crate::cli::config::{tls, tokens};
 use crate::cli::{StartError, help_if_requested, print_to};
 use crate::remote::{once, resolve};
@@ -33,6 +31,7 @@ use crate::rt::linux;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 
+/// The hint of a usage error.
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends it at once\nhint: its keys were not deleted\n";
@@ -70,7 +69,7 @@ struct Members {
 
 /// Runs `kvstore verify` with the arguments that follow the subcommand.
 pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let options = parse(argv)?;
@@ -161,24 +160,62 @@ fn local_error(error: std::io::Error) -> StartError {
     }
 }
 
+/// The command line of `kvstore verify`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore verify [flags] URL..", "")],
+        about: "Checks the consistency guarantees of a running cluster. Concurrent clients write and read keys with a \
+                unique prefix, then the responses are checked, the replicas are compared and the keys are deleted. Name \
+                all nodes. They may be stopped or restarted during the run.",
+        flags: vec![
+            // `-z` is the name of this flag in `kvstore bench`.
+            flag(
+                "duration",
+                "duration",
+                "60s",
+                "how long the clients send requests; also -z",
+            )
+            .or("z"),
+            flag(
+                "settle",
+                "duration",
+                "60s",
+                "how long to wait afterwards for the replicas to converge",
+            ),
+            flag("c", "number", "8", "number of clients"),
+            flag("keys", "number", "24", "number of keys in use at a time"),
+            flag(
+                "w",
+                "number",
+                "",
+                "number of replicas that must store a write [a majority]",
+            ),
+            flag(
+                "r",
+                "number",
+                "",
+                "number of replicas that must answer a read [a majority]",
+            ),
+            flag("seed", "number", "", "seed of the random numbers [random]"),
+            switch(
+                "conditions",
+                "also check compare-and-set; this prevents a downgrade to versions before 0.5.0",
+            ),
+        ],
+        notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive"],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
-    let refused = |error: String| StartError::usage(error, USAGE);
-    let names = ["duration", "settle", "c", "keys", "w", "r", "seed"];
-    let urls = Arg::new("urls").num_args(0..);
-    // `-z` is the name of this flag in `kvstore bench`.
-    let flag = |name| match name {
-        "duration" => value_flag(name).alias("z"),
-        _ => value_flag(name),
-    };
-    let conditions = switch("conditions");
-    let command = command_with(names.map(flag)).args([conditions, urls]);
-    let matches = parse_matches(&command, argv, USAGE)?;
-    let given = |name: &str| matches.get_one::<String>(name).map(String::as_str);
-    let time = |name: &str, default: Duration| match given(name) {
-        None => Ok(default),
-        Some(text) => parse_seconds(text)
+    let line = syntax().parse(argv, USAGE)?;
+    let refused = |error: String| line.usage_error(error);
+    let given = |name: &str| line.text(name);
+    let time = |name: &str| {
+        let text = given(name).unwrap_or_default();
+        parse_seconds(text)
             .filter(|time| !time.is_zero())
-            .ok_or_else(|| refused(format!("-{name} {text:?} is not a duration such as 60s"))),
+            .ok_or_else(|| refused(format!("-{name} {text:?} is not a duration such as 60s")))
     };
     let number = |name: &str, max: u64| match given(name) {
         None => Ok(None),
@@ -196,17 +233,16 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
             Err(_) => return Err(refused(format!("-seed {text:?} is not a number"))),
         },
     };
-    let minute = Duration::from_secs(60);
-    let urls = matches.get_many::<String>("urls").unwrap_or_default();
+    let urls = line.text_operands().into_iter();
     let options = VerifyOptions {
-        duration: time("duration", minute)?,
-        settle: time("settle", minute)?,
-        clients: number("c", CLIENTS_MAX)?.unwrap_or(8),
-        keys: number("keys", KEYS_MAX)?.unwrap_or(24),
+        duration: time("duration")?,
+        settle: time("settle")?,
+        clients: number("c", CLIENTS_MAX)?.expect("the flag has a default"),
+        keys: number("keys", KEYS_MAX)?.expect("the flag has a default"),
         write_quorum: number("w", NODES_MAX)?,
         read_quorum: number("r", NODES_MAX)?,
         seed,
-        conditions: is_on(&matches, "conditions", USAGE)?,
+        conditions: line.is_on("conditions")?,
         authorities: urls
             .map(|url| authority(url, USAGE))
             .collect::<Result<_, _>>()?,

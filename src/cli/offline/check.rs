@@ -7,12 +7,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Arg;
 use serde_json::json;
 
 use super::damage_report;
 use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
-use crate::cli::args::{command_with, is_on, parse_matches, switch};
+use crate::cli::args::flag::{Syntax, switch};
 use crate::cli::backups::set::BackupSet;
 use crate::cli::client::ndjson::escape_separators;
 use crate::cli::server::identity;
@@ -22,14 +21,9 @@ use crate::rt::linux;
 use crate::store::offline;
 use crate::store::offline::{CheckStats, Damage};
 
-const USAGE: &str = "kvstore check [-json] DIR\n\
-    \x20 DIR     a backup, or the data directory of a stopped node; nothing in it is changed\n\
-    \x20 -json   print the report as JSON\n\n\
-    Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable";
-
 /// Runs `kvstore check` with the arguments that follow the subcommand.
 pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let (dir, json) = parse(argv)?;
@@ -71,14 +65,26 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     })
 }
 
+/// The command line of `kvstore check`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore check [-json] DIR", "")],
+        about: "Reads every file in DIR, and reports any damage.",
+        operand_help: &[(
+            "DIR",
+            "a backup, or the data directory of a stopped node; nothing in it is changed",
+        )],
+        flags: vec![switch("json", "print the report as JSON")],
+        notes: vec!["Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable"],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<(String, bool), StartError> {
-    let hint = "kvstore check -help";
-    let command = command_with([switch("json")]).arg(Arg::new("dir").num_args(0..));
-    let matches = parse_matches(&command, argv, hint)?;
-    let dirs = matches.get_many::<String>("dir").unwrap_or_default();
-    match dirs.collect::<Vec<_>>()[..] {
-        [dir] if !dir.is_empty() => Ok((dir.clone(), is_on(&matches, "json", hint)?)),
-        _ => Err(StartError::usage("check needs one data directory", hint)),
+    let line = syntax().parse(argv, "kvstore check -help")?;
+    match line.text_operands()[..] {
+        [dir] if !dir.is_empty() => Ok((dir.to_owned(), line.is_on("json")?)),
+        _ => Err(line.usage_error("check needs one data directory")),
     }
 }
 

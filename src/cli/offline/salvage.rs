@@ -13,13 +13,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Arg;
-
 use super::damage_report;
 use super::offline_dir::{
     Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit,
 };
-use crate::cli::args::{command_with, parse_matches};
+use crate::cli::args::flag::Syntax;
 use crate::cli::server::identity;
 use crate::cli::server::identity::Identity;
 use crate::cli::server::log::{escape, format_time};
@@ -32,18 +30,12 @@ use crate::store::format::Owner;
 use crate::store::offline;
 use crate::store::offline::{Damage, ShardFiles};
 
-const USAGE: &str = "kvstore salvage DIR OUT\n\
-    \x20 DIR  the data directory of a stopped node; nothing in it is changed\n\
-    \x20 OUT  a new directory for the readable data; it needs as much space as DIR\n\n\
-    OUT/LOST.txt lists what is lost or uncertain.\n\
-    Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed";
-
 /// The name of the file that lists the lost data.
 const LOST: &str = "LOST.txt";
 
 /// Runs `kvstore salvage` with the arguments that follow the subcommand.
 pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, out) {
+    if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
     let [dir, new] = parse(argv)?;
@@ -154,12 +146,30 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
 }
 
 /// Parses the arguments DIR and OUT, and checks that OUT is new.
+/// The command line of `kvstore salvage`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore salvage DIR OUT", "")],
+        about: "Copies the readable data of a damaged node. OUT/LOST.txt lists what is lost or uncertain.",
+        operand_help: &[
+            (
+                "DIR",
+                "the data directory of a stopped node; nothing in it is changed",
+            ),
+            (
+                "OUT",
+                "a new directory for the readable data; it needs as much space as DIR",
+            ),
+        ],
+        notes: vec!["Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed"],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     let hint = "kvstore salvage -help";
-    let command = command_with([]).arg(Arg::new("dirs").num_args(0..));
-    let matches = parse_matches(&command, argv, hint)?;
-    let dirs = matches.get_many::<String>("dirs").unwrap_or_default();
-    let [dir, new] = dirs.collect::<Vec<_>>()[..] else {
+    let line = syntax().parse(argv, hint)?;
+    let [dir, new] = line.operands()[..] else {
         let error = "salvage needs a data directory and a new one";
         return Err(StartError::usage(error, hint));
     };

@@ -1,6 +1,6 @@
 //! Pure. Parses the arguments of `export`, `import` and `backup`.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -12,9 +12,8 @@ use crate::cli::client::import::{Format, Import};
 use crate::cli::config::parse::integer;
 use crate::node::shared::backup_files::BackupName;
 
-fn paths<'a>(raw: &RawFlags<'a>, name: &str) -> impl Iterator<Item = PathBuf> + use<'a> {
-    let values = raw.matches.get_many::<OsString>(name);
-    values.unwrap_or_default().map(PathBuf::from)
+fn paths<'a>(raw: &'a RawFlags, name: &str) -> impl Iterator<Item = PathBuf> + use<'a> {
+    raw.line.values(name).into_iter().map(PathBuf::from)
 }
 
 fn path_of(word: &[u8]) -> &Path {
@@ -33,7 +32,7 @@ fn is_file_name(word: &[u8]) -> bool {
 }
 
 /// True if an argument of `import` names the input rather than a node.
-pub(super) fn is_input(word: &[u8], raw: &RawFlags<'_>) -> bool {
+pub(super) fn is_input(word: &[u8], raw: &RawFlags) -> bool {
     word == b"-" || is_file_name(word) || (raw.is_input_file)(path_of(word))
 }
 
@@ -48,7 +47,7 @@ fn check_no_file(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
     }
 }
 
-pub(super) fn import(raw: &RawFlags<'_>) -> Result<Import, StartError> {
+pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
     let mut inputs = raw.positionals();
     inputs.retain(|word| is_input(word, raw));
     let file = match &inputs[..] {
@@ -71,7 +70,7 @@ pub(super) fn import(raw: &RawFlags<'_>) -> Result<Import, StartError> {
     })
 }
 
-pub(super) fn export(raw: &RawFlags<'_>) -> Result<Export, StartError> {
+pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
     let export = Export {
         range: raw.range(raw.bytes("prefix")),
         dirs: paths(raw, "dir").collect(),
@@ -94,7 +93,7 @@ pub(super) fn export(raw: &RawFlags<'_>) -> Result<Export, StartError> {
     }
 }
 
-pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags<'_>) -> Result<Backup, StartError> {
+pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags) -> Result<Backup, StartError> {
     let name = match name {
         Some(name) if BackupName::new(name).is_some() => {
             Ok(String::from_utf8_lossy(name).into_owned())
@@ -117,7 +116,7 @@ pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags<'_>) -> Result<Backu
     }
 }
 
-fn target(raw: &RawFlags<'_>) -> Result<Option<Target>, StartError> {
+fn target(raw: &RawFlags) -> Result<Option<Target>, StartError> {
     let keep = raw.value("keep", |text| integer(text, 1..=u64::from(u32::MAX)))?;
     match (paths(raw, "to").next(), paths(raw, "into").next()) {
         (Some(_), Some(_)) => Err(raw.usage_error("backup takes -to or -into, not both")),

@@ -16,7 +16,7 @@ fn names(words: &[String]) -> Vec<String> {
     names.filter(|name| !name.is_empty()).map(bare).collect()
 }
 
-pub(super) fn members(raw: &RawFlags<'_>) -> Result<ClusterAction, StartError> {
+pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
     let words: Vec<String> = raw
         .positionals()
         .iter()

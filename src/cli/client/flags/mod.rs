@@ -4,11 +4,8 @@ mod bulk_args;
 mod cluster_args;
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::time::Duration;
-
-use clap::{Arg, ArgAction, ArgMatches, value_parser};
 
 use super::Command;
 use super::backup::Backup;
@@ -16,12 +13,13 @@ use super::export::Export;
 use super::import::Import;
 use super::members::ClusterAction;
 use super::options::{CommonOptions, Range, WriteOptions, parse_node_list};
+use super::syntax::syntax;
 use super::watch::Watch;
 use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
-use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
+use crate::cli::args::parser::CommandLine;
 use crate::cli::config::parse::{duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 
@@ -69,10 +67,6 @@ pub(super) enum Action {
     Members(ClusterAction),
 }
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default timeout of `export`, `import`, `backup` and `config::cluster`. It is long because a node may have to flush or
-/// compact first.
-const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// Parses the arguments after the command's name. `is_input_file` tells whether an argument that could be a host name
@@ -82,98 +76,37 @@ pub(super) fn parse(
     argv: &[OsString],
     is_input_file: fn(&Path) -> bool,
 ) -> Result<Invocation, StartError> {
-    let bytes = value_parser!(OsString);
-    let (switches, texts): (&[_], &[_]) = match command {
-        Command::Get => (&["version"], &["after"]),
-        Command::Put => (&["version"], &["if", "ttl"]),
-        Command::Del => (&["yes"], &["prefix", "if"]),
-        Command::Scan => (&["keys", "reverse"], &["limit", "start", "end"]),
-        Command::Watch => (&[], &["key", "state", "after"]),
-        Command::Export => (
-            &["partial", "as-of-backup"],
-            &["prefix", "start", "end", "dir", "continue"],
-        ),
-        Command::Import => (&["partial"], &["skip", "if", "format"]),
-        Command::Backup => (&["rm", "list"], &["to", "into", "keep"]),
-        Command::Cluster => (
-            &["json", "dry-run", "lost", "yes", "force", "detach"],
-            &["at"],
-        ),
-    };
-    let words = Arg::new(POSITIONALS)
-        .num_args(0..)
-        .action(ArgAction::Append)
-        .value_parser(bytes.clone());
-    let texts = texts.iter().chain(&["url", "w", "r", "timeout"]);
-    let arg_action = |name| match name {
-        _ if name == "dir" || SINGLE_VALUE_FLAGS.contains(&name) => ArgAction::Append,
-        _ => ArgAction::Set,
-    };
-    let known = command_with([switch("help"), switch("q"), words])
-        .args(switches.iter().map(|name| switch(name)))
-        .args(texts.map(|name| {
-            value_flag(name)
-                .action(arg_action(name))
-                .value_parser(bytes.clone())
-        }));
     let dash = match command {
         Command::Export | Command::Import | Command::Backup | Command::Cluster => "",
         _ => "; a KEY or VALUE that begins with a dash follows --",
     };
     let hint = format!("kvstore {} -help{dash}", command.name());
-    let matches = parse_matches(&known, argv, &hint)?;
     let raw = RawFlags {
-        matches: &matches,
-        hint: &hint,
+        line: syntax(command).parse(argv, &hint)?,
         is_input_file,
     };
     if raw.is_on("help")? {
         return Ok(Invocation::Help);
     }
-    raw.check_no_conflict()?;
+    raw.line.check_single_values()?;
     let action = parse_action(command, &raw)?;
     let options = parse_common_options(&action, &raw)?;
     Ok(Invocation::Run(action, options))
 }
 
-/// The clap id of the positional arguments.
-const POSITIONALS: &str = "words";
-
-/// Flags that select keys, set a condition or name the result, and therefore must not have two different values. For
-/// other flags the last value wins, so that wrapper scripts can supply defaults.
-const SINGLE_VALUE_FLAGS: [&str; 8] =
-    ["prefix", "start", "end", "key", "if", "after", "to", "into"];
-
-/// The flags and positional arguments as clap has split them, before their values are validated.
-struct RawFlags<'a> {
-    matches: &'a ArgMatches,
-    hint: &'a str,
+/// The command line of a client command, with accessors that validate the values.
+struct RawFlags {
+    line: CommandLine,
     is_input_file: fn(&Path) -> bool,
 }
 
-impl RawFlags<'_> {
+impl RawFlags {
     fn is_on(&self, name: &str) -> Result<bool, StartError> {
-        is_on(self.matches, name, self.hint)
-    }
-
-    /// Refuses two different values of a flag in [`SINGLE_VALUE_FLAGS`].
-    fn check_no_conflict(&self) -> Result<(), StartError> {
-        for name in SINGLE_VALUE_FLAGS {
-            let values = self.matches.try_get_many::<OsString>(name).ok().flatten();
-            let values: Vec<_> = values.unwrap_or_default().collect();
-            if let Some([one, other]) = values.windows(2).find(|pair| pair[0] != pair[1]) {
-                return Err(StartError::usage(
-                    format!("-{name} is given twice, as {one:?} and as {other:?}"),
-                    "nothing was done; give it once, and run the command again for another value",
-                ));
-            }
-        }
-        Ok(())
+        self.line.is_on(name)
     }
 
     fn bytes(&self, name: &str) -> Option<Vec<u8>> {
-        let value = self.matches.get_one::<OsString>(name)?;
-        Some(value.clone().into_vec())
+        Some(self.line.value(name)?.as_bytes().to_vec())
     }
 
     /// Parses the value of a flag with `read`, whose error text describes the allowed values.
@@ -182,7 +115,7 @@ impl RawFlags<'_> {
         name: &str,
         read: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Option<T>, StartError> {
-        let Some(value) = self.matches.get_one::<OsString>(name) else {
+        let Some(value) = self.line.value(name) else {
             return Ok(None);
         };
         let text = value.to_string_lossy();
@@ -193,9 +126,8 @@ impl RawFlags<'_> {
     }
 
     fn positionals(&self) -> Vec<Vec<u8>> {
-        let words = self.matches.get_many::<OsString>(POSITIONALS);
-        let words = words.unwrap_or_default().cloned();
-        words.map(OsString::into_vec).collect()
+        let words = self.line.operands().into_iter();
+        words.map(|word| word.as_bytes().to_vec()).collect()
     }
 
     fn range(&self, prefix: Option<Vec<u8>>) -> Range {
@@ -208,7 +140,7 @@ impl RawFlags<'_> {
     }
 
     fn usage_error(&self, error: impl Into<String>) -> StartError {
-        StartError::usage(error, self.hint)
+        self.line.usage_error(error)
     }
 
     fn key(&self, key: &[u8]) -> Result<Vec<u8>, StartError> {
@@ -222,7 +154,7 @@ impl RawFlags<'_> {
     }
 }
 
-fn parse_action(command: Command, raw: &RawFlags<'_>) -> Result<Action, StartError> {
+fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> {
     let words = raw.positionals();
     match (command, &words[..]) {
         (Command::Get, [key]) => Ok(Action::Get {
@@ -263,7 +195,7 @@ fn parse_action(command: Command, raw: &RawFlags<'_>) -> Result<Action, StartErr
     }
 }
 
-fn delete(keys: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Action, StartError> {
+fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
     let condition = raw.value("if", condition)?;
     match (keys, raw.bytes("prefix")) {
         _ if condition.is_some() && keys.len() != 1 => {
@@ -293,7 +225,7 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Action, StartError> {
     }
 }
 
-fn watch(words: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Watch, StartError> {
+fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
     let (prefix, exact) = match (words, raw.bytes("key")) {
         _ if raw.bytes("r").or(raw.bytes("w")).is_some() => {
             return Err(raw
@@ -311,7 +243,7 @@ fn watch(words: &[Vec<u8>], raw: &RawFlags<'_>) -> Result<Watch, StartError> {
     Ok(Watch {
         prefix,
         exact,
-        with_state: with_state.unwrap_or(true),
+        with_state: with_state == Some(true),
         after: raw.bytes("after").unwrap_or_default(),
     })
 }
@@ -331,17 +263,16 @@ fn after(text: &str) -> Result<Option<Version>, String> {
     }
 }
 
-fn parse_common_options(action: &Action, raw: &RawFlags<'_>) -> Result<CommonOptions, StartError> {
+fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions, StartError> {
     let replica_count = |text: &str| integer(text, 1..=255);
     let timeout = |text: &str| duration(text, 1, TIMEOUT_MS_MAX, "5s");
     // `first` is the index of the first positional argument that names a node.
-    let (first, default_timeout) = match action {
+    let first = match action {
         Action::Export(_)
         | Action::Import(_)
-        | Action::Backup(Backup::List | Backup::Download(_)) => (0, BULK_TIMEOUT),
-        Action::Backup(_) => (1, BULK_TIMEOUT),
-        Action::Members(_) => (usize::MAX, BULK_TIMEOUT),
-        _ => (usize::MAX, DEFAULT_TIMEOUT),
+        | Action::Backup(Backup::List | Backup::Download(_)) => 0,
+        Action::Backup(_) => 1,
+        _ => usize::MAX,
     };
     let urls: Vec<_> = raw
         .positionals()
@@ -362,13 +293,18 @@ fn parse_common_options(action: &Action, raw: &RawFlags<'_>) -> Result<CommonOpt
         },
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
-        timeout: raw.value("timeout", timeout)?.unwrap_or(default_timeout),
+        timeout: raw
+            .value("timeout", timeout)?
+            .expect("the flag has a default"),
         quiet: raw.is_on("q")?,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStringExt;
+    use std::time::Duration;
+
     use super::*;
 
     fn parsed(line: &str) -> Result<Invocation, StartError> {

@@ -13,15 +13,13 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Arg;
-
 use self::copy::{Copied, Plan};
 use super::damage_report;
 use super::offline_dir::{
     LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit,
 };
 use crate::base::limits::SHARDS_MAX;
-use crate::cli::args::{command_with, is_on, parse_matches, switch, value_flag};
+use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::config::parse::integer;
 use crate::cli::server::identity;
@@ -32,16 +30,6 @@ use crate::node::shared::backup_files::LABEL;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{blocking_fs, linux};
 use crate::store::error::FileError;
-
-const USAGE: &str = "kvstore reshard -shards N [-q] DIR OUT\n\n\
-    Copies a stopped node to a directory with another number of shards. OUT is the same node: start it\n\
-    in place of DIR, with the same settings. Reshard a cluster one member at a time.\n\n\
-    \x20 DIR         the data directory of a stopped node; its data stays as it is\n\
-    \x20 OUT         a new or empty directory outside DIR, with as much free space as DIR uses\n\
-    \x20 -shards N   shard count of OUT, 1 to 1024; usually the number of cores that will serve it\n\
-    \x20 -q          print no progress\n\n\
-    DIR must not serve again once OUT has. A file RESHARDED in DIR prevents a node from starting there.\n\
-    Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed";
 
 const HELP_HINT: &str = "kvstore reshard -help";
 const DAMAGE_HINT: &str =
@@ -73,7 +61,7 @@ pub(in crate::cli) fn reshard(
     argv: &[String],
     stdout: &mut dyn Write,
 ) -> Result<ExitCode, StartError> {
-    if let Some(code) = help_if_requested(argv, USAGE, stdout) {
+    if let Some(code) = help_if_requested(argv, &syntax(), stdout) {
         return Ok(code);
     }
     let ReshardOptions {
@@ -116,16 +104,46 @@ pub(in crate::cli) fn reshard(
     Ok(ExitCode::SUCCESS)
 }
 
+/// The command line of `kvstore reshard`.
+pub(in crate::cli) fn syntax() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore reshard -shards N [-q] DIR OUT", "")],
+        about: "Copies a stopped node to a directory with another number of shards. OUT is the same node: start it in \
+                place of DIR, with the same settings. Reshard a cluster one member at a time.",
+        operand_help: &[
+            (
+                "DIR",
+                "the data directory of a stopped node; its data stays as it is",
+            ),
+            (
+                "OUT",
+                "a new or empty directory outside DIR, with as much free space as DIR uses",
+            ),
+        ],
+        flags: vec![
+            flag(
+                "shards",
+                "number",
+                "",
+                "shard count of OUT, 1 to 1024; usually the number of cores that will serve it",
+            ),
+            switch("q", "print no progress"),
+        ],
+        notes: vec![
+            "DIR must not serve again once OUT has. A file RESHARDED in DIR prevents a node from starting there.",
+            "Exit codes: 0 done, 1 DIR is damaged, 2 usage, 3 failed",
+        ],
+        ..Syntax::default()
+    }
+}
+
 fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
     let refused = |error: &str| StartError::usage(error, HELP_HINT);
-    let command =
-        command_with([value_flag("shards"), switch("q")]).arg(Arg::new("dirs").num_args(0..));
-    let matches = parse_matches(&command, argv, HELP_HINT)?;
-    let dirs = matches.get_many::<String>("dirs").unwrap_or_default();
-    let [dir, out] = dirs.collect::<Vec<_>>()[..] else {
+    let line = syntax().parse(argv, HELP_HINT)?;
+    let [dir, out] = line.operands()[..] else {
         return Err(refused("reshard needs a data directory and a new one"));
     };
-    let Some(shards) = matches.get_one::<String>("shards") else {
+    let Some(shards) = line.text("shards") else {
         return Err(refused(
             "reshard needs -shards, the number of shards of the new directory",
         ));
@@ -135,7 +153,7 @@ fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
         out: out.into(),
         shards: integer(shards, 1..=u64::from(SHARDS_MAX))
             .map_err(|allowed| refused(&format!("-shards {shards:?} is not {allowed}")))?,
-        quiet: is_on(&matches, "q", HELP_HINT)?,
+        quiet: line.is_on("q")?,
     })
 }
 
@@ -229,7 +247,7 @@ fn is_damage(error: &FileError, dir: &Path) -> bool {
     is_lost && error.file.starts_with(dir)
 }
 
-/// Returns the lines that report the result and the operator's next step. `args::suggest` are the entries of DIR.
+/// Returns the lines that report the result and the operator's next step. `names` are the entries of DIR.
 fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
     let (dir, out) = (plan.dir.display(), plan.out.display());
     let mut lines = vec![format!(

@@ -1,0 +1,330 @@
+//! Pure. The flags and help texts of the client commands.
+
+use super::Command;
+use crate::cli::args::flag::{Flag, HELP, Operands, Syntax, flag, switch};
+
+/// Returns the command line of a client command.
+pub(in crate::cli) fn syntax(command: Command) -> Syntax {
+    let mut syntax = match command {
+        Command::Get => key_command(get()),
+        Command::Put => key_command(put()),
+        Command::Del => key_command(del()),
+        Command::Scan => key_command(scan()),
+        Command::Watch => watch(),
+        Command::Export => bulk_command(export()),
+        Command::Import => bulk_command(import()),
+        Command::Backup => bulk_command(backup()),
+        Command::Cluster => cluster(),
+    };
+    // Every command accepts these flags, but lists only those that matter to it.
+    for name in ["url", "w", "r"] {
+        if syntax.flags.iter().all(|flag| flag.name != name) {
+            syntax.flags.push(flag(name, "value", "", ""));
+        }
+    }
+    syntax.flags.push(HELP);
+    syntax.operands = Operands::Bytes;
+    syntax
+}
+
+const START: Flag = flag("start", "key", "", "start at this key").single_valued();
+const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
+const YES: Flag = switch("yes", "do not ask for confirmation");
+const NO_PROGRESS: Flag = switch(
+    "q",
+    "print no progress, errors or hints; check the exit code",
+);
+const TOKEN_NOTE: &str = "The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.";
+
+/// Adds what `get`, `put`, `del` and `scan` share.
+fn key_command(mut syntax: Syntax) -> Syntax {
+    syntax.flags.extend([
+        flag("url", "url,..", "",
+            "nodes to connect to [KVSTORE_URL, or the node that is configured here]. If one is silent or answers 503, \
+             the next is tried; for a write, only if it was certainly not applied or -if names a version"),
+        flag("w", "number", "", "number of replicas that must store a write [the node's setting]"),
+        flag("r", "number", "", "number of replicas that must answer a read [the node's setting]"),
+        flag("timeout", "duration", "5s", "how long to wait for an answer"),
+        switch("q", "print no errors, hints or counts; check the exit code"),
+    ]);
+    syntax.notes = vec![
+        "Put -- before a KEY or VALUE that begins with a dash.",
+        TOKEN_NOTE,
+        "Exit codes: 0 done or found, 1 not found or -if is false, 2 usage, 3 not done (refused, or no answer),\n\
+         4 unknown: the write may have been applied",
+    ];
+    syntax
+}
+
+/// Adds what `export`, `import` and `backup` share.
+fn bulk_command(mut syntax: Syntax) -> Syntax {
+    syntax.flags.extend([
+        flag(
+            "url",
+            "url,..",
+            "",
+            "the same as URL.. [KVSTORE_URL, or the node that is configured here]",
+        ),
+        // The default is long because a node may have to flush or compact first.
+        flag(
+            "timeout",
+            "duration",
+            "60s",
+            "how long to wait for an answer; export and import also retry a request for this long",
+        ),
+        NO_PROGRESS,
+    ]);
+    syntax.notes = vec![
+        TOKEN_NOTE,
+        "Exit codes: 0 done, 2 usage, 3 not done or only partly done, 4 unknown: the last request may have been applied",
+    ];
+    syntax
+}
+
+fn get() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore get [flags] KEY", "")],
+        about: "Prints the value of a key, byte for byte. A newline is added only on a terminal.",
+        flags: vec![
+            switch(
+                "version",
+                "print the version instead of the value, or \"absent\" if the key has no value",
+            ),
+            flag(
+                "after",
+                "version",
+                "",
+                "read this version or a newer one, whatever -r is; \"absent\" accepts any version",
+            )
+            .single_valued(),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn put() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore put [flags] KEY [VALUE]", "")],
+        about: "Stores a value, which may contain any bytes. Without VALUE, it is read from standard input.",
+        flags: vec![
+            flag("ttl", "duration", "", "the value expires after this time, such as 30s"),
+            flag("if", "condition", "", "write only if the key is \"absent\", is \"present\", or has this version; \"any\" always holds").single_valued(),
+            switch("version", "print the version that was written"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn del() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore del [flags] KEY..", ""), ("kvstore del [flags] -prefix PREFIX", "")],
+        about: "Deletes keys. It is not an error if a key does not exist.",
+        flags: vec![
+            flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them; asks on a terminal").single_valued(),
+            flag("if", "condition", "", "delete one KEY, and only if it is \"present\" or has this version").single_valued(),
+            YES,
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn scan() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore scan [flags] [PREFIX]", "")],
+        about: "Prints keys and values in byte order, one line of JSON each: {\"key\":\"a\",\"value\":\"1\"}. A value \
+                that is not text is printed in the field \"base64\" instead of \"value\".",
+        flags: vec![
+            switch("keys", "print only the keys, one per line, unescaped"),
+            flag("limit", "number", "", "print at most this many keys"),
+            START,
+            END,
+            switch("reverse", "print the same range in descending order"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn watch() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore watch [flags] [PREFIX]", "")],
+        about: "Prints the current keys between {\"state\":\"begin\"} and {\"state\":\"end\"}, then every change, one \
+                line of JSON each. If the stream breaks, it reconnects until a node answers, and then resumes or prints \
+                the current keys again.",
+        flags: vec![
+            flag("key", "key", "", "watch only this key, instead of a PREFIX").single_valued(),
+            flag(
+                "state",
+                "yes|no",
+                "yes",
+                "whether to print the current keys first",
+            ),
+            flag(
+                "after",
+                "token",
+                "",
+                "resume from the last \"next\" token that an earlier run printed",
+            )
+            .single_valued(),
+            flag(
+                "url",
+                "url,..",
+                "",
+                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
+            ),
+            flag(
+                "timeout",
+                "duration",
+                "5s",
+                "how long to wait for an overdue line before reconnecting",
+            ),
+            switch("q", "print no warnings, errors or hints"),
+        ],
+        notes: vec![
+            TOKEN_NOTE,
+            "Exit codes: 0 the output was closed, 2 usage, 3 refused, or no answer at the start",
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn export() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore export [flags] [URL..] > FILE", "")],
+        about: "Prints all rows in byte order, one line of JSON each, then a line with the row count. kvstore import \
+                reads this format.",
+        flags: vec![
+            flag("dir", "dir", "", "read a backup or a stopped node's directory instead; give a cluster backup, or one -dir per member").repeatable(),
+            switch("partial", "with -dir: continue even if the directories may not cover all keys"),
+            switch("as-of-backup", "with -dir: also print the values that have expired since the backup was made"),
+            flag("prefix", "prefix", "", "export only keys with this prefix").single_valued(),
+            START,
+            END,
+            flag("continue", "file", "", "complete the file of an interrupted export instead of printing; use the same flags"),
+            flag("r", "number", "", "number of replicas to read [a majority]"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn import() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore import [flags] [URL..] [FILE]", "")],
+        about: "Stores the rows of FILE or of standard input as new writes. It stops at the first bad row, and says how \
+                to resume. It recognises an export, a JSON array of rows, the body of /batch, and CSV with the columns \
+                key and value.",
+        flags: vec![
+            flag("format", "name", "", "ndjson, array, batch, csv, or object for a plain object as /scan returns it [auto]"),
+            flag("if", "condition", "", "\"absent\": do not overwrite existing values; much slower, because each row needs a request").single_valued(),
+            flag("skip", "number", "", "skip this many lines of an export, or this many rows of another format"),
+            switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
+            flag("w", "number", "", "number of replicas that must store each write [a majority]"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn backup() -> Syntax {
+    Syntax {
+        usage: vec![
+            ("kvstore backup [flags] -to DIR [URL]", ""),
+            ("kvstore backup [flags] NAME [URL..]", ""),
+        ],
+        about: "With -to or -into, finds all members through the URL, then downloads and verifies a backup of each while \
+                they serve. kvstore restore restores it. With NAME, each named node only copies its data to \
+                backups/NAME in its data directory.",
+        flags: vec![
+            flag(
+                "to",
+                "dir",
+                "",
+                "store the backup in this new directory, which appears when the backup is complete",
+            )
+            .single_valued(),
+            flag(
+                "into",
+                "dir",
+                "",
+                "store it in a subdirectory that is named after the time; <dir>/latest links to it",
+            )
+            .single_valued(),
+            flag(
+                "keep",
+                "number",
+                "",
+                "with -into: afterwards, remove the oldest backups there until this many are left",
+            ),
+            switch(
+                "rm",
+                "remove the backup NAME from the nodes; exit code 1 if it does not exist",
+            ),
+            switch("list", "without NAME: list the backups on the nodes"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn cluster() -> Syntax {
+    Syntax {
+        usage: vec![
+            ("kvstore cluster [flags]", "show the members"),
+            (
+                "kvstore cluster [flags] add NAME..",
+                "add nodes that were started with -join",
+            ),
+            (
+                "kvstore cluster [flags] remove NAME..",
+                "remove members, after they have streamed their rows to the others",
+            ),
+            (
+                "kvstore cluster [flags] replace NAME [NEW]",
+                "refill a member that has an empty disk, or replace it with NEW",
+            ),
+            (
+                "kvstore cluster [flags] set NAME=VALUE..",
+                "change n=5, virtual-nodes=128 or zone:HOST:PORT=east, for example",
+            ),
+            (
+                "kvstore cluster [flags] cancel",
+                "cancel the change in progress",
+            ),
+        ],
+        about: "Shows the members, or changes them while the cluster serves. A change prints its plan, then its progress \
+                until it ends. A NAME is host:port, as in -peers.",
+        flags: vec![
+            switch("json", "print the full cluster status as JSON"),
+            switch("dry-run", "print the plan and change nothing"),
+            switch(
+                "lost",
+                "the disks of the removed or replaced members are permanently lost; asks first on a terminal",
+            ),
+            YES,
+            switch(
+                "force",
+                "continue even if disk space is short, or some keys have no other replica",
+            ),
+            switch(
+                "detach",
+                "exit once the change is decided; the change continues, as it does after Ctrl-C",
+            ),
+            flag(
+                "at",
+                "url,..",
+                "",
+                "nodes to connect to, the same as -url [KVSTORE_URL, or the node that is configured here]",
+            ),
+            flag(
+                "timeout",
+                "duration",
+                "60s",
+                "how long to wait for an answer",
+            ),
+            NO_PROGRESS,
+        ],
+        notes: vec![
+            "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.",
+            "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached",
+        ],
+        subcommands: &["add", "remove", "replace", "set", "cancel"],
+        ..Syntax::default()
+    }
+}
