@@ -102,6 +102,34 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
 }
 
 #[test]
+fn a_backup_that_has_served_is_marked_even_without_its_lock_and_log() {
+    let dir = scratch();
+    let cwd = dir.path();
+    let node = start(cwd, "data");
+    expect(
+        cwd,
+        &format!("backup kept 127.0.0.1:{}", node.port),
+        0,
+        "kept",
+    );
+    drop(node);
+    let kept = "data/backups/kept";
+    let node = start(cwd, kept);
+    expect(cwd, &format!("put -url 127.0.0.1:{} a 1", node.port), 0, "");
+    drop(node);
+    for name in ["LOCK", "node.log"] {
+        fs::remove_file(cwd.join(kept).join(name)).expect("the node has made it");
+    }
+    expect(
+        cwd,
+        &format!("reshard -shards 1 {kept} out"),
+        0,
+        "with 1 row",
+    );
+    refuses_to_start(cwd, kept, "was resharded and must not serve again");
+}
+
+#[test]
 fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     let dir = scratch();
     let cwd = dir.path();

@@ -25,8 +25,7 @@ use crate::cli::config::parse::integer;
 use crate::cli::server::identity;
 use crate::cli::server::identity::{Identity, RESHARDED};
 use crate::cli::server::log::{escape, format_time};
-use crate::cli::{StartError, help_if_requested, print_to};
-use crate::node::shared::backup_files::LABEL;
+use crate::cli::{StartError, backups, help_if_requested, print_to};
 use crate::rt::threaded::wall_ms;
 use crate::rt::{blocking_fs, linux};
 use crate::store::error::FileError;
@@ -79,7 +78,8 @@ pub(in crate::cli) fn reshard(
     mark_incomplete(&out).map_err(io_failure(&out))?;
     let _lock = linux::lock_dir(&out).map_err(|error| with_failure_exit(error.into()))?;
     let plan = Plan {
-        marker: (!is_unused_backup(&names)).then(|| marker_text(&out, shards)),
+        // A backup may be restored any number of times, so it gets no marker.
+        marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)),
         dir,
         out,
         identity,
@@ -192,13 +192,6 @@ fn mark_incomplete(out: &Path) -> std::io::Result<()> {
     blocking_fs::create_dir(&scratch)?;
     let mut parents = scratch.ancestors().skip(1).take(created);
     parents.try_for_each(blocking_fs::sync_dir)
-}
-
-/// True if a directory with these entries is a backup on which no node has started. A backup may be restored any number
-/// of times, so it gets no `RESHARDED` marker.
-fn is_unused_backup(names: &[String]) -> bool {
-    let has = |entry: &str| names.iter().any(|name| name == entry);
-    has(LABEL) && !has("LOCK") && !has("node.log")
 }
 
 /// Returns the content of `RESHARDED`. The error of a rejected start quotes its first line.
