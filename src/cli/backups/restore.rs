@@ -192,10 +192,11 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
         |error: String, hint: &str| StartError::usage(format!("{} {error}", dir.display()), hint);
     let Some(label) = read_label(&dir).map_err(|why| damaged(&dir, &format!("{LABEL}: {why}")))?
     else {
+        check_holds_data(&dir)?;
         OfflineDir::open(&dir)?;
         let hint = "a node starts on a plain copy of its data directory: cp -a";
         return Err(refused(
-            "is a data directory, and no backup".to_owned(),
+            "is a data directory, not a backup".to_owned(),
             hint,
         ));
     };
@@ -221,6 +222,23 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
         ));
     }
     Ok(Source { dir, label, entry })
+}
+
+/// Refuses a path that holds neither a node's data nor backups. [`OfflineDir::open`] would also refuse it, but with
+/// advice about data directories.
+fn check_holds_data(dir: &Path) -> Result<(), StartError> {
+    let has = |name: &&str| tree::exists(&dir.join(name));
+    if IDENTITY.iter().chain(&["shards"]).any(has) || describe_nested(dir).is_some() {
+        return Ok(());
+    }
+    let why = match tree::exists(dir) {
+        true => "is not a backup",
+        false => "does not exist",
+    };
+    Err(with_failure_exit(StartError::new(
+        format!("{} {why}", dir.display()),
+        "name the backup first: the directory that kvstore backup -to has made, or DIR/latest after -into DIR",
+    )))
 }
 
 /// Selects a member of a backup set. Corruption in the backups of other members causes only a warning, because each

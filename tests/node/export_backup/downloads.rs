@@ -276,6 +276,20 @@ fn a_single_node_is_restored_into_a_new_volume_and_resharded() {
 }
 
 #[test]
+fn restoring_a_backup_that_is_not_there_says_what_to_name() {
+    let test_node = TestNode::new();
+    let path = |name: &str| test_node.1.path().join(name);
+    fs::create_dir(path("empty")).expect("scratch is writable");
+    for (name, why) in [("missing", "does not exist"), ("empty", "is not a backup")] {
+        let output = test_node.run_with_input(&format!("restore {name} new"), "");
+        let (error, hint) = refused(&output, 3);
+        assert!(error.contains(&format!("{name} {why}")), "{error}");
+        assert!(hint.contains("kvstore backup -to"), "{hint}");
+        assert!(!path("new").exists());
+    }
+}
+
+#[test]
 fn a_damaged_backup_is_not_restored_and_an_interrupted_restore_does_not_start() {
     let test_node = TestNode::with(&rows(3));
     let path = |name: &str| test_node.1.path().join(name);
