@@ -316,7 +316,7 @@ fn install(
         let error = format!("another restore is writing {}", dir.display());
         return Err(with_failure_exit(StartError::new(
             error,
-            "wait for its end",
+            "wait until that restore has finished",
         )));
     }
     leftovers(dir)?;

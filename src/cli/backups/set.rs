@@ -98,7 +98,7 @@ impl MemberBackup {
         let name = self.name();
         match read_label(&dir.join(&self.folder)) {
             Ok(Some(label)) if label.member == self.member && label.name == self.backup => None,
-            Ok(Some(_)) => Some(format!("it is another backup than the one made of {name}")),
+            Ok(Some(_)) => Some(format!("it is not the backup that was made of {name}")),
             Ok(None) => Some(format!("the copy of {name} is missing")),
             Err(why) => Some(format!("the file BACKUP of {name}: {why}")),
         }

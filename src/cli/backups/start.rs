@@ -37,12 +37,10 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
     let has = |name: &str| tree::exists(&dir.join(name));
     let shown = dir.display();
     if IDENTITY.into_iter().any(has) {
-        return Ok(Some(format!(
-            "{nested}; the node does not use what lies there"
-        )));
+        return Ok(Some(format!("{nested}; the node does not use that data")));
     }
     let what = match has(set::FILE) {
-        true => "is the backup of a whole cluster, and no data directory:",
+        true => "is the backup of a whole cluster, not a data directory:",
         false => "has no data of its own, but",
     };
     Err(StartError::new(
@@ -94,7 +92,7 @@ fn restore_settings(
     apply(settings, list, restored.replication);
     Ok((!are_flags_equal).then(|| {
         let decided = &restored.topology;
-        format!("the configuration of the restored backup counts, not the flags: {decided}")
+        format!("the configuration of the restored backup applies, not the flags: {decided}")
     }))
 }
 
@@ -114,7 +112,7 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
 
 fn flags_override_warning(list: &MemberList) -> String {
     let recorded = list.as_settings();
-    format!("the flags count, although the backup was made with another configuration: {recorded}")
+    format!("the flags apply, although the backup was made with another configuration: {recorded}")
 }
 
 /// True if the settings have the same N, zones and virtual nodes as `list`.

@@ -70,7 +70,7 @@ impl<'a> Unpacker<'a> {
             return Ok(());
         }
         if self.zero_blocks > 0 {
-            return Err(invalid("the archive goes on after its end"));
+            return Err(invalid("the archive has data after its end marker"));
         }
         let (path, bytes) = parse_header(header)?;
         self.file = Some((Box::new(tree::create(&self.dir.join(&path))?), bytes));

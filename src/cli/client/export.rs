@@ -86,7 +86,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     for OfflineDir { dir, identity, .. } in &locked {
         let Some(identity) = identity else {
             let error = format!(
-                "{} has no good NODE: it is damaged, or a backup that is not whole",
+                "{} has no intact file NODE: it is damaged, or an incomplete backup",
                 dir.display()
             );
             return Err(StartError::new(error, CHECK_HINT));
@@ -128,7 +128,10 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
             }
         }
         if dirs.len() == before {
-            let error = format!("{} has the copy of no member", dir.display());
+            let error = format!(
+                "{} does not contain the backup of any member",
+                dir.display()
+            );
             return Err(StartError::new(error, CHECK_HINT));
         }
     }
@@ -240,7 +243,7 @@ impl Output {
         let (mut file, mut rows_before) = (None, 0);
         if let Some(path) = export.file.take() {
             let hint =
-                "-continue takes the file of an export that broke off; this one is left as it is";
+                "-continue takes the file of an interrupted export; this one is left as it is";
             let refused =
                 |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
             let (opened, rows) = reopen(&path, &mut export.range.start).map_err(refused)?;

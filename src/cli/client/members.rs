@@ -62,7 +62,7 @@ pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(
             let decided = client.call(Request::new(Method::Delete, "/cluster"))?;
             let what = text(&decided["what"]);
             client.print_line(&format!(
-                "epoch {}: \"{}\" is cancelled; the members are those of before",
+                "epoch {}: \"{}\" is cancelled; the members are unchanged",
                 decided["epoch"],
                 what.trim_start_matches(CANCEL)
             ))
@@ -163,7 +163,7 @@ impl AdminClient {
             return Ok(());
         }
         let question = format!(
-            "writes that only {} has are lost. Go on",
+            "writes that are stored only on {} will be lost. Continue",
             change.lost.join(" and ")
         );
         if !change.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !confirm(&question)
@@ -194,7 +194,7 @@ impl AdminClient {
                     "epoch {number}: \"{}\" was cancelled",
                     text(&decided["what"])
                 ),
-                "the members are those of before",
+                "the members are unchanged",
             ));
         }
         let gone = names(&before).filter(|name| !is_member(name) && !change.lost.contains(name));
@@ -221,7 +221,7 @@ impl AdminClient {
                 Ok(now) => now,
                 Err(failure) if failure.exit == NOT_DONE => {
                     return Err(StartError {
-                        hint: "the move goes on: kvstore cluster -at another member shows it"
+                        hint: "the change continues: run kvstore cluster -at with another member to see its progress"
                             .to_owned(),
                         ..failure
                     });
@@ -401,7 +401,7 @@ fn note(member: &Value) -> String {
         (_, why) if member["state"] != "up" && !why.is_empty() => why,
         (role, _) if role != "member" => role,
         _ if member["state"] == "up" && member["knows_epochs"] != true => {
-            "its program is too old for changes of members".to_owned()
+            "its version is too old for membership changes".to_owned()
         }
         _ if member["cleaning_bytes"].as_u64() > Some(0) => {
             "removes rows that it no longer keeps".to_owned()

@@ -334,7 +334,7 @@ fn keys_to_delete(
         let why = failure.error;
         warn(
             quiet,
-            &format!("no majority could list the keys, so some may stay ({why})"),
+            &format!("no majority could list the keys, so some may not be deleted ({why})"),
         );
         Ok(keys)
     })

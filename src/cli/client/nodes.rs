@@ -131,7 +131,7 @@ impl Nodes {
                 .map_err(|error| {
                     not_done(StartError::new(
                         format!("the download from {} broke off: {error}", self.current()),
-                        "kvstore status shows how the nodes are",
+                        "kvstore status shows the state of the nodes",
                     ))
                 })?;
             take(&piece)?;
@@ -188,7 +188,7 @@ impl Nodes {
             .map_err(|failure| match failure.exit {
                 UNKNOWN => StartError::new(
                     failure.error,
-                    "not known yet: look again with kvstore cluster",
+                    "the request may or may not have taken effect; kvstore cluster shows whether it has",
                 ),
                 _ => failure,
             })?;

@@ -20,9 +20,9 @@ pub(super) enum RequestKind {
 }
 
 const UNKNOWN_OUTCOME_HINT: &str =
-    "it may have been done or not; do it again, unless somebody else has changed the key since";
+    "it may have been done or not; repeat it, unless another client has changed the key since";
 
-const BACKUPS_HINT: &str = "kvstore backup -list shows which there are, and -rm NAME removes one";
+const BACKUPS_HINT: &str = "kvstore backup -list shows the backups, and -rm NAME removes one";
 
 fn failed(exit: u8, error: String, hint: &str) -> StartError {
     StartError {
@@ -88,7 +88,11 @@ pub(super) fn check_response(
             error,
             "CLIENT_TOKEN or CLIENT_TOKEN_FILE holds the token to send",
         ),
-        (_, 500..) => failed(NOT_DONE, error, "kvstore status shows how the nodes are"),
+        (_, 500..) => failed(
+            NOT_DONE,
+            error,
+            "kvstore status shows the state of the nodes",
+        ),
         _ => failed(
             NOT_DONE,
             error,

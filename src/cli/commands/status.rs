@@ -161,7 +161,7 @@ fn query_node(node: &str, authorization: Option<&str>) -> NodeReport {
     if report.error.is_none() {
         let why = match (report.health.is_null(), report.metrics.is_null()) {
             (true, _) => Some("this is not a kvstore node"),
-            (false, true) => Some("it is too busy to say whether others lack data"),
+            (false, true) => Some("it is too busy to report whether other members lack data"),
             (false, false) => None,
         };
         report.error = why.map(str::to_owned);
@@ -250,7 +250,7 @@ impl NodeReport {
         if full > 0 {
             let why = "the disk is full or fails";
             problems.push(format!(
-                "{why}: shards that take only deletions, or nothing: {full}"
+                "{why}: shards that accept only deletions, or no writes: {full}"
             ));
         } else if self.count("shards_low").unwrap_or(0) > 0 {
             let why = "the disk is nearly full: puts will soon be refused";

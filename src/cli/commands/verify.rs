@@ -25,6 +25,7 @@ use crate::checker::live::{Node, Observations, Plan, Settled, is_checkable, summ
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::authority;
 use crate::cli::config::{tls, tokens};
+use crate::cli::server::log::escape;
 use crate::cli::{StartError, help_if_requested, print_to};
 use crate::remote::{once, resolve};
 use crate::rt::linux;
@@ -34,7 +35,7 @@ use crate::rt::threaded::Clock;
 /// The hint of a usage error.
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
 const SECOND_SIGNAL_MESSAGE: &str =
-    "error: a second signal ends it at once\nhint: its keys were not deleted\n";
+    "error: a second signal ends the run at once\nhint: the keys of the run were not deleted\n";
 
 /// The maximum number of clients. Each is a thread with its own connection.
 const CLIENTS_MAX: u64 = 256;
@@ -315,7 +316,7 @@ fn cluster_size(
     Err(StartError {
         exit: EXIT_INCONCLUSIVE,
         ..StartError::new(
-            "no node says how many replicas it keeps",
+            "no node reports the replication factor",
             "are these nodes of kvstore, and do they need a token (CLIENT_TOKEN)?",
         )
     })
@@ -368,7 +369,7 @@ fn report_results(
     if observations.full {
         print_to(
             out,
-            "it ended early: the limit of recorded observations was reached\n",
+            "the run ended early: the limit of recorded observations was reached\n",
         );
     }
     if plan.write_quorum + plan.read_quorum <= plan.copies {
@@ -380,7 +381,7 @@ fn report_results(
     let is_consistent = report_violations(plan, observations, members.have_changed, out);
     report_convergence(members.count, nodes, settled, out);
     if let Some(why) = &observations.refused {
-        print_to(out, &format!("{}\n", crate::cli::server::log::escape(why)));
+        print_to(out, &format!("{}\n", escape(why)));
     }
     let is_conclusive = observations.refused.is_none() && is_checkable(&observations.history);
     if !is_conclusive {
@@ -415,13 +416,7 @@ fn report_violations(
     let mut is_consistent = true;
     for what in &observations.wrong {
         is_consistent = false;
-        print_to(
-            out,
-            &format!(
-                "a wrong answer: {}\n",
-                crate::cli::server::log::escape(what)
-            ),
-        );
+        print_to(out, &format!("invalid response: {}\n", escape(what)));
     }
     let history_result = plan.check_history_across_changes(&observations.history, members_changed);
     if let Err(unexplained) = check_linearizability(plan, observations, out).and(history_result) {
@@ -430,7 +425,7 @@ fn report_violations(
         print_to(
             out,
             &format!(
-                "a promise was broken, key {}{key:05}:\n{text}\n",
+                "a guarantee was violated, key {}{key:05}:\n{text}\n",
                 plan.prefix
             ),
         );
@@ -470,9 +465,11 @@ fn report_convergence(members: usize, nodes: &[Node], settled: &Settled, out: &m
     match settled.unequal {
         0 if settled.interrupted => print_to(
             out,
-            "interrupted: the copies were not compared to the end\n",
+            "interrupted: the comparison of the replicas is incomplete\n",
         ),
-        0 if !settled.silent.is_empty() => print_to(out, "all copies that were seen are equal\n"),
+        0 if !settled.silent.is_empty() => {
+            print_to(out, "the replicas on all nodes that answered are equal\n")
+        }
         0 if compared < members => print_to(
             out,
             &format!(
@@ -482,14 +479,14 @@ fn report_convergence(members: usize, nodes: &[Node], settled: &Settled, out: &m
         0 => print_to(out, &format!("all copies were equal after {took}\n")),
         unequal => print_to(
             out,
-            &format!("{unequal} keys had different copies after {took}\n"),
+            &format!("{unequal} keys still differed between replicas after {took}\n"),
         ),
     }
     for at in &settled.silent {
         let host = &nodes[*at].host;
         print_to(
             out,
-            &format!("{host} did not answer at the end, so its copies were not checked\n"),
+            &format!("{host} did not answer at the end, so its replicas were not checked\n"),
         );
     }
 }

@@ -46,8 +46,8 @@ pub fn validate(settings: &Settings) -> Result<ClusterSetup, StartError> {
     validate_member(settings, false)
 }
 
-/// Like [`validate`]. `has_voted` is true if the data directory has taken part in a membership change, in which case the
-/// flags need not list the current members.
+/// Like [`validate`]. `has_voted` is true if the data directory has taken part in a membership change, in which case
+/// the flags need not list the current members.
 pub(in crate::cli) fn validate_member(
     settings: &Settings,
     has_voted: bool,

@@ -8,8 +8,8 @@
 //! JWT_KEY="-----BEGIN                 a quoted value may span several lines
 //! ```
 //!
-//! Any other line is reported as malformed, and [`crate::cli::config::load`] decides whether that is an error. Variables are not
-//! expanded, and the environment of the process is never modified.
+//! Any other line is reported as malformed, and [`crate::cli::config::load`] decides whether that is an error.
+//! Variables are not expanded, and the environment of the process is never modified.
 
 /// One `KEY=VALUE` assignment.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,8 +49,8 @@ pub fn parse(text: &str) -> Result<Vec<Assignment>, Malformed> {
     }
 }
 
-/// Parses a file, and continues after malformed lines. `is_setting` returns whether a name is a kvstore setting. A quoted
-/// value that would span the assignment of such a setting is reported as an unclosed quote.
+/// Parses a file, and continues after malformed lines. `is_setting` returns whether a name is a kvstore setting. A
+/// quoted value that would span the assignment of such a setting is reported as an unclosed quote.
 pub(super) fn parse_lenient(text: &str, is_setting: impl Fn(&str) -> bool) -> ParsedFile {
     let mut parsed = ParsedFile::default();
     let mut rest = text;

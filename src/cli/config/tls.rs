@@ -169,8 +169,8 @@ pub(in crate::cli) fn unused_certificate_warning(settings: &Settings) -> Option<
     is_unused.then_some("TLS_CERT_FILE is set and TLS_MODE is off: nothing is encrypted")
 }
 
-/// Returns a warning if the certificate chain expires soon or has expired. Its text changes once a day. `expires_at` and `now`
-/// are Unix times in seconds.
+/// Returns a warning if the certificate chain expires soon or has expired. Its text changes once a day. `expires_at`
+/// and `now` are Unix times in seconds.
 pub(in crate::cli) fn expiry_warning(expires_at: u64, now: u64) -> Option<String> {
     const DAY: u64 = 24 * 3600;
     let when = match expires_at.checked_sub(now) {

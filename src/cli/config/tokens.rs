@@ -1,4 +1,4 @@
-//! Loads bearer tokens: those that a node accepts, and the one that commands such as `get` and `commands::status` send.
+//! Loads bearer tokens: those that a node accepts, and the one that commands such as `get` and `status` send.
 //!
 //! | Setting | Allows |
 //! |---|---|

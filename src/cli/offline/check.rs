@@ -163,7 +163,8 @@ impl Report {
         );
     }
 
-    /// Prints the summary. `member_suffix` is what must be appended to `dir` to name a data directory for `kvstore salvage`.
+    /// Prints the summary. `member_suffix` is what must be appended to `dir` to name a data directory for `kvstore
+    /// salvage`.
     fn print_summary(&self, dir: &str, member_suffix: &str, out: &mut dyn Write) {
         let shards = self.shards;
         let CheckStats {

@@ -55,7 +55,7 @@ pub(super) fn describe_loss(damage: &Damage) -> Option<String> {
             groups(writes)
         )),
         Lost::Deletions(keys) => Some(format!(
-            "nothing is missing, but keys {} that were deleted may be there again",
+            "nothing is missing, but keys {} that were deleted may have reappeared",
             range(keys)
         )),
     }

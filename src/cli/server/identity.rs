@@ -88,8 +88,8 @@ enum NodeFileError {
     Unreadable(io::ErrorKind, String),
 }
 
-/// Reads the identity of `dir`, or creates one. `requested` is the value of `-shards` with its source. Without it, a new
-/// directory gets `cores` shards. The caller must hold the directory lock.
+/// Reads the identity of `dir`, or creates one. `requested` is the value of `-shards` with its source. Without it, a
+/// new directory gets `cores` shards. The caller must hold the directory lock.
 pub fn open(
     dir: &Path,
     requested: Option<(u16, Source)>,

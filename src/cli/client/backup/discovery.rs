@@ -42,7 +42,8 @@ pub(super) fn discover(
         return refused(why.to_owned(), "name a member of the cluster");
     }
     if let Some(what) = status["change"]["what"].as_str() {
-        let hint = "kvstore cluster shows the change; make the backup after its end";
+        let hint =
+            "kvstore cluster shows the change; make the backup after the change has finished";
         return refused(format!("the members are changing: {what}"), hint);
     }
     // A member on a wrong or empty directory would deliver a backup without its rows.
@@ -50,7 +51,7 @@ pub(super) fn discover(
     if let Some(member) = members.find(|member| member["state"] == "mismatch") {
         let [name, why] = ["name", "why"].map(|field| member[field].as_str().unwrap_or_default());
         let error = format!("{first} and {name} do not accept each other: {why}");
-        return refused(error, "kvstore status shows how the nodes are");
+        return refused(error, "kvstore status shows the state of the nodes");
     }
     if membership.names.is_empty() {
         let error = format!("{first} does not list the members of its cluster");
@@ -96,7 +97,7 @@ fn locate(
             }
             Ok(status) if Membership::of(&status) != *membership => StartError::new(
                 format!("{url} has another list of members"),
-                "kvstore status shows how the nodes are",
+                "kvstore status shows the state of the nodes",
             ),
             Ok(status) => return Ok((url, status)),
             Err(failure) => failure,

@@ -142,7 +142,7 @@ impl BackupRun {
                 .map_err(|failure| {
                     not_done(StartError::new(
                         failure.error,
-                        "no backup was made; kvstore status shows how the nodes are",
+                        "no backup was made; kvstore status shows the state of the nodes",
                     ))
                 })?
                 .bytes;
@@ -153,7 +153,7 @@ impl BackupRun {
             if Membership::of(&status?) != *membership {
                 return Err(not_done(StartError::new(
                     "the members changed during the backup",
-                    "kvstore cluster shows the change; make the backup after its end",
+                    "kvstore cluster shows the change; make the backup after the change has finished",
                 )));
             }
         }

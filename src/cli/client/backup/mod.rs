@@ -65,7 +65,9 @@ fn on_named_nodes(
     if let Some(worst) = failures.iter().max_by_key(|failure| failure.exit) {
         let errors: Vec<&str> = failures.iter().map(|failure| &*failure.error).collect();
         let hint = match worst.exit {
-            UNKNOWN => "the node may still be at it: kvstore backup -list shows what it has",
+            UNKNOWN => {
+                "the node may still be working on the backup: kvstore backup -list shows what it has"
+            }
             _ => &worst.hint,
         };
         return Err(StartError {
@@ -125,7 +127,10 @@ fn request_json<T: DeserializeOwned>(
 ) -> Result<T, StartError> {
     serde_json::from_slice(&node.call(request, kind)?.body).map_err(|error| {
         not_done(StartError::new(
-            format!("{} answers with no backup: {error}", node.current()),
+            format!(
+                "the response of {} does not describe a backup: {error}",
+                node.current()
+            ),
             "kvstore status shows its version",
         ))
     })

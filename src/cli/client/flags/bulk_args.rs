@@ -40,7 +40,7 @@ pub(super) fn is_input(word: &[u8], raw: &RawFlags) -> bool {
 fn check_no_file(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
     match words.iter().find(|word| is_file_name(word)) {
         Some(word) => Err(StartError::usage(
-            format!("{:?} names a file, and no node", path_of(word)),
+            format!("{:?} names a file, not a node", path_of(word)),
             hint,
         )),
         None => Ok(()),

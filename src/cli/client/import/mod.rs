@@ -108,7 +108,7 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
             .max_by_key(|it| it.exit)
         {
             let hint = format!(
-                "-skip {} goes on behind what is stored for certain; {}",
+                "-skip {} resumes after the rows that are certainly stored; {}",
                 group.resume_skip, failure.hint
             );
             return Err(StartError {

@@ -53,7 +53,7 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
             let (before, number) = (self.lines, self.lines + 1);
             let bad = |why: &str| {
                 let hint = format!(
-                    "only the lines before it are stored; -skip {before} goes on at this line, -skip {number} after it"
+                    "only the lines before it are stored; -skip {before} resumes at this line, -skip {number} after it"
                 );
                 StartError::new(format!("line {number}: {why}"), hint)
             };
@@ -84,7 +84,7 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                         );
                         return Err(StartError::new(
                             error,
-                            "those are stored; -partial takes a file that was changed",
+                            "those are stored; -partial accepts a file that was changed",
                         ));
                     }
                     (self.rows, self.unparsed, self.has_end_marker) = (0, 0, true);
@@ -121,7 +121,7 @@ impl<R> NdjsonRows<R> {
         StartError::new(
             format!("the file is cut off after line {lines}, {detail}"),
             format!(
-                "its rows are stored; -skip {lines} goes on in the whole file, and -partial takes lines that are no whole export"
+                "its rows are stored; -skip {lines} resumes in the complete file, and -partial accepts an incomplete export"
             ),
         )
     }

@@ -67,7 +67,7 @@ impl<P: Parser> Rows for CountedRows<P> {
             let stored = || match before {
                 0 => "nothing was stored".to_owned(),
                 _ => format!(
-                    "only the rows before it are stored; -skip {before} goes on at this row"
+                    "only the rows before it are stored; -skip {before} resumes at this row"
                 ),
             };
             let Some(parsed) = self.parser.next().map_err(|it| it.with_hint(stored()))? else {
@@ -84,7 +84,7 @@ impl<P: Parser> Rows for CountedRows<P> {
                     if rows != found && !self.partial {
                         return Err(StartError::new(
                             format!("the export had {rows} rows, and here are {found}"),
-                            "those are stored; -partial takes a file that was changed",
+                            "those are stored; -partial accepts a file that was changed",
                         ));
                     }
                 }

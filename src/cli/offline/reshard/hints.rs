@@ -72,7 +72,7 @@ pub(super) async fn new_shards(
                     Ok(())
                 }
                 _ if Hint::decode(row).is_some() => Ok(()),
-                _ => Err(format!("row {} is no hint", row.key.escape_ascii())),
+                _ => Err(format!("row {} is not a hint", row.key.escape_ascii())),
             }
         };
         old.read(tree.owner.shard, &mut visit_row).await?;

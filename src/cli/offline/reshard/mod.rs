@@ -94,8 +94,9 @@ pub(in crate::cli) fn reshard(
         ..error
     })?;
     if let Some(why) = &copied.marker_error {
-        let warning =
-            format!("warning: nothing here stops a start on the old directory, because {why}");
+        let warning = format!(
+            "warning: nothing prevents a node from starting on the old directory, because {why}"
+        );
         print_to(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
     }
     for line in summary(&plan, &copied, &names) {
