@@ -58,8 +58,8 @@
 //! - Success is reported only when the log is on stable storage.
 //! - Every queue is bounded, and a request that finds a queue full gets `503`.
 //!
-//! TLS is handled below this module, in `rt::Net`. The replication logic is in `crate::cluster`, and is described in
-//! docs/internals/replication.md.
+//! TLS is handled below this module, in `rt::net::Net`. The replication logic is in `crate::cluster`, and is described
+//! in docs/internals/replication.md.
 
 mod admin;
 pub mod api;
@@ -166,8 +166,8 @@ pub type Announce = Box<dyn FnOnce(&Started)>;
 
 /// Serves on this core until `Rt::stop` is raised, or a part of the node fails (which raises it).
 ///
-/// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `shared::logging` receives
-/// occasional log lines for the operator: corrupt data, a failed log, peers that go down and come back.
+/// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `log_handler`
+/// receives occasional log lines for the operator: corrupt data, a failed log, peers that go down and come back.
 pub async fn run(
     rt: Rt,
     port: Port<Msg>,

@@ -30,15 +30,8 @@ const TOLERATED: &[[&str; 2]] = &[
     ["src/store/recovery/open.rs", "fn recover has"],
     ["src/", "files import each other"],
     ["", "a comment line is wider"],
-    ["src/node/admin/", "roster: say"],
     ["src/node/", "healing: say"],
-    [
-        "src/node/coordinator/write.rs",
-        "Level::Default does not exist",
-    ],
-    ["src/node/mod.rs", "rt::Net does not exist"],
-    ["src/node/admin/", "oordinator"],
-    ["src/node/watch/", "oordinator"],
+    ["src/node/coordinator/write.rs"],
 ];
 
 /// Adds every `.rs` file below `folder` to `into`, in path order.

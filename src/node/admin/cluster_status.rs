@@ -3,8 +3,8 @@
 //! Any core forwards the request to core 0. That core collects this node's status, asks each member for its own, and
 //! responds when all have replied or `QUERY_TIMEOUT` has passed.
 //!
-//! Members are queried only while clients ask, and at most once per `QUERY_INTERVAL` however many clients do. For a member
-//! that does not reply, its last status is shown with its age.
+//! Members are queried only while clients ask, and at most once per `QUERY_INTERVAL` however many clients do. For a
+//! member that does not reply, its last status is shown with its age.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -120,15 +120,16 @@ impl ClusterStatusQuery {
     }
 
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
-        let (config, view, roster) = (&members.config, members.view(), &members.peers.member_table);
-        let epoch = &roster.epoch;
+        let (config, view, member_table) =
+            (&members.config, members.view(), &members.peers.member_table);
+        let epoch = &member_table.epoch;
         // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
         // lag.
         let placement = match members.placement.number == epoch.number {
             true => Rc::clone(&members.placement),
-            false => Rc::new(roster.placement()),
+            false => Rc::new(member_table.placement()),
         };
-        let is_me = |node| node == config.me && roster.own_member().is_some();
+        let is_me = |node| node == config.me && member_table.own_member().is_some();
         let report_of = |node| match is_me(node) {
             true => Some((Duration::ZERO, &self.local)),
             false => self
@@ -138,11 +139,11 @@ impl ClusterStatusQuery {
         };
         let mut configs: Vec<&MemberConfig> = epoch
             .members()
-            .filter(|_| roster.role != Role::Waiting)
+            .filter(|_| member_table.role != Role::Waiting)
             .collect();
         configs.sort_by_key(|member| &member.name);
         let all = configs.into_iter().filter_map(|member| {
-            let node = roster.find(&member.name)?;
+            let node = member_table.find(&member.name)?;
             let role = match &epoch.next {
                 Some(_) if member.since == epoch.number => "joining",
                 Some(next) if next.member(&member.name).is_none() => "leaving",
@@ -162,13 +163,13 @@ impl ClusterStatusQuery {
         json!({
             "epoch": epoch.number,
             "me": config.own_name(),
-            "not_member": roster.exclusion_reason(),
+            "not_member": member_table.exclusion_reason(),
             "n": members.replication_factor(),
             "w": members.quorums.0,
             "r": members.quorums.1,
             "virtual_nodes": epoch.list.virtual_nodes,
             "last_change": epoch.what,
-            "change": epoch.next.as_ref().map(|_| change_progress(roster, &placement, |node| Some(report_of(node)?.1))),
+            "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),
             "members": all.collect::<Value>(),
         })
     }
@@ -176,7 +177,7 @@ impl ClusterStatusQuery {
 
 /// The progress of a membership change, according to the reports of the members that stream rows.
 fn change_progress<'a>(
-    roster: &MemberTable,
+    member_table: &MemberTable,
     placement: &Placement,
     report_of: impl Fn(NodeId) -> Option<&'a Value>,
 ) -> Value {
@@ -200,10 +201,10 @@ fn change_progress<'a>(
             moved.saturating_add(left).saturating_add(bytes),
             left.saturating_add(bytes_left),
         );
-        waits_for.extend((left > 0).then(|| roster.name(from)));
+        waits_for.extend((left > 0).then(|| member_table.name(from)));
     }
     json!({
-        "what": roster.epoch.what,
+        "what": member_table.epoch.what,
         "slices": slices,
         "slices_left": slices_left,
         "bytes": bytes,

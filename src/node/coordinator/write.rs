@@ -3,15 +3,16 @@
 //! A write passes through these functions, in this order:
 //!
 //! 1. `Coordinator::write_key` is the entry point for a client's write of one key. Batches enter at the next step.
-//! 2. `Coordinator::route_write` routes rows to the core that owns their shard, which coordinates the write whether or not
-//!    this node is a replica.
-//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority first asks a
-//!    majority for the newest version (`quorum_query`).
-//! 4. On a standalone node, `Coordinator::write_standalone` appends the rows to the write-ahead log, and the write ends there.
-//! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos proposals enter
-//!    here.
-//! 6. `Coordinator::run_write_actions` executes the state machine's actions, at first and after each event: it sends the rows,
-//!    stores hints and answers the client.
+//! 2. `Coordinator::route_write` routes rows to the core that owns their shard, which coordinates the write whether or
+//!    not this node is a replica.
+//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority
+//!    first asks a majority for the newest version (`quorum_query`).
+//! 4. On a standalone node, `Coordinator::write_standalone` appends the rows to the write-ahead log, and the write ends
+//!    there.
+//! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
+//!    proposals enter here.
+//! 6. `Coordinator::run_write_actions` executes the state machine's actions, at first and after each event: it sends
+//!    the rows, stores hints and answers the client.
 //!
 //! For a write to a majority, a replica that has promised a higher ballot does not count towards that majority
 //! (`cas::forward`). The rows are kept until the state machine finishes, because a hint may need them long after the
@@ -94,7 +95,7 @@ impl Coordinator {
         self.required_replicas(level, cluster.members.quorums.0)
     }
 
-    /// The number of replicas that `level` requires, where `default` applies to `Level::Default`.
+    /// The number of replicas that `level` requires, where `default` applies to `ConsistencyLevel::Default`.
     pub(super) fn required_replicas(
         &self,
         level: ConsistencyLevel,

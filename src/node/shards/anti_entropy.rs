@@ -142,7 +142,7 @@ mod tests {
     fn a_range_that_exactly_fills_a_page_is_scanned_once() {
         let world = World::new(1);
         let rt = world.boot(1, 1).remove(0);
-        let options = crate::node::tests::single::config(1).store;
+        let options = crate::node::tests::boot::config(1).store;
         let (path, bytes) = initial_current(0);
         world.disk(1).write(&options.dir.join(path), &bytes);
         let log_handler: LogHandler = Rc::new(|_: &str| {}).into();

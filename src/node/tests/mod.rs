@@ -1,7 +1,7 @@
 //! Tests that run complete nodes in the simulator: a standalone node in `single`, and several nodes in `cluster`.
 
-mod boot;
+pub(super) mod boot;
 mod client;
 mod cluster;
 mod serialized;
-pub(super) mod single;
+mod single;

@@ -6,10 +6,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub(in crate::node) use super::boot::config;
-use super::boot::{CoreResults, Log, PORT, SERVER, init_disk, start, until_announced};
-use super::client::with_client;
-pub(super) use super::client::{Client, get, post, put};
+use super::boot::{CoreResults, Log, PORT, SERVER, config, init_disk, start, until_announced};
+use super::client::{Client, get, post, put, with_client};
 use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };
