@@ -7,8 +7,8 @@
 //! cargo bench --bench engine -- value=65536 keys=16000 load settle
 //! ```
 //!
-//! One shard on one core, with a memtable of 8 MiB and a cache of 32 MiB. Values can be compressed to about half, as those
-//! of `db_bench`. Phases, in the order given:
+//! One shard on one core, with a memtable of 8 MiB and a cache of 32 MiB. Values can be compressed to about half, as
+//! those of `db_bench`. Phases, in the order given:
 //!
 //! - `load`: random writes of 16 byte keys and 100 byte values in durable batches of 1000, one after the other;
 //!   of longer values a batch has as many bytes, or one
@@ -17,8 +17,8 @@
 //! - `scan10`, `scan100`: scans of 10 or 100 rows from a random key
 //! - `hot`, `hot10`, `hot100`: reads and scans within the first hundredth of the keys
 //!
-//! A folder that a `load` has filled can be measured again without it. Keys are those of RocksDB's `db_bench`, so that it
-//! can run beside this; docs/performance.md says how.
+//! A folder that a `load` has filled can be measured again without it. Keys are those of RocksDB's `db_bench`, so that
+//! it can run beside this; docs/performance.md says how.
 #![expect(
     clippy::disallowed_methods,
     clippy::print_stdout,

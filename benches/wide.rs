@@ -1,8 +1,8 @@
 //! Measures the cost of a request in simulated clusters with many cores or members: sends, receives and bytes. The
 //! figures do not depend on the host. Each core has 16 connections.
 //!
-//! `held` is the most that the heap has grown during the load, for each request in flight. Clients, network and disks are
-//! in the same heap, and so are the rows that puts have stored.
+//! `held` is the most that the heap has grown during the load, for each request in flight. Clients, network and disks
+//! are in the same heap, and so are the rows that puts have stored.
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![expect(unsafe_code, reason = "an allocator that counts")]
 

@@ -139,7 +139,8 @@ impl WaitQueue {
         fits
     }
 
-    /// Joins the queue and returns a ticket. [`WaitQueue::grant_next`] returns the same ticket once the bytes have been reserved.
+    /// Joins the queue and returns a ticket. [`WaitQueue::grant_next`] returns the same ticket once the bytes have been
+    /// reserved.
     pub fn wait(&mut self, bytes: u64) -> u64 {
         self.last_ticket += 1;
         self.waiting.push_back((self.last_ticket, bytes));

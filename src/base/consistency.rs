@@ -13,8 +13,8 @@ pub enum ConsistencyLevel {
 }
 
 impl ConsistencyLevel {
-    /// Returns the number of replicas that this level requires with the replication factor `replication_factor`, or `None` if that
-    /// number is not between 1 and `replication_factor`.
+    /// Returns the number of replicas that this level requires with the replication factor `replication_factor`, or
+    /// `None` if that number is not between 1 and `replication_factor`.
     #[must_use]
     pub fn needed(self, default: u16, replication_factor: u16) -> Option<u16> {
         let needed = match self {

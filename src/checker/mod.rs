@@ -2,10 +2,11 @@
 //! cluster that `kvstore verify` tests.
 //!
 //! [`client`] draws an operation, and [`request`] turns it into an HTTP request, with keys and values encoded by
-//! [`encoding`]. [`response`] interprets the response as entries of a history ([`record`]). [`history`] then checks that
-//! one register per key explains all entries.
+//! [`encoding`]. [`response`] interprets the response as entries of a history ([`record`]). [`history`] then checks
+//! that one register per key explains all entries.
 //!
-//! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check, [`linearizability`].
+//! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check,
+//! [`linearizability`].
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 

@@ -11,12 +11,13 @@
 //!
 //! A node with a new disk, or with slices that other nodes replicated before, is a replica without its rows. It would
 //! answer "not found" for keys that the others have and, if it counted towards R, hide acknowledged writes. The members
-//! that have the rows know what they must still send: their dirty slices ([`crate::cluster::hints`]) stay on their disks until
-//! this node has all rows on stable storage. Each pong reports whether rows are pending, and three kinds of report
-//! count:
+//! that have the rows know what they must still send: their dirty slices ([`crate::cluster::hints`]) stay on their
+//! disks until this node has all rows on stable storage. Each pong reports whether rows are pending, and three kinds of
+//! report count:
 //!
 //! - The first report that a new data directory gets from a member. If rows are pending, the directory lacks them. A
-//!   directory that has been a member's before has its rows, even if a new member brings more ([`Bootstrap::mark_established`]).
+//!   directory that has been a member's before has its rows, even if a new member brings more
+//!   ([`Bootstrap::mark_established`]).
 //! - The report that a member has accepted this directory in place of another ([`Bootstrap::on_replaced`]). That member
 //!   may have sent all its rows before its first report, and the rows that it has missed itself are on other members.
 //! - The report that nothing is pending any more. All members must have reported this, not only those that had rows

@@ -21,8 +21,8 @@
 //!   condition until a row with a higher ballot is chosen. The only exception is a sole proposal that no replica
 //!   stored.
 //!
-//! Replies are counted in [`crate::cluster::quorum_tracker`], [`crate::cluster::read`] and [`crate::cluster::write`]. The acceptor's promises are in
-//! `store::paxos::promises`.
+//! Replies are counted in [`crate::cluster::quorum_tracker`], [`crate::cluster::read`] and [`crate::cluster::write`].
+//! The acceptor's promises are in `store::paxos::promises`.
 
 use std::collections::VecDeque;
 

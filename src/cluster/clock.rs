@@ -11,8 +11,8 @@
 //!
 //! Of two writes, the one with the higher version wins, and a version begins with the coordinator's wall clock. The
 //! writes of a node whose clock is behind would lose to older writes, and those of a node whose clock is ahead would
-//! win over newer ones. A node with a skewed clock therefore refuses client writes ([`SkewDetector::excessive_skew_ms`]). It still
-//! serves reads, and stores the writes that other nodes coordinate.
+//! win over newer ones. A node with a skewed clock therefore refuses client writes
+//! ([`SkewDetector::excessive_skew_ms`]). It still serves reads, and stores the writes that other nodes coordinate.
 //!
 //! The local clock is skewed if the clocks of more than half of the members are known, and it differs from their median
 //! by more than `CLOCK_SKEW_MAX`. The local clock counts as one of the known clocks. With an even number of clocks, the
@@ -43,8 +43,8 @@ pub use crate::cluster::released::in_clock::*;
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a sample is preferred to a later one with a longer round trip.
 const PRECISE_SAMPLE_PREFERENCE: Duration = Duration::from_secs(5);
-/// The offset in milliseconds below which a logged skew counts as resolved. It is lower than `CLOCK_SKEW_LOGGED`, so that
-/// an offset near that threshold is not logged repeatedly.
+/// The offset in milliseconds below which a logged skew counts as resolved. It is lower than `CLOCK_SKEW_LOGGED`, so
+/// that an offset near that threshold is not logged repeatedly.
 const SKEW_RESOLVED_BELOW_MS: u64 = CLOCK_SKEW_LOGGED.as_millis() as u64 / 2;
 /// The offset in milliseconds below which client writes are accepted again. It is lower than `CLOCK_SKEW_MAX`, so that
 /// an offset near that limit does not switch writes on and off.

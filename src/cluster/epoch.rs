@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Epoch 0 is the member list in the settings. Each later epoch is decided by the members of the previous one, with
-//! Paxos ([`crate::cluster::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the first
-//! configuration. Members compare it in the handshake.
+//! Paxos ([`crate::cluster::vote`]). The sequence of epochs is identified by the cluster id, which is the digest of the
+//! first configuration. Members compare it in the handshake.
 //!
 //! These types are serialized as JSON, both between members and in the file `EPOCH`.
 

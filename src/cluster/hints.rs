@@ -202,9 +202,9 @@ impl Handoff {
 
     /// Decides whether to store a hint that takes `bytes` in the log.
     ///
-    /// `is_local_replica` says that this node replicates the slice too. If it does not, a pass would find nothing to send, so the
-    /// hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to learn when
-    /// the hint will be replayed.
+    /// `is_local_replica` says that this node replicates the slice too. If it does not, a pass would find nothing to
+    /// send, so the hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to
+    /// learn when the hint will be replayed.
     pub fn offer(
         &mut self,
         now: Instant,

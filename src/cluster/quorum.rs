@@ -63,8 +63,9 @@ impl RequiredAcks {
     }
 }
 
-/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor `configured_for`.
-/// Their guarantees are preserved: a majority stays a majority, and if W + R > N held before, it still holds.
+/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor
+/// `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before, it
+/// still holds.
 #[must_use]
 pub fn scale_quorums(
     (write, read): (u16, u16),

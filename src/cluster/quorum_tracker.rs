@@ -55,8 +55,8 @@ impl QuorumTracker {
         self.majority.progress(self.complete)
     }
 
-    /// True if the replica at index `index` is still needed for a majority, assuming that all replicas in `requested` reply
-    /// and are complete.
+    /// True if the replica at index `index` is still needed for a majority, assuming that all replicas in `requested`
+    /// reply and are complete.
     #[must_use]
     pub fn needs(&self, index: usize, requested: ReplicaMask) -> bool {
         self.majority.useful_replicas(requested) >> index & 1 == 1

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Each member compares the list of its last start with the new one. All members get the same result, because the list
-//! determines the ring ([`crate::cluster::ring`]). Members are matched by name, so the others treat a renamed member as a new
-//! replica. Only the renamed member knows which slices it replicated under its old name, and it sends those.
+//! determines the ring ([`crate::cluster::ring`]). Members are matched by name, so the others treat a renamed member as
+//! a new replica. Only the renamed member knows which slices it replicated under its old name, and it sends those.
 //!
 //! Every former replica of a slice sends all its rows of that slice, even if other former replicas do the same, because
 //! each may hold rows that no other has. Nothing is sent between members that replicate a slice both before and after.

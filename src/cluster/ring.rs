@@ -313,7 +313,8 @@ impl Ring {
         }
     }
 
-    /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below `id_limit`.
+    /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below
+    /// `id_limit`.
     #[must_use]
     pub fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
         self.replicas

@@ -19,11 +19,11 @@
 //! entire shards anyway. Giving each slice to the least loaded replica instead would make every scan wait for every
 //! node.
 //!
-//! Planning takes thousands of steps, many times more than the rest of a short scan. [`ScanPlanner`] therefore caches the
-//! plans together with their inputs. Each request compares those inputs, so a stale plan is never used.
+//! Planning takes thousands of steps, many times more than the rest of a short scan. [`ScanPlanner`] therefore caches
+//! the plans together with their inputs. Each request compares those inputs, so a stale plan is never used.
 //!
-//! When a reader fails, [`ScanPlanner::plan_replacements`] plans its slices again in the same way, among the replicas that do not read
-//! them yet.
+//! When a reader fails, [`ScanPlanner::plan_replacements`] plans its slices again in the same way, among the replicas
+//! that do not read them yet.
 //!
 //! A plan names nodes only. The caller splits each node's part by shard.
 

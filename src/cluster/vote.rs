@@ -56,8 +56,8 @@ impl<V> Acceptor<V> {
 
 /// Returns the quorum size for `voters` acceptors, which is normally a majority.
 ///
-/// `has_in_place_replacement` says that one acceptor's data directory has been replaced and can never vote again. Half of all acceptors
-/// are then enough: they are a majority of the others, which intersects every earlier majority.
+/// `has_in_place_replacement` says that one acceptor's data directory has been replaced and can never vote again. Half
+/// of all acceptors are then enough: they are a majority of the others, which intersects every earlier majority.
 #[must_use]
 pub fn votes_needed(voters: usize, has_in_place_replacement: bool) -> usize {
     (voters - usize::from(has_in_place_replacement)) / 2 + 1

@@ -5,8 +5,9 @@
 //! Size Ext    Data  ..  Size  Trailer name/value
 //! ```
 //!
-//! Stricter than the grammar where no real sender needs it: at most 16 digits, no quoted CRLF. Extensions and trailers are checked, counted against `CHUNK_OVERHEAD_BYTES_MAX` and dropped: a trailer never
-//! becomes a field (RFC 9110 6.5.1).
+//! Stricter than the grammar where no real sender needs it: at most 16 digits, no quoted CRLF. Extensions and trailers
+//! are checked, counted against `CHUNK_OVERHEAD_BYTES_MAX` and dropped: a trailer never becomes a field (RFC 9110
+//! 6.5.1).
 
 use super::head::is_token;
 use super::status::{Reject, Status};

@@ -51,8 +51,8 @@ pub struct Request<'a> {
     pub fetch_site: FetchSite,
     /// `X-KV-After`: a version the client has seen.
     pub after: Option<&'a [u8]>,
-    /// Whether the request is meant for one state or a part of the value only (`If-Match` and the like, `Content-Range`):
-    /// writing regardless would overwrite what the client wants to keep.
+    /// Whether the request is meant for one state or a part of the value only (`If-Match` and the like,
+    /// `Content-Range`): writing regardless would overwrite what the client wants to keep.
     pub is_conditional: bool,
     /// Whether the body is encoded (`Content-Encoding` other than `identity`).
     pub is_encoded: bool,

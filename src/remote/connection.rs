@@ -75,8 +75,8 @@ impl Connection {
         self.parser = ResponseParser::new(RESPONSE_BYTES_MAX);
     }
 
-    /// Switches to streaming mode, in which [`Connection::send`] returns as soon as the first lines of an NDJSON response have
-    /// arrived. Call [`Connection::close`] before the next request.
+    /// Switches to streaming mode, in which [`Connection::send`] returns as soon as the first lines of an NDJSON
+    /// response have arrived. Call [`Connection::close`] before the next request.
     pub fn stream(&mut self) {
         self.take_chunk = Some(ResponseParser::take_lines);
     }

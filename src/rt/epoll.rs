@@ -61,7 +61,8 @@ impl Epoll {
     /// seccomp filter forbids `epoll_pwait2`.
     pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<usize> {
         let timeout = timespec(timeout);
-        // SAFETY: `ready_events` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal mask.
+        // SAFETY: `ready_events` has room for EVENTS_MAX events; the kernel only reads the time; there is no signal
+        // mask.
         let count = unsafe {
             libc::syscall(
                 libc::SYS_epoll_pwait2,

@@ -102,8 +102,8 @@ impl Rt {
         either!(&self.0, it => it.remove(path).await)
     }
 
-    /// Gives a file that no longer changes a second name, which must be free. Where a hard link cannot be made, the file
-    /// is copied. Durable after `sync_dir` of its parent.
+    /// Gives a file that no longer changes a second name, which must be free. Where a hard link cannot be made, the
+    /// file is copied. Durable after `sync_dir` of its parent.
     pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         either!(&self.0, it => it.link(from, to).await)
     }

@@ -16,8 +16,8 @@ pub fn jobs_at_once() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `on_result`. Once `on_result` returns
-/// `false`, no further work is started.
+/// Calls `work` for each number of the range, on `jobs` threads, and passes each result to `on_result`. Once
+/// `on_result` returns `false`, no further work is started.
 pub fn run_parallel<T: Send>(
     numbers: Range<u64>,
     jobs: usize,

@@ -1,8 +1,8 @@
 //! Host name lookup through the C library, in a way that is safe for a statically linked program.
 //!
 //! glibc loads the modules that `/etc/nsswitch.conf` names as shared libraries. A static program that loads one gets a
-//! second C library with it, and crashes in modules such as `myhostname`. A static build therefore ignores that file and
-//! uses `/etc/hosts` and DNS, which are built into glibc since 2.34.
+//! second C library with it, and crashes in modules such as `myhostname`. A static build therefore ignores that file
+//! and uses `/etc/hosts` and DNS, which are built into glibc since 2.34.
 //!
 //! This file uses only `std`, because `tests/node/install.rs` links it into a small static program.
 

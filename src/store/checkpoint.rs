@@ -17,8 +17,8 @@ use super::format::edit::Edit;
 use super::format::{Owner, initial_current, shard_dir, table_name};
 use super::manifest::{AppendError, RecoveredManifest};
 
-/// The interval at which the progress of the flush is polled. `Scheduler::wait_until` supports only one waiter, and `close`
-/// needs it.
+/// The interval at which the progress of the flush is polled. `Scheduler::wait_until` supports only one waiter, and
+/// `close` needs it.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Store {

@@ -68,7 +68,8 @@ impl Completions {
         into.append(&mut self.done.borrow_mut());
     }
 
-    /// Returns `ReadySegment` if an outcome is waiting or a shard has failed. Otherwise the task is woken when that happens.
+    /// Returns `ReadySegment` if an outcome is waiting or a shard has failed. Otherwise the task is woken when that
+    /// happens.
     pub fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         let has_failed = !self.failure_taken.get() && self.failure.borrow().is_some();
         if has_failed || !self.done.borrow().is_empty() {

@@ -307,8 +307,8 @@ impl Manifest {
         written
     }
 
-    /// Writes and syncs a manifest file with a snapshot of `contents`. `spare_pages` is the number of pages left for edits,
-    /// or `None` for the usual number.
+    /// Writes and syncs a manifest file with a snapshot of `contents`. `spare_pages` is the number of pages left for
+    /// edits, or `None` for the usual number.
     async fn write(
         &self,
         id: u64,

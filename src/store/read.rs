@@ -131,8 +131,8 @@ struct LoadedBlock {
     block: Rc<Block>,
 }
 
-/// Returns true if no older source can hold a newer entry than `stored`. Otherwise stores the newer of `stored` and `best`
-/// in `best`.
+/// Returns true if no older source can hold a newer entry than `stored`. Otherwise stores the newer of `stored` and
+/// `best` in `best`.
 fn ends_search(stored: &StoredEntry<'_>, best: &mut Option<OwnedEntry>) -> bool {
     if !stored.late {
         return true;

@@ -27,7 +27,8 @@ fn start(cwd: &Path, backend: &str) -> Node {
     Node::start(cwd, &[("IO_BACKEND", backend)], &["-cores", "1"])
 }
 
-/// Checks that the node stores a value, and that the banner, both forms of `/metrics` and `kvstore status` name `backend`.
+/// Checks that the node stores a value, and that the banner, both forms of `/metrics` and `kvstore status` name
+/// `backend`.
 fn assert_serves_on(node: &Node, backend: &str) {
     let mut client = node.connect();
     assert_eq!(client.put(backend, "v").expect("an answer").status, 200);

@@ -340,8 +340,8 @@ fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
                 sim::plan::Plan::draw(seed, NODES_MAX),
             ))
         };
-        // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says. Such
-        // a seed shows nothing about this bug.
+        // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says.
+        // Such a seed shows nothing about this bug.
         let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
             Err(_)
                 if bug == Bug::PartialAnswers
@@ -427,8 +427,8 @@ fn with_short_reconfigs(plan: sim::plan::Plan) -> sim::plan::Plan {
 fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
     plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
     match bug {
-        // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much is
-        // written before a disk is lost and read soon after.
+        // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much
+        // is written before a disk is lost and read soon after.
         Bug::PartialAnswers => sim::plan::Plan {
             write_quorum: plan.copies,
             read_quorum: 1,

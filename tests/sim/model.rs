@@ -9,9 +9,9 @@
 //! - A write is *open* from the moment it is submitted. It is *sure* once it is acknowledged or has been read, because
 //!   what is visible must be durable. It is removed when it is refused.
 //! - A read may return the newest cell that was sure when the read began, or any newer one, and nothing else.
-//! - Recovery decides every open write once. [`Model::check_recovery`] takes the result of reading all keys, and checks that
-//!   no sure write is missing and that every write of several keys is atomic. From then on, the model contains only
-//!   what was read.
+//! - Recovery decides every open write once. [`Model::check_recovery`] takes the result of reading all keys, and checks
+//!   that no sure write is missing and that every write of several keys is atomic. From then on, the model contains
+//!   only what was read.
 //!
 //! Two values are never equal by accident, because the session puts the write's ticket into each.
 

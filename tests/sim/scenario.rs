@@ -8,8 +8,8 @@
 //!   works again, no acknowledged write is missing.
 //! - [`small_disk`]: the disk is too small. No acknowledged write is missing once there is space again.
 //! - [`fill_and_empty_disk`]: the disk is too small, and deleting all keys must free space.
-//! - [`bit_rot`]: one stored bit of a closed store is inverted. The store may refuse to open or to read, but never returns
-//!   a wrong result.
+//! - [`bit_rot`]: one stored bit of a closed store is inverted. The store may refuse to open or to read, but never
+//!   returns a wrong result.
 //!
 //! The caller iterates over the disk operations, which [`operations`] lists.
 

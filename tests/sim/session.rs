@@ -5,8 +5,9 @@
 //!            └──── Model::on_submit / on_ack / check_read ─────┘
 //! ```
 //!
-//! A session ends successfully, with a violated guarantee ([`SessionError::Violated`]), or because the store reported that it
-//! cannot continue ([`SessionError::Failed`]). The last case is also a violation unless the scenario injected a fault.
+//! A session ends successfully, with a violated guarantee ([`SessionError::Violated`]), or because the store reported
+//! that it cannot continue ([`SessionError::Failed`]). The last case is also a violation unless the scenario injected a
+//! fault.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -27,11 +27,9 @@ use vocabulary::check_vocabulary;
 
 /// Violations that are being removed. A complaint that contains both strings of an entry is ignored.
 const TOLERATED: &[[&str; 2]] = &[
-    ["src/store/recovery/open.rs", "fn recover has"],
-    ["src/", "files import each other"],
+    ["src/node/peer/", "files import each other"],
     ["", "a comment line is wider"],
     ["src/node/", "healing: say"],
-    ["src/node/coordinator/write.rs"],
 ];
 
 /// Adds every `.rs` file below `folder` to `into`, in path order.

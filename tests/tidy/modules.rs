@@ -64,7 +64,8 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
     complaints
 }
 
-/// Returns the files that each file of `src` imports, except for its ancestors and descendants and the released aliases.
+/// Returns the files that each file of `src` imports, except for its ancestors and descendants and the released
+/// aliases.
 fn import_graph(sources: &[Source]) -> BTreeMap<&str, BTreeSet<&str>> {
     let is_counted = |source: &&Source| {
         source.path.starts_with("src/") && !source.path.ends_with("/released.rs")

@@ -1,7 +1,8 @@
 //! `kvstore verify`: runs client threads against a live cluster, and collects their history.
 //!
 //! Nodes may fail at any time while the clients run. Afterwards every key that was written is read from each node
-//! separately. [`Plan::check_history`] then checks the records: the result is `all promises kept`, or the violated guarantee.
+//! separately. [`Plan::check_history`] then checks the records: the result is `all promises kept`, or the violated
+//! guarantee.
 //!
 //! If a node does not answer, the client switches to another one. A write that was sent to the silent node has an
 //! unknown outcome.

@@ -244,7 +244,8 @@ fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupRe
     core.reply(reply_to, Reply::Backup(Box::new(result)));
 }
 
-/// Sets the gauge for the total size of all backups. Only core 0 calls this, because the counters of all cores are summed.
+/// Sets the gauge for the total size of all backups. Only core 0 calls this, because the counters of all cores are
+/// summed.
 pub(crate) async fn update_backup_gauge(rt: &Rt, data_dir: &Path, counters: &Counters) {
     if let Ok(all) = backup_files::list(rt, data_dir).await {
         counters.set(Metric::BackupBytes, all.iter().map(|it| it.bytes).sum());

@@ -13,11 +13,11 @@
 //! - `replies` passes each reply to the request that waits for it.
 //! - `outcome` defines the results that clients get.
 //!
-//! The coordinator also holds the core's [`Watches`] and [`Admin`], because all replies pass through it. It lends them the
-//! shards and the cluster state, and passes their replies on.
+//! The coordinator also holds the core's [`Watches`] and [`Admin`], because all replies pass through it. It lends them
+//! the shards and the cluster state, and passes their replies on.
 //!
-//! Every pending request has a slot in `Coordinator::pending`, identified by a ticket. When a connection closes, only its
-//! scans are freed: reads and writes keep their slots until they are answered.
+//! Every pending request has a slot in `Coordinator::pending`, identified by a ticket. When a connection closes, only
+//! its scans are freed: reads and writes keep their slots until they are answered.
 //!
 //! Sockets and HTTP are in `node::api`, links and failure detection in `node::peer`, and hinted handoff and repair in
 //! `node::repair`.

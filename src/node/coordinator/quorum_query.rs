@@ -1,5 +1,5 @@
-//! Quorum queries: sends one request to the replicas of a key, and continues when a majority has replied. [`QuorumTracker`]
-//! counts the replies.
+//! Quorum queries: sends one request to the replicas of a key, and continues when a majority has replied.
+//! [`QuorumTracker`] counts the replies.
 //!
 //! There are two kinds:
 //!

@@ -1,13 +1,13 @@
 //! Coordinates a read of one key, from the local replica or from R replicas, with read repair.
 //!
 //! The core that owns the key's shard coordinates the read. With R = 1, a complete local replica usually answers alone,
-//! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which requests rows
-//! and digests from the replicas and repairs the stale ones.
+//! without a state machine (`Coordinator::can_read_locally`). All other reads run the [`Read`] state machine, which
+//! requests rows and digests from the replicas and repairs the stale ones.
 //!
 //! A local read is not hedged: another replica may be stale, and a client must be able to read here what it has written
 //! through this node. If the local read hits a corrupt block, all other replicas are asked instead
-//! (`Coordinator::read_from_other_replicas`). If the whole shard is closed or wiped, the local replica is treated like a bootstrapping
-//! one.
+//! (`Coordinator::read_from_other_replicas`). If the whole shard is closed or wiped, the local replica is treated like
+//! a bootstrapping one.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

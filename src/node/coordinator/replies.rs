@@ -1,7 +1,8 @@
-//! Passes each reply to the request that waits for it. Replies come from write-ahead logs, tasks, other cores and peers.
+//! Passes each reply to the request that waits for it. Replies come from write-ahead logs, tasks, other cores and
+//! peers.
 //!
-//! A reply for a ticket that has been freed is dropped. A request from another core's client arrives here too, and takes
-//! the same path as a local one.
+//! A reply for a ticket that has been freed is dropped. A request from another core's client arrives here too, and
+//! takes the same path as a local one.
 
 use std::task::{Context, Poll};
 

@@ -1,5 +1,5 @@
-//! The last step of startup: each core probes the other members, and requests wait until all cores have reached enough of
-//! them.
+//! The last step of startup: each core probes the other members, and requests wait until all cores have reached enough
+//! of them.
 
 use super::EventLoop;
 use crate::node::Announce;

@@ -1,7 +1,7 @@
 //! The graceful shutdown of a core, in these phases:
 //!
-//! 1. For `SHUTDOWN_DRAIN_PERIOD`, every response says that it is the last on its connection. This phase is skipped if there are
-//!    no connections.
+//! 1. For `SHUTDOWN_DRAIN_PERIOD`, every response says that it is the last on its connection. This phase is skipped if
+//!    there are no connections.
 //! 2. Closing: no connection is accepted, and idle ones are closed.
 //! 3. Drained: the core has no clients and no pending requests, and sends no more requests to other cores.
 //! 4. Once all cores are drained, the core closes its inbound links gracefully. Otherwise peers could not tell a

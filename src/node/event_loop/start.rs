@@ -4,7 +4,8 @@
 //! core that is still recovering.
 //!
 //! 1. Each core opens its shards, and sends `MsgKind::Opened` to core 0.
-//! 2. Core 0 sends `MsgKind::Listen`. Each core binds its sockets, starts its event loop and sends `MsgKind::Connectivity`.
+//! 2. Core 0 sends `MsgKind::Listen`. Each core binds its sockets, starts its event loop and sends
+//!    `MsgKind::Connectivity`.
 //! 3. Core 0 announces the node.
 //!
 //! At shutdown, each core tells the others that it will send them no more requests.

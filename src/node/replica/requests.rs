@@ -104,8 +104,8 @@ impl LinkContext<'_> {
         Ok(())
     }
 
-    /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported whether it
-    /// still has rows to send to this node.
+    /// Executes a Paxos message or a query for the newest version. `peer_has_reported` is true if the peer has reported
+    /// whether it still has rows to send to this node.
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,

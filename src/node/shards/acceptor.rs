@@ -73,9 +73,9 @@ impl Shards {
         None
     }
 
-    /// Like [`Shards::newest_version`], for keys of one shard. The newest version of the whole shard is known without a lookup.
-    /// Keys are looked up only if that version is beyond the horizon, so that one row from a runaway clock does not
-    /// push the versions of all other keys into the future.
+    /// Like [`Shards::newest_version`], for keys of one shard. The newest version of the whole shard is known without a
+    /// lookup. Keys are looked up only if that version is beyond the horizon, so that one row from a runaway clock does
+    /// not push the versions of all other keys into the future.
     pub(super) fn newest_version_in(
         &mut self,
         shard: u16,

@@ -1,9 +1,9 @@
 //! Access to this node's local data, on whichever core a shard lives.
 //!
 //! Each core has one [`Shards`]. It reads and writes the core's own stores directly, and sends a request through the
-//! mesh for any other shard. A caller identifies itself only by an [`ReplyTo`], which is returned with the reply. Results
-//! that are not available at once come from [`Shards::on_log_completion`] (the write-ahead log), [`Shards::on_reply`] (another
-//! core) or [`Shards::next_task_reply`] (a task).
+//! mesh for any other shard. A caller identifies itself only by an [`ReplyTo`], which is returned with the reply.
+//! Results that are not available at once come from [`Shards::on_log_completion`] (the write-ahead log),
+//! [`Shards::on_reply`] (another core) or [`Shards::next_task_reply`] (a task).
 //!
 //! At most `MESH_IN_FLIGHT_MAX` requests to one core may be unanswered; beyond that, clients get `503`. Scan pages and
 //! change feed requests are exempt, because each scan or watch has only one for each shard, and the number of scans and

@@ -14,8 +14,8 @@ pub(crate) enum EpochMsg {
     Adopt(Epoch, bool),
     /// From core 0: refuse requests that were routed by an epoch before this one.
     Fence(u64),
-    /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in `streamed`,
-    /// and clean up the slices in `to_clean`.
+    /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in
+    /// `streamed`, and clean up the slices in `to_clean`.
     StartStreaming {
         number: u64,
         streamed: BTreeMap<u16, StreamProgress>,
@@ -36,7 +36,8 @@ pub(crate) struct CoreEpochStatus {
     pub inbound_epoch: u64,
     /// The core refuses requests from before this epoch, and has finished those that it had accepted.
     pub drained_epoch: u64,
-    /// The epoch of the latest `EpochMsg::StartStreaming`, to which `CoreEpochStatus::streamed` and `CoreEpochStatus::cleanup_bytes` belong.
+    /// The epoch of the latest `EpochMsg::StartStreaming`, to which `CoreEpochStatus::streamed` and
+    /// `CoreEpochStatus::cleanup_bytes` belong.
     pub streaming_epoch: Option<u64>,
     pub streamed: BTreeMap<u16, StreamProgress>,
     /// The bytes of the tables that await cleanup, because they may hold rows of slices that the node no longer

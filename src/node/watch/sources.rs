@@ -11,8 +11,8 @@ use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
 
-/// Chooses the sources for `keys`. `members` is `None` on a standalone node. `excluded` lists the nodes that have failed
-/// this watch, and how.
+/// Chooses the sources for `keys`. `members` is `None` on a standalone node. `excluded` lists the nodes that have
+/// failed this watch, and how.
 pub(super) fn choose(
     members: Option<&mut Membership>,
     local_shards: u16,

@@ -13,9 +13,9 @@
 //! An idle wait begins with busy polling if an event is imminent, because sleeping and being woken takes longer and
 //! costs both sides more CPU time (docs/decisions/0010-awake.md). There are two such cases:
 //! - One short write is all that is in flight, so that few clients wait for it, and the disk has been fast.
-//! - The recent waits were short ([`SpinPolicy`]): a client that sends its next request as soon as it has a response is back
-//!   within 20 µs. This does not apply when many clients arrive one by one, because it is then cheaper to sleep until
-//!   several requests have gathered.
+//! - The recent waits were short ([`SpinPolicy`]): a client that sends its next request as soon as it has a response is
+//!   back within 20 µs. This does not apply when many clients arrive one by one, because it is then cheaper to sleep
+//!   until several requests have gathered.
 //!
 //! Each poll yields the CPU first. Otherwise a client on this CPU, or a kernel worker that must complete the write on
 //! it, would have to wait until the core sleeps.
@@ -27,9 +27,9 @@
 //! - Each call on an I/O thread triggers the [`Alarm`] when it has finished (`io_threads.rs`).
 //! - Other cores wake the registered waker, which here is the [`Alarm`]. It sets a flag while this core polls, and
 //!   writes to an eventfd in the set while it sleeps.
-//! - Timers of other tasks and pings of the watchdog are delayed by at most two idle waits (`reactor_yield.rs`). A wait that
-//!   times out is followed by a park. An interrupted wait is followed by a run of the reactor or, while the ring is
-//!   busy, by another wait. No wait begins when the reactor is due.
+//! - Timers of other tasks and pings of the watchdog are delayed by at most two idle waits (`reactor_yield.rs`). A wait
+//!   that times out is followed by a park. An interrupted wait is followed by a run of the reactor or, while the ring
+//!   is busy, by another wait. No wait begins when the reactor is due.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -91,8 +91,8 @@ impl SpinPolicy {
         }
     }
 
-    /// Records the outcome of the wait for which [`SpinPolicy::spin_time`] was called. `client` is the connection that ended it,
-    /// if any.
+    /// Records the outcome of the wait for which [`SpinPolicy::spin_time`] was called. `client` is the connection that
+    /// ended it, if any.
     pub(super) fn record_wait(&mut self, waited: Duration, client: Option<u64>) {
         let is_returning = client.is_none_or(|client| self.is_returning(client));
         let is_wasted = waited > SPIN_FOR_CLIENT_MAX || waited < MANY_CLIENTS_GAP && !is_returning;

@@ -106,8 +106,8 @@ pub(super) fn pin_to(cpu: usize) -> Result<(), StartError> {
     Err(StartError::Cpu { cpu, why })
 }
 
-/// Without this the first sleep of the first glommio executor takes 15 to 80 ms (the kernel waits for a grace period when other
-/// threads exist). A failure costs no more than that.
+/// Without this the first sleep of the first glommio executor takes 15 to 80 ms (the kernel waits for a grace period
+/// when other threads exist). A failure costs no more than that.
 pub(super) fn register_membarrier() {
     const REGISTER_PRIVATE_EXPEDITED: i32 = 1 << 4;
     // SAFETY: no pointers; an unknown command is refused.

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// The longest interval between two runs of the reactor while an urgent wait exists. A run of glommio's reactor costs
 /// about 5 µs (four `io_uring_enter`, two timers), so a busy event loop runs it once per interval instead of every few
-/// requests. A time quantum of background work is equally long (`store/compaction/pace.rs`), so timers are delayed no more than by
-/// one quantum.
+/// requests. A time quantum of background work is equally long (`store/compaction/pace.rs`), so timers are delayed no
+/// more than by one quantum.
 pub(super) const INTERVAL_MAX: Duration = Duration::from_micros(200);
 
 /// The longest interval between two runs of the reactor while no urgent wait exists. The reactor then only ends long

@@ -8,8 +8,8 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Runs `body` on `count` threads and passes their messages to `on_message` until all have ended. `body` gets the index of
-/// its thread and a function to send with. A panic in a thread is passed on.
+/// Runs `body` on `count` threads and passes their messages to `on_message` until all have ended. `body` gets the index
+/// of its thread and a function to send with. A panic in a thread is passed on.
 pub fn run<M: Send>(
     count: usize,
     body: impl Fn(usize, &dyn Fn(M)) + Sync,

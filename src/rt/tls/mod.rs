@@ -7,8 +7,8 @@
 //! session       one connection: plain bytes <-> records, over any socket that does not block
 //! ```
 //!
-//! `linux::tls_socket` adds sessions to a core's sockets, and `threaded::net` to the sockets of the client commands. The
-//! simulator has no TLS. The reasons are in docs/decisions/0016-tls.md.
+//! `linux::tls_socket` adds sessions to a core's sockets, and `threaded::net` to the sockets of the client commands.
+//! The simulator has no TLS. The reasons are in docs/decisions/0016-tls.md.
 
 mod certificate;
 mod diagnosis;

@@ -55,8 +55,8 @@ impl Trust {
         self
     }
 
-    /// Installs this trust store for all sockets of `threaded::net`. Only the first call has an effect, and before it no
-    /// certificate is trusted.
+    /// Installs this trust store for all sockets of `threaded::net`. Only the first call has an effect, and before it
+    /// no certificate is trusted.
     pub fn install(self) {
         if COMMAND_CONFIG.get().is_none() {
             self.replace_installed();

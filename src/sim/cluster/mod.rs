@@ -1,8 +1,8 @@
 //! The nodes of a simulated cluster, and their life cycle.
 //!
 //! A running node may be killed, lose power, be stopped gracefully, or exit because its disk fails. After some
-//! downtime it is started again. [`SimCluster::poll_nodes`] polls every node, and reports a violation if a node exits without a
-//! reason, or does not exit when it should.
+//! downtime it is started again. [`SimCluster::poll_nodes`] polls every node, and reports a violation if a node exits
+//! without a reason, or does not exit when it should.
 
 mod node_config;
 

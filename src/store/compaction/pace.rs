@@ -42,8 +42,9 @@ impl Pace {
         .await
     }
 
-    /// Pauses if the time quantum is used up. A job should call this after every few microseconds of work. If `is_urgent`
-    /// returns true, because writers are waiting for the job, it only yields once to the other tasks of the core.
+    /// Pauses if the time quantum is used up. A job should call this after every few microseconds of work. If
+    /// `is_urgent` returns true, because writers are waiting for the job, it only yields once to the other tasks of the
+    /// core.
     pub(crate) async fn yield_if_due(&self, is_urgent: impl FnOnce() -> bool) {
         let worked = self.rt.now() - self.resumed.get();
         match worked >= TIME_QUANTUM {

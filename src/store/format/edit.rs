@@ -19,9 +19,9 @@
 //!   03 02 ac 02   04 01 01   05 0c 00.. (12 zero bytes)   07 08 00.. (8 zero bytes)
 //! ```
 //!
-//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption (`store/recovery/gaps.rs`)
-//! instead of files. Only the keys and versions of its `table` entries are meaningful. Manifests of format 1 do not
-//! have this level.
+//! The pseudo-level after the last one, [`GAPS`], lists key ranges that were lost to corruption
+//! (`store/recovery/gaps.rs`) instead of files. Only the keys and versions of its `table` entries are meaningful.
+//! Manifests of format 1 do not have this level.
 //!
 //! An unknown tag is rejected, so a future optional field first needs a rule for skipping it. `STATE_SUM` is a checksum
 //! of the set of tables *after* the edit ([`state_term`]). Replay must compute the same sum, which detects a lost or

@@ -25,8 +25,8 @@
 //! repeat the number of the last DATA group, so that a file's first number says exactly which data precedes it.
 //!
 //! `durable_seq` states that, when this group was built, all groups up to that number were on stable storage and may
-//! have been acknowledged. The log reader (`log_reader.rs`) uses it to distinguish a torn tail, which was never acknowledged,
-//! from corruption.
+//! have been acknowledged. The log reader (`log_reader.rs`) uses it to distinguish a torn tail, which was never
+//! acknowledged, from corruption.
 //!
 //! Group checksums are seeded with the salt, so groups left over from an earlier use of a recycled segment are invalid.
 //! Acknowledged pages are never rewritten: a short group wastes the rest of its page, because a rewrite would put

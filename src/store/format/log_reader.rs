@@ -57,8 +57,8 @@ pub struct LogReader<'a> {
 }
 
 impl<'a> LogReader<'a> {
-    /// Creates a reader. `file` is the entire file, including its header page. Groups up to `known_durable` are known to
-    /// have been durable, and groups after `limit` belong to the next file.
+    /// Creates a reader. `file` is the entire file, including its header page. Groups up to `known_durable` are known
+    /// to have been durable, and groups after `limit` belong to the next file.
     #[must_use]
     pub fn new(file: &'a [u8], header: Header, known_durable: u64, limit: u64) -> LogReader<'a> {
         LogReader {

@@ -81,8 +81,8 @@ impl<'a> WalScanner<'a> {
         Ok(log)
     }
 
-    /// Reads the next segment, and passes the writes and Paxos promises that are not in tables to `decode_group`. Returns false
-    /// if no segment is left.
+    /// Reads the next segment, and passes the writes and Paxos promises that are not in tables to `decode_group`.
+    /// Returns false if no segment is left.
     pub(super) async fn read_next(
         &mut self,
         on_row: &mut dyn FnMut(u64, Row<'_>),

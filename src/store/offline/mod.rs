@@ -5,7 +5,7 @@
 //!  manifest ─▶ listing ─┬─ tables ─▶ by index, or block by block ─┐
 //!                       └─ log ────▶ group by group ──────────────┴─▶ entries, and a `Damage` for each loss
 //!                                                                         ├─▶ salvage: a new shard
-//!                                                                         └─▶ reshard: new shards, if nothing is damaged
+//!                                                                         └─▶ reshard: new shards, if there is no loss
 //! ```
 //!
 //! These tools use the store's own parsers, but keep reading after corrupt data. They never write to the source files,

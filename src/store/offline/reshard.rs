@@ -142,7 +142,8 @@ impl OldShards {
         Ok(())
     }
 
-    /// Passes the rows of one shard, including tombstones, to `on_row`. An error from `on_row` says why the row is corrupt.
+    /// Passes the rows of one shard, including tombstones, to `on_row`. An error from `on_row` says why the row is
+    /// corrupt.
     pub(crate) async fn read(
         &self,
         shard: u16,

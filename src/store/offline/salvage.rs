@@ -55,8 +55,8 @@ impl Layout {
     }
 }
 
-/// Copies the shard `tree` to `to`, which must not exist, and passes each instance of corruption to `on_damage`. Returns the
-/// number of entries that were written.
+/// Copies the shard `tree` to `to`, which must not exist, and passes each instance of corruption to `on_damage`.
+/// Returns the number of entries that were written.
 ///
 /// An error means that this process cannot read a file that may be intact, or cannot write a new file.
 pub async fn salvage(

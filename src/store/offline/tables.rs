@@ -275,8 +275,8 @@ async fn read_block_by_block(
         bytes: Vec::new(),
     };
     let why = "this part of the table is damaged, and so is its index";
-    // `expected_offset` is the offset at which the next block is expected. `gap` is the start offset of the current gap, and the
-    // smallest key that it may hold.
+    // `expected_offset` is the offset at which the next block is expected. `gap` is the start offset of the current
+    // gap, and the smallest key that it may hold.
     let (mut expected_offset, mut gap) = (0, None);
     let mut props = None;
     while let Some(found_block) = window.next_block().await {

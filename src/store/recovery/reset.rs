@@ -1,7 +1,7 @@
 //! Resets a shard that cannot be opened to an empty one, so that it can be rebuilt from the other replicas.
 //!
 //! ```text
-//!  shards/0003           a file is damaged       ─┐ exchange ┌─▶  shards/0003           nothing but a gap over all keys
+//!  shards/0003           a file is damaged       ─┐ exchange ┌─▶  shards/0003           only a gap over all keys
 //!  shards/0003.damaged   the gap, and no rows yet ┘          └─▶  shards/0003.damaged   kept as it was
 //! ```
 //!
@@ -59,8 +59,8 @@ impl Store {
     }
 }
 
-/// Replaces a shard that cannot be opened with an empty one. `max_lost_version` is an upper bound on the versions of its rows.
-/// Returns the directory in which the old shard is kept, relative to the data directory.
+/// Replaces a shard that cannot be opened with an empty one. `max_lost_version` is an upper bound on the versions of
+/// its rows. Returns the directory in which the old shard is kept, relative to the data directory.
 pub async fn reset_shard(
     rt: &Rt,
     options: &Options,

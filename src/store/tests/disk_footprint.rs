@@ -257,8 +257,9 @@ fn an_idle_shard_keeps_its_log_on_a_full_disk() {
     .unwrap();
 }
 
-/// Runs a shrink of the WAL once for each of its disk operations, and injects a fault at that operation with `inject_fault`.
-/// It then cuts the power and restarts. The last WAL group holds only a Paxos promise, which no memtable flush covers.
+/// Runs a shrink of the WAL once for each of its disk operations, and injects a fault at that operation with
+/// `inject_fault`. It then cuts the power and restarts. The last WAL group holds only a Paxos promise, which no
+/// memtable flush covers.
 fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
     const KEYS: usize = 5;
     for op in 0.. {

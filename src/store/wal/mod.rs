@@ -17,8 +17,8 @@
 //!   reported as failed with an unknown outcome. The next recovery validates what is on disk (see `LogReader`).
 //! - A segment is released only when all its groups are in durable tables.
 //!
-//! The store applies the records, in its `durable` callback. Reading the WAL is done in `wal::replay`, and segment files are
-//! created in `wal::segments`.
+//! The store applies the records, in its `durable` callback. Reading the WAL is done in `wal::replay`, and segment
+//! files are created in `wal::segments`.
 
 pub(super) mod chunked_replay;
 pub(super) mod log_writer;

@@ -1,4 +1,5 @@
-//! Tests of [`crate::store::wal`] on the simulated disk: what was acknowledged survives crashes, full disks and failed syncs.
+//! Tests of [`crate::store::wal`] on the simulated disk: what was acknowledged survives crashes, full disks and failed
+//! syncs.
 
 use super::replay::{Replayed, replay};
 use super::*;

@@ -1,4 +1,5 @@
-//! `kvstore backup -to`, `restore` and `check` with one node: downloads that go wrong, and directories that are misused.
+//! `kvstore backup -to`, `restore` and `check` with one node: downloads that go wrong, and directories that are
+//! misused.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -388,8 +388,8 @@ impl Conn {
         self.responder.is_drained() && !self.stalled && self.parser.phase() == Phase::Idle
     }
 
-    /// Updates the stage and the time from which its deadline counts. `has_memory` is true if there is memory to read the
-    /// rest of the request.
+    /// Updates the stage and the time from which its deadline counts. `has_memory` is true if there is memory to read
+    /// the rest of the request.
     fn update_stage(&mut self, now: Instant, has_memory: bool, is_handshaking: bool) {
         let stage = self.responder.stage().unwrap_or(match self.parser.phase() {
             Phase::Idle if is_handshaking => Stage::Handshake,

@@ -83,7 +83,8 @@ pub(crate) enum State {
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
     Watch(Box<WatchResponse>),
-    /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `MultiGet` slot behind it.
+    /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `MultiGet` slot behind
+    /// it.
     MultiGetKey(usize),
     /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it.
     MultiGet(Box<MultiGet>),

@@ -1,7 +1,7 @@
 //! Pure. `/openapi.json`: the route table as OpenAPI 3.1.
 //!
-//! The paths, methods, query parameters and token requirements come from `request::routes`. Their descriptions and the body
-//! schemas come from `openapi.json` next to this file, in which limits appear as the names of their constants.
+//! The paths, methods, query parameters and token requirements come from `request::routes`. Their descriptions and the
+//! body schemas come from `openapi.json` next to this file, in which limits appear as the names of their constants.
 
 use std::sync::LazyLock;
 

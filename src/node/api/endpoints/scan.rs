@@ -152,8 +152,8 @@ impl Probing {
         coordinator.start_scan(self.request_id, bounds, Some(rows_max), self.needed, &PROBE)
     }
 
-    /// Like [`ScanResponse::write_ready`], for a reverse scan. `ticket` identifies the current probe, and is updated when the
-    /// next one starts.
+    /// Like [`ScanResponse::write_ready`], for a reverse scan. `ticket` identifies the current probe, and is updated
+    /// when the next one starts.
     fn write_ready(
         &mut self,
         context: &mut Context<'_>,

@@ -83,8 +83,8 @@ impl WatchResponse {
         })
     }
 
-    /// Like [`ScanResponse::write_ready`](super::scan::ScanResponse::write_ready), for a watch. `client_closed` is true if the client has
-    /// closed its sending side.
+    /// Like [`ScanResponse::write_ready`](super::scan::ScanResponse::write_ready), for a watch. `client_closed` is true
+    /// if the client has closed its sending side.
     pub(in crate::node::api) fn write_ready(
         &mut self,
         context: &mut Context<'_>,

@@ -95,8 +95,8 @@ pub(in crate::node::api) fn highest(fields: &[u8], name: &str) -> Option<Tag> {
     tags.max()
 }
 
-/// The versions in the conditional headers of a read. They are kept separately because [`ResponseOptions`] holds only one version
-/// from each header.
+/// The versions in the conditional headers of a read. They are kept separately because [`ResponseOptions`] holds only
+/// one version from each header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TagLists {
     if_match: Vec<Version>,

@@ -198,7 +198,8 @@ pub(super) fn check_conditional_headers(request: &Request<'_>) -> Result<(), Api
     }
 }
 
-/// Returns the single condition of a write, from its query or its header fields, and the value for [`WriteOptions::any_of`].
+/// Returns the single condition of a write, from its query or its header fields, and the value for
+/// [`WriteOptions::any_of`].
 fn with_header_condition(
     fields: &[u8],
     in_query: Option<Condition>,

@@ -383,7 +383,8 @@ impl Encoder {
         frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], body);
     }
 
-    /// Writes the response to `OPTIONS`. `requested_headers` lists the header fields that a cross-origin page wants to send.
+    /// Writes the response to `OPTIONS`. `requested_headers` lists the header fields that a cross-origin page wants to
+    /// send.
     pub(crate) fn options(
         &self,
         out: &mut Vec<u8>,

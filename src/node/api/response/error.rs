@@ -256,8 +256,8 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             "unreadable",
             "stored data cannot be read; see the node's log",
         ),
-        // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `describe_failure` handles
-        // them.
+        // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `describe_failure`
+        // handles them.
         Failure::Lost
         | Failure::Full(_)
         | Failure::Damaged(_)

@@ -120,8 +120,8 @@ impl Coordinator {
         }
     }
 
-    /// The first replica at or after position `forwarded_by` that is up, with its position. `None` if there is none, or if it
-    /// is this node.
+    /// The first replica at or after position `forwarded_by` that is up, with its position. `None` if there is none, or
+    /// if it is this node.
     fn find_proposer(&self, hash: KeyHash, from: usize) -> Option<(usize, NodeId)> {
         let members = &self.cluster.as_ref()?.members;
         let replicas = members
@@ -136,7 +136,8 @@ impl Coordinator {
         proposer.filter(|(_, node)| !self.is_me(*node))
     }
 
-    /// Sends the request to the first usable replica at or after position `forwarded_by`, or else queues it on this node.
+    /// Sends the request to the first usable replica at or after position `forwarded_by`, or else queues it on this
+    /// node.
     fn forward_cas(&mut self, reply_to: ReplyTo, cas: CasRequest, from: usize) {
         let hash = KeyHash::of(&cas.key);
         let Some((proposer, node)) = self

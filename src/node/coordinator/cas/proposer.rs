@@ -1,5 +1,5 @@
-//! The proposer for compare-and-set. It keeps one [`CasQueue`] for each key with conditional writes, and runs one step of
-//! it at a time.
+//! The proposer for compare-and-set. It keeps one [`CasQueue`] for each key with conditional writes, and runs one step
+//! of it at a time.
 //!
 //! In a cluster, the steps are a majority read, Paxos prepare and Paxos accept, repeated for the requests that remain.
 //! A preempted round waits for a random backoff and starts again.

@@ -116,8 +116,8 @@ impl Ring {
         let mut plain = IoUring::builder();
         plain.setup_cqsize(COMPLETION_ENTRIES);
         // A completion need not interrupt a busy core. The core's next system call processes it, and system calls are
-        // never farther apart than one time quantum of background work (`base::limits::TIME_QUANTUM`). Kernels before 6.0 lack
-        // these flags.
+        // never farther apart than one time quantum of background work (`base::limits::TIME_QUANTUM`). Kernels before
+        // 6.0 lack these flags.
         let ring = plain
             .clone()
             .setup_coop_taskrun()
@@ -275,7 +275,8 @@ impl Ring {
 /// The descriptor is readable while there are completions to reap.
 impl AsFd for Ring {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: this is the descriptor of `inner.ring`, which is open for as long as `crate::rt::linux::uring::ring` lives.
+        // SAFETY: this is the descriptor of `inner.ring`, which is open for as long as `crate::rt::linux::uring::ring`
+        // lives.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 }

@@ -1,8 +1,8 @@
 //! How a task waits inside glommio for a descriptor: the epoll set of a parked core, or the core's own ring.
 //!
-//! glommio has no public "wait for any descriptor". [`ArmedPoll`] gets one from a glommio `UnixStream` made from a dup of
-//! the set: it arms POLL_ADD at creation; once that completes, its next read finds no socket and fails with ENOTSOCK,
-//! which is the signal. Undocumented, hence glommio `=0.9.0` and a test of exactly this.
+//! glommio has no public "wait for any descriptor". [`ArmedPoll`] gets one from a glommio `UnixStream` made from a dup
+//! of the set: it arms POLL_ADD at creation; once that completes, its next read finds no socket and fails with
+//! ENOTSOCK, which is the signal. Undocumented, hence glommio `=0.9.0` and a test of exactly this.
 
 #![expect(unsafe_code, reason = "a dup of the set, owned by a stream")]
 
