@@ -17,6 +17,7 @@ const ROUNDS: usize = 3;
 const REQUESTS_PER_FAULT: u64 = 200;
 
 #[test]
+#[ignore = "long run"]
 fn guarantees_hold_while_nodes_are_killed_and_paused() {
     let mut cluster = ThreeNodes::start(&[]);
     let nodes = [0, 1, 2].map(|at| Node {

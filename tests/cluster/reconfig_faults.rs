@@ -48,6 +48,7 @@ const STEPS: [Step; 8] = [
 const LOST_DISK: &str = "replace @3";
 
 #[test]
+#[ignore = "long run"]
 fn every_kind_of_membership_change_survives_partitions_and_crashes() {
     let Some(mut networks) = Networks::unless_skipped(CLIENT_NAMESPACE) else {
         return;

@@ -11,8 +11,8 @@
 //!
 //! The clusters are those of `kvstore sim` (`src/sim`).
 //!
-//! A failure prints `SEED=n cargo test --test sim <name>`, and with `SEED` set only that seed is run. `SIM_SEEDS=n`
-//! runs n seeds instead of the usual number (overnight, say).
+//! A failure prints the command that repeats it: with `SEED` set, only that seed is run. `SIM_SEEDS=n` runs n seeds
+//! instead of the usual number (overnight, say).
 
 #![expect(
     clippy::print_stderr,
@@ -67,12 +67,12 @@ fn run_seeds<R: Summable>(
             Ok(Ok(report)) => report,
             Ok(Err(violation)) => {
                 panic!(
-                    "SEED={seed} cargo test --test sim {name}\n  {}",
+                    "SEED={seed} cargo test --test sim -- --include-ignored {name}\n  {}",
                     violation.0
                 )
             }
             Err(panic) => {
-                eprintln!("SEED={seed} cargo test --test sim {name}");
+                eprintln!("SEED={seed} cargo test --test sim -- --include-ignored {name}");
                 std::panic::resume_unwind(panic);
             }
         };
@@ -99,6 +99,7 @@ fn runs_default_seeds() -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn model() {
     let sum = run_seeds("model", 2_000, run_model);
     if runs_default_seeds() {
@@ -251,6 +252,7 @@ fn violation_at_op(op: u64, violation: &Violation) -> Violation {
 }
 
 #[test]
+#[ignore = "long run"]
 fn cluster_script_passes() {
     // `.ci/run` runs thousands more, with a release build.
     let sum = run_seeds("cluster", 200, run_cluster);
@@ -300,17 +302,20 @@ fn run_cluster(seed: u64) -> Result<sim::Report, Violation> {
 /// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
 /// bug, the same clusters keep their guarantees.
 #[test]
+#[ignore = "long run"]
 fn injected_bugs_are_caught_by_clients() {
     let of_one = [Bug::AckBeforeSync, Bug::ReplaySkips, Bug::BlockUnchecked];
     assert_clients_catch(of_one.into_iter().chain(CLUSTER_BUGS));
 }
 
 #[test]
+#[ignore = "long run"]
 fn injected_bugs_in_write_ordering_are_caught() {
     assert_clients_catch(CAS_BUGS);
 }
 
 #[test]
+#[ignore = "long run"]
 fn injected_bugs_are_caught_by_watchers() {
     assert_clients_catch(injected_bugs::WATCH_BUGS);
 }
@@ -318,6 +323,7 @@ fn injected_bugs_are_caught_by_watchers() {
 /// The other membership bugs need a timing that clients seldom hit. Tests beside `src/cluster/placement.rs` and
 /// `src/node/tests/cluster/epoch_fence.rs` produce that timing.
 #[test]
+#[ignore = "long run"]
 fn injected_bugs_in_membership_changes_are_caught() {
     assert_clients_catch(MEMBER_BUGS);
 }

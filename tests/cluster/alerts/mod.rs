@@ -73,6 +73,7 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
     let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
     let mut browser = Browser::start();
@@ -112,6 +113,7 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
 
 /// The move is so slow that it still runs when the nodes are scraped.
 #[test]
+#[ignore = "long run"]
 fn removing_a_member_fires_no_alert() {
     let mut six_members = SixNodes::start(&[("MOVE_RATE", "1KB")]);
     six_members.start_node(3);

@@ -73,6 +73,7 @@ impl Drop for StopClients<'_> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
     let mut nodes = cluster();
     prepare(&nodes);
@@ -100,6 +101,7 @@ fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
 
 /// The proxies have not yet noticed that the node is gone, so they try it too.
 #[test]
+#[ignore = "long run"]
 fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
     let mut nodes = cluster();
     let proxies = Proxy::all(ports_of(&nodes));

@@ -104,32 +104,38 @@ fn every_shell_block_is_listed() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_api_page() {
     run_pages(|path| path == SEPARATE[0]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_backup_page() {
     run_pages(|path| path == SEPARATE[1]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_cluster_page() {
     run_pages(|path| path == SEPARATE[2]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_members_page() {
     run_pages(|path| path == SEPARATE[3]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_other_pages() {
     run_pages(|path| !SEPARATE.contains(&path));
 }
 
 /// The page itself shows each function with one client only.
 #[test]
+#[ignore = "long run"]
 fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
     let page = Page {
         path: "docs/conditions.md",
