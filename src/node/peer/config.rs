@@ -131,8 +131,8 @@ impl ClusterConfig {
             .max(self.topology.replication_factor() as u16)
     }
 
-    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node` returns the
-    /// identity of a member, if it has been met.
+    /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node`
+    /// returns the identity of a member, if it has been met.
     pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
         Epoch::first(
             self.topology.digest() ^ salt,

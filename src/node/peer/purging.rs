@@ -14,17 +14,14 @@ use serde_json::Value;
 use super::config::ClusterConfig;
 use super::link::peers::Peers;
 use super::link::state::{PeerResponse, RequestKind};
-use super::log_messages::LogLine;
 use super::membership::Membership;
 use super::membership::member_table::Role;
 use super::purge_file;
 use super::small_file::SmallFile;
 use crate::base::hash::Map;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
-use crate::base::time::{Instant, millis, nanos, show_time};
+use crate::base::time::{Instant, millis, nanos};
 use crate::cluster::PeerState;
 use crate::cluster::purge::{Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
@@ -109,7 +106,7 @@ impl PurgeController {
             polls: Map::default(),
             shared: None,
         };
-        members.peers.adopt_purge_state(PurgeState {
+        members.adopt_purge_state(PurgeState {
             stored: watermarks,
             started_empty: age_ms.is_none(),
             ..PurgeState::default()
@@ -124,20 +121,19 @@ impl PurgeController {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
         let is_unreplicated =
             members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
-        let peers = &mut members.peers;
-        if peers.member_table.role != Role::Member {
-            peers.purge.warning = None;
+        if members.peers.member_table.role != Role::Member {
+            members.purge.warning = None;
         } else if is_unreplicated {
-            (peers.purge.limit_ms, peers.purge.warning) = (u64::MAX, None);
+            (members.purge.limit_ms, members.purge.warning) = (u64::MAX, None);
         } else {
-            self.poll_members(peers);
-            self.decide_limit(peers);
+            self.poll_members(&mut members.peers);
+            self.decide_limit(members);
         }
-        self.store_watermarks(peers);
-        if self.shared.as_ref() != Some(&peers.purge) {
-            let message = || MsgKind::Purge(Box::new(PurgeMessage::State(peers.purge.clone())));
-            broadcast(&peers.rt, port, message);
-            self.shared = Some(peers.purge.clone());
+        self.store_watermarks(members);
+        if self.shared.as_ref() != Some(&members.purge) {
+            let message = || MsgKind::Purge(Box::new(PurgeMessage::State(members.purge.clone())));
+            broadcast(&members.rt, port, message);
+            self.shared = Some(members.purge.clone());
         }
     }
 
@@ -210,18 +206,19 @@ impl PurgeController {
     }
 
     /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
-    fn decide_limit(&mut self, peers: &mut Peers) {
+    fn decide_limit(&mut self, members: &mut Membership) {
+        let (peers, has_probed_peers) = (&members.peers, members.serving.has_probed_peers);
         let other = |node| Peer {
             node,
-            is_down: peers.has_probed_peers && peers.state(node) == PeerState::Down,
+            is_down: has_probed_peers && peers.state(node) == PeerState::Down,
             report: self.polls.get(&node).and_then(|poll| poll.report),
         };
         let others: Vec<Peer> = peers.others().map(other).collect();
-        let (epoch, stored) = (&peers.member_table.epoch, peers.purge.stored);
+        let (epoch, stored) = (&peers.member_table.epoch, members.purge.stored);
         let seen = Observation {
             now: peers.rt.now(),
             wall_ms: peers.rt.wall_ms(),
-            is_clock_confirmed: peers.has_probed_peers && peers.clocks.is_confirmed(),
+            is_clock_confirmed: has_probed_peers && peers.clocks.is_confirmed(),
             stable_epoch: epoch.next.is_none().then_some(epoch.number),
             me: peers.config.me,
             own_pass: Pass::of_all(&self.passes),
@@ -234,16 +231,16 @@ impl PurgeController {
                 true => Reason::MemberDown,
                 false => Reason::RepairIncomplete,
             };
-            let names = peers.names_of(blockage.members.into_iter());
+            let names = names_of(peers, blockage.members.into_iter());
             PurgeWarning::new(reason, names, Some(blockage.since_ms))
         });
         let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|it| it.reason);
         if let Some(warning) = &by_age
-            && reason(&by_age) != reason(&peers.purge.warning)
+            && reason(&by_age) != reason(&members.purge.warning)
         {
             peers.logger.warn_once_a_minute("purge", &warning.message);
         }
-        let state = &mut peers.purge;
+        let state = &mut members.purge;
         state.limit_ms = match by_age {
             Some(_) => u64::MAX,
             None => self.tracker.limit_ms(&stored),
@@ -260,13 +257,17 @@ impl PurgeController {
         };
         let members = || [me].into_iter().chain(peers.others());
         let reason = members().find_map(exemption)?;
-        let names = peers.names_of(members().filter(|node| exemption(*node) == Some(reason)));
+        let names = names_of(
+            peers,
+            members().filter(|node| exemption(*node) == Some(reason)),
+        );
         Some(PurgeWarning::new(reason, names, None))
     }
 
     /// Writes the watermarks if they have changed, and puts them into effect once they are durable.
-    fn store_watermarks(&mut self, peers: &mut Peers) {
-        let stored = &mut peers.purge.stored;
+    fn store_watermarks(&mut self, members: &mut Membership) {
+        let peers = &members.peers;
+        let stored = &mut members.purge.stored;
         if stored.outdated && !self.tracker.watermarks().outdated {
             self.tracker.mark_outdated();
             self.file.schedule_write(peers.rt.now());
@@ -292,7 +293,7 @@ impl PurgeController {
     }
 }
 
-impl Peers {
+impl Membership {
     /// Returns the purge report that this node sends to the other members.
     pub(crate) fn purge_report(&self) -> PurgeReport {
         PurgeReport {
@@ -305,42 +306,9 @@ impl Peers {
             }),
         }
     }
+}
 
-    fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
-        let name = |node| self.member_table.name(node).to_owned();
-        nodes.map(name).collect()
-    }
-
-    /// Adopts the purge state that core 0 has decided.
-    pub(crate) fn adopt_purge_state(&mut self, state: PurgeState) {
-        self.purge = state;
-        self.stop_serving_if_rolled_back();
-    }
-
-    /// True if a peer that has purged up to `purged_ms` may have dropped tombstones that this data directory has never
-    /// received.
-    pub(super) fn may_lack_purged_tombstones(&self, purged_ms: u64) -> bool {
-        self.purge.stored.age_ms() < purged_ms
-            && !self.purge.started_empty
-            && self.member_table.epoch.list.replication_factor() > 1
-            && !injected_bugs::is_purge_bug(PurgeBug::OutdatedServes)
-    }
-
-    /// Stops serving permanently, because `peer` has purged tombstones that this data directory may lack. It has an
-    /// effect only on core 0, because the watermarks of another core may be behind those that core 0 has reported.
-    pub(super) fn declare_outdated(&mut self, peer: &str, purged_ms: u64) {
-        if self.rt.core() != 0 || self.purge.stored.outdated {
-            return;
-        }
-        self.log_lines(&[LogLine::Warn(format!(
-            "{peer} has purged tombstones up to {}, but this data directory is only known to have those up to {}; it \
-             could bring deleted keys back, so it neither serves nor sends its rows; to refill it, start it with an \
-             empty -dir, then run kvstore cluster replace {}",
-            show_time(purged_ms),
-            show_time(self.purge.stored.age_ms()),
-            self.config.own_name()
-        ))]);
-        self.purge.stored.outdated = true;
-        self.stop_serving_if_rolled_back();
-    }
+fn names_of(peers: &Peers, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
+    let name = |node| peers.member_table.name(node).to_owned();
+    nodes.map(name).collect()
 }

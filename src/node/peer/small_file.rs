@@ -1,8 +1,8 @@
 //! A small metadata file in the data directory that changes while the node serves. Each write replaces the whole file.
 //!
-//! A caller schedules a write with [`SmallFile::schedule_write`]. The event loop calls [`SmallFile::write_if_due`] in each
-//! iteration, which starts a background task if a write is due and none is in flight. A failed write is reported and
-//! retried later.
+//! A caller schedules a write with [`SmallFile::schedule_write`]. The event loop calls [`SmallFile::write_if_due`] in
+//! each iteration, which starts a background task if a write is due and none is in flight. A failed write is reported
+//! and retried later.
 //!
 //! Only core 0 writes such files, so two writes of one file never overlap. The content is produced when a write begins,
 //! so a later change must be scheduled again.

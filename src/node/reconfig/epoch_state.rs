@@ -562,8 +562,8 @@ impl EpochState {
         }
     }
 
-    /// Runs `work` as a background task, unless a task with this name is running, one has ended less than `cooldown` ago,
-    /// or the node is stopping.
+    /// Runs `work` as a background task, unless a task with this name is running, one has ended less than `cooldown`
+    /// ago, or the node is stopping.
     pub(super) fn spawn_task(
         self: &Rc<Self>,
         name: String,

@@ -12,10 +12,10 @@
 //! ever refused. A node that starts is fenced at once. Rows are streamed only after the fence, so every request that
 //! this node accepts from then on also has a quorum in the new configuration.
 //!
-//! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and completes
-//! changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows. The rules are in
-//! `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::placement` and `cluster::quorum`, and `node::replica`
-//! enforces the fence.
+//! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and
+//! completes changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows. The rules are
+//! in `cluster::epoch`, `cluster::change`, `cluster::vote`, `cluster::placement` and `cluster::quorum`, and
+//! `node::replica` enforces the fence.
 
 mod epoch_state;
 mod loop_request;
@@ -171,7 +171,7 @@ impl Reconfig {
                 }
                 Some(LoopRequest::Broadcast(message)) => self.broadcast(parts, &message),
                 Some(LoopRequest::GetStore(at, store)) => {
-                    let is_complete = parts.members.peers.catch_up.incomplete_slices().is_none();
+                    let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
                     store.set(parts.shards.store_at(at).filter(|_| is_complete).cloned());
                 }
                 Some(LoopRequest::SendRows(node, rows, response)) => {
@@ -278,13 +278,18 @@ impl Reconfig {
     /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous
     /// epoch, and begins to connect to the joining nodes.
     fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
-        let peers = &mut parts.members.peers;
+        let members = &mut *parts.members;
         let (role, was_member) = (
-            peers.role_in(&epoch, is_rolled_back),
-            peers.member_table.role == Role::Member,
+            members.role_in(&epoch, is_rolled_back),
+            members.peers.member_table.role == Role::Member,
         );
-        let joiners = peers.on_epoch_change(parts.net, &epoch, role);
-        if let Some(member) = peers.member_table.own_member().filter(|_| !was_member) {
+        let joiners = members.on_epoch_change(parts.net, &epoch, role);
+        if let Some(member) = members
+            .peers
+            .member_table
+            .own_member()
+            .filter(|_| !was_member)
+        {
             // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
             // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
             let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
@@ -299,8 +304,8 @@ impl Reconfig {
     }
 
     /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
-    /// `inbound_epoch` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a later epoch.
-    /// Returns true if requests are routed by another placement from now on.
+    /// `inbound_watermark` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a
+    /// later epoch. Returns true if requests are routed by another placement from now on.
     pub(crate) fn poll(
         &mut self,
         parts: &mut CoreParts<'_>,
@@ -454,12 +459,12 @@ fn peer_summary(members: &Membership) -> PeerSummary {
             .collect()
     };
     PeerSummary {
-        identities: peers.identities.clone(),
+        identities: members.known_members.identities.clone(),
         up: named(&|node| peers.state(node) != PeerState::Down),
         with_epoch_support: named(&|node| peers.supports_epochs(node)),
         has_incomplete_replica: members.has_incomplete_replica(),
         not_serving_reason: members.may_serve(false).err().map(|not| not.why),
-        is_list_confirmed: peers.is_list_confirmed,
-        is_rolled_back: peers.is_rolled_back(),
+        is_list_confirmed: members.serving.is_list_confirmed,
+        is_rolled_back: members.is_rolled_back(),
     }
 }

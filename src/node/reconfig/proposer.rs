@@ -195,9 +195,9 @@ impl EpochState {
         }
     }
 
-    /// Runs Paxos for the epoch after `current`, and returns the decided epoch, or a later one if this node learns of it
-    /// meanwhile. `wish` is the value to propose if no acceptor has accepted another. If it is `None`, only a value
-    /// that has already been accepted is completed.
+    /// Runs Paxos for the epoch after `current`, and returns the decided epoch, or a later one if this node learns of
+    /// it meanwhile. `proposal` is the value to propose if no acceptor has accepted another. If it is `None`, only a
+    /// value that has already been accepted is completed.
     async fn run_paxos(
         self: &Rc<Self>,
         current: &Epoch,

@@ -1,15 +1,15 @@
 //! Drives anti-entropy, which compares this core's shards with those of the other replicas and sends the rows they
 //! lack.
 //!
-//! For each page that the state machine (`cluster::anti_entropy`) asks for, the core scans its shard and sends the peer a
-//! checksum of the page. The peer responds that the range is equal, or with its key hashes and versions. In the second
-//! case the core writes the rows that the peer lacks.
+//! For each page that the state machine (`cluster::anti_entropy`) asks for, the core scans its shard and sends the peer
+//! a checksum of the page. The peer responds that the range is equal, or with its key hashes and versions. In the
+//! second case the core writes the rows that the peer lacks.
 //!
 //! Each core compares one page at a time, which bounds the memory used. The rows of the page are kept until the
 //! response arrives, because they may have to be sent.
 //!
-//! Invariant: while the state machine waits for the result of a page, `AntiEntropyDriver::in_flight` is not `Nothing`. Code that
-//! takes the value out of that field must notify the state machine.
+//! Invariant: while the state machine waits for the result of a page, `AntiEntropyDriver::in_flight` is not `Nothing`.
+//! Code that takes the value out of that field must notify the state machine.
 //!
 //! A pass that has compared everything is reported to `peer::purging`, which decides from such passes when tombstones
 //! may be purged.
@@ -348,8 +348,8 @@ impl ReplicaRepair {
         self.drive_anti_entropy(shards, members, event);
     }
 
-    /// Sends the rows of the page that the member lacks. `key_versions` lists the member's key hashes and versions up to the
-    /// key `peer_resume` or, if that is `None`, to the end of the page.
+    /// Sends the rows of the page that the member lacks. `key_versions` lists the member's key hashes and versions up
+    /// to the key `peer_resume` or, if that is `None`, to the end of the page.
     fn send_missing_rows(
         &mut self,
         shards: &Shards,
@@ -497,7 +497,7 @@ fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
 /// old value may still reach that replica.
 fn repair_filter(shards: &Shards, members: &Membership) -> RepairFilter {
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
-    let replicated = Version::at_ms(members.peers.purge.limit_ms).hlc;
+    let replicated = Version::at_ms(members.purge().limit_ms).hlc;
     RepairFilter {
         young_from: before(members.config.comparing.age_min),
         young_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,
@@ -513,8 +513,8 @@ fn peer_shard_of(members: &Membership, job: Job) -> ShardFilter {
     }
 }
 
-/// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count` shards, and the
-/// other member has `theirs`. Both divide the same range of hashes evenly.
+/// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count`
+/// shards, and the other member has `theirs`. Both divide the same range of hashes evenly.
 pub(crate) fn overlapping_shards(ours: u16, shard_count: u16, theirs: u16) -> std::ops::Range<u16> {
     let (ours, shard_count, theirs) = (u32::from(ours), u32::from(shard_count), u32::from(theirs));
     let first = ours * theirs / shard_count;

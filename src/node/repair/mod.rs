@@ -2,10 +2,10 @@
 //!
 //! - Hinted handoff (`handoff`) keeps the writes that a replica has missed in `hint_log`, in the format of `hint_row`,
 //!   and sends them when that member is back.
-//! - Anti-entropy (`repair::anti_entropy`) compares the local rows with those of each other replica, page by page, to find
-//!   differences that no node knows of. It sends the rows that the other replica lacks.
-//! - Range repair (`repair::range_repair`) fetches the key ranges that a local shard has lost to corruption from all other
-//!   replicas, and writes the rows to the local log.
+//! - Anti-entropy (`repair::anti_entropy`) compares the local rows with those of each other replica, page by page, to
+//!   find differences that no node knows of. It sends the rows that the other replica lacks.
+//! - Range repair (`repair::range_repair`) fetches the key ranges that a local shard has lost to corruption from all
+//!   other replicas, and writes the rows to the local log.
 //! - Shard rebuild (`repair::shard_rebuild`) replaces a shard that cannot be opened with an empty one, once all other
 //!   replicas are intact. Range repair then fills it.
 //!
@@ -85,7 +85,8 @@ impl ReplicaRepair {
         }
     }
 
-    /// Returns when [`ReplicaRepair::poll_anti_entropy`], [`ReplicaRepair::poll_range_repair`] or [`ReplicaRepair::poll_shard_rebuild`] is next due.
+    /// Returns when [`ReplicaRepair::poll_anti_entropy`], [`ReplicaRepair::poll_range_repair`] or
+    /// [`ReplicaRepair::poll_shard_rebuild`] is next due.
     pub(crate) fn wake_at(&self) -> Instant {
         let next_due = self.range_repair.due().min(self.shard_rebuild.due());
         let anti_entropy_due = self.anti_entropy.as_ref().map(AntiEntropyDriver::due);
@@ -154,7 +155,7 @@ impl ReplicaRepair {
         match (message, &mut self.purging) {
             (PurgeMessage::Pass(pass), Some(purging)) => purging.on_pass(core, pass),
             (PurgeMessage::Pass(_), None) => {}
-            (PurgeMessage::State(state), _) => members.peers.adopt_purge_state(state),
+            (PurgeMessage::State(state), _) => members.adopt_purge_state(state),
         }
     }
 

@@ -181,8 +181,8 @@ impl ReplicaRepair {
         }
     }
 
-    /// Handles a member's response to the request with the number `request_id`, and writes the rows that belong to the local
-    /// shard.
+    /// Handles a member's response to the request with the number `request_id`, and writes the rows that belong to the
+    /// local shard.
     pub(crate) fn on_gap_page(
         &mut self,
         shards: &mut Shards,
@@ -261,8 +261,8 @@ impl ReplicaRepair {
     }
 }
 
-/// Returns the members, and their shards, that may have rows of the local shard with index `shard_index`. Returns `None` if
-/// there are none, if one of them is not up, or if this node is not serving.
+/// Returns the members, and their shards, that may have rows of the local shard with index `shard_index`. Returns
+/// `None` if there are none, if one of them is not up, or if this node is not serving.
 pub(super) fn repair_sources(
     shards: &Shards,
     members: &Membership,

@@ -3,7 +3,8 @@
 //! 1. The core tries to open a closed shard again at intervals. If that succeeds, the shard is back.
 //! 2. If the wrong bytes differ from the last attempt, the fault may lie in a cable or the memory, and the attempts go
 //!    on.
-//! 3. If the same wrong bytes are found `IDENTICAL_FAILURES_MIN` times in a row, the core asks every other replica whether it is intact.
+//! 3. If the same wrong bytes are found `IDENTICAL_FAILURES_MIN` times in a row, the core asks every other replica
+//!    whether it is intact.
 //! 4. If all are intact, the shard is replaced with an empty one, which range repair then fills.
 //!
 //! A fault that hits all replicas must not wipe them all. A member that has a gap or a closed shard itself therefore
@@ -86,8 +87,8 @@ impl ShardRebuild {
         self.due = now + RETRY_DELAY;
     }
 
-    /// Returns the checksum of the wrong bytes of the shard with index `shard_index`, and the number of consecutive attempts
-    /// that have found them.
+    /// Returns the checksum of the wrong bytes of the shard with index `shard_index`, and the number of consecutive
+    /// attempts that have found them.
     fn failures_of(&mut self, shard_index: usize) -> &mut (u32, u32) {
         if self.failures.len() <= shard_index {
             self.failures.resize(shard_index + 1, (0, 0));

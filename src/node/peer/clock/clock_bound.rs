@@ -6,8 +6,8 @@
 //! crc32:1a2b3c4d\n
 //! ```
 //!
-//! The checksum line is described in `base::checksummed`. The bound is raised before the wall clock comes near it, and after
-//! the next start every hybrid logical clock of the node begins at the bound.
+//! The checksum line is described in `base::checksummed`. The bound is raised before the wall clock comes near it, and
+//! after the next start every hybrid logical clock of the node begins at the bound.
 //!
 //! A node that coordinates a write without being a replica has nothing else on disk that records the version it
 //! assigned. After a restart with the wall clock set back, it would assign lower versions than before, so acknowledged
@@ -28,33 +28,35 @@
 //! reached the bound. Clocks that started ahead of the wall clock would assign versions that win over later writes of
 //! other members. They start ahead only if the wall clock was set back so far that the wait would be long.
 //!
-//! The generation counter of `peer::clock::rollback_guard` is stored in the same file, because that file is written every second
-//! anyway.
+//! The generation counter of `peer::clock::rollback_guard` is stored in the same file, because that file is written
+//! every second anyway.
 
 use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::rollback_guard::RollbackGuard;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
-use crate::node::peer::membership::Membership;
+use crate::node::peer::link::peers::Peers;
 use crate::node::peer::small_file;
-use crate::node::peer::small_file::BadFile;
+use crate::node::peer::small_file::{BadFile, SmallFile};
 use crate::node::shared::cluster_view::RollbackState;
 use crate::rt::Rt;
 
 /// Name of the file in the data directory.
-pub(in crate::node::peer) const FILE: &str = "CLOCK";
+const FILE: &str = "CLOCK";
 /// The newest format of the file.
 const FORMAT: u32 = 1;
 /// How far the bound is set ahead of what the clocks can have reached. This plus `CLOCK_SKEW_MAX` is the longest that a
 /// start after a crash normally waits.
 const BOUND_MARGIN: Duration = Duration::from_secs(2);
-/// The bound is raised at this interval, and whenever it is less than `BOUND_MARGIN` minus `RENEWAL_INTERVAL` above the clocks.
+/// The bound is raised at this interval, and whenever it is less than `BOUND_MARGIN` minus `RENEWAL_INTERVAL` above the
+/// clocks.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most that a clock ahead of the wall clock may gain between two renewals. It allows for six million versions per
 /// second.
@@ -125,7 +127,7 @@ pub(crate) async fn read(rt: &Rt, dir: &Path) -> Result<ClockFile, BadFile> {
     small_file::read(rt, &dir.join(FILE), decode).await
 }
 
-/// Waits until the wall clock has reached `clock_bound`, unless that is further than `WAIT_MAX` away.
+/// Waits until the wall clock has reached `bound`, unless that is further than `WAIT_MAX` away.
 pub(crate) async fn wait_for_wall_clock(rt: &Rt, bound: Version) {
     let ahead = Duration::from_millis(bound.wall_ms().saturating_sub(rt.wall_ms()));
     if !ahead.is_zero() && ahead <= WAIT_MAX {
@@ -146,82 +148,107 @@ fn decode(bytes: &[u8]) -> Result<ClockFile, InvalidFile> {
     checksummed::decode(bytes, FORMAT)
 }
 
-impl Membership {
+/// Keeps the file `CLOCK` up to date. Only core 0 writes it.
+pub(in crate::node::peer) struct ClockWriter {
+    file: SmallFile,
+    /// The clock bound. Only core 0 has it, from just before the node begins to serve.
+    bound: Option<ClockBound>,
+    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
+    /// writes are then refused.
+    pub has_no_bound: bool,
+}
+
+impl ClockWriter {
+    pub(in crate::node::peer) fn new(dir: &Path) -> ClockWriter {
+        ClockWriter {
+            file: SmallFile::new(dir.join(FILE)),
+            bound: None,
+            has_no_bound: false,
+        }
+    }
+
     /// Writes the first clock bound. Core 0 calls this before any core may coordinate a write. No clock of this node is
     /// ahead of `newest`. The clocks of the other members are known by now, which matters because a wrong wall clock
     /// must not raise the time at which the next start begins.
-    pub(crate) async fn init_clock_bound(&mut self, newest: Version) {
-        let rt = self.rt.clone();
+    pub(in crate::node::peer) async fn init(
+        &mut self,
+        peers: &Peers,
+        guard: &mut RollbackGuard,
+        newest: Version,
+    ) {
+        let rt = peers.rt.clone();
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
-        bound.observe_wall_clock(rt.now(), self.trusted_wall_ms(rt.wall_ms()));
-        let rollback_state = self.peers.next_rollback_state();
+        bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
+        let rollback_state = guard.next_state(peers);
         let bytes = encode(bound.raise(rt.now()), rollback_state);
-        self.clock_bound = Some(bound);
-        match self.clock_file.write_now(&rt, &bytes).await {
-            Ok(()) => self.peers.rollback_state = rollback_state,
+        self.bound = Some(bound);
+        match self.file.write_now(&rt, &bytes).await {
+            Ok(()) => guard.state = rollback_state,
             Err(why) => {
-                self.logger.warn(&why);
-                self.peers.no_clock_bound = newest.wall_ms() > rt.wall_ms();
+                peers.logger.warn(&why);
+                self.has_no_bound = newest.wall_ms() > rt.wall_ms();
             }
         }
     }
 
     /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
     /// the wall clock of this iteration of the event loop.
-    pub(crate) fn renew_clock_bound(&mut self, wall_ms: u64) {
-        let (now, trusted_wall_ms) = (self.rt.now(), self.trusted_wall_ms(wall_ms));
-        let Some(bound) = &mut self.clock_bound else {
+    pub(in crate::node::peer) fn renew(
+        &mut self,
+        peers: &Peers,
+        guard: &mut RollbackGuard,
+        wall_ms: u64,
+    ) {
+        let (now, trusted_wall_ms) = (peers.rt.now(), trusted_wall_ms(peers, wall_ms));
+        let Some(bound) = &mut self.bound else {
             return;
         };
         if bound.observe_wall_clock(now, trusted_wall_ms) {
-            self.clock_file.schedule_write(now);
+            self.file.schedule_write(now);
         }
-        if let Some(rollback_state) = self
-            .pending_rollback_state
-            .take_if(|_| self.clock_file.is_idle())
-        {
-            (
-                self.peers.rollback_state.generation,
-                self.peers.no_clock_bound,
-            ) = (rollback_state.generation, false);
+        if let Some(rollback_state) = guard.unwritten.take_if(|_| self.file.is_idle()) {
+            (guard.state.generation, self.has_no_bound) = (rollback_state.generation, false);
         }
-        self.peers.no_clock_bound &= wall_ms < bound.started_ahead_ms;
-        let written = self.clock_file.write_if_due(&self.rt, || {
-            let rollback_state = self.peers.next_rollback_state();
-            self.pending_rollback_state = Some(rollback_state);
+        self.has_no_bound &= wall_ms < bound.started_ahead_ms;
+        let written = self.file.write_if_due(&peers.rt, || {
+            let rollback_state = guard.next_state(peers);
+            guard.unwritten = Some(rollback_state);
             encode(bound.raise(now), rollback_state)
         });
         if let Err(why) = written {
-            self.pending_rollback_state = None;
-            self.logger.warn_once_a_minute(FILE, &why);
+            guard.unwritten = None;
+            peers.logger.warn_once_a_minute(FILE, &why);
         }
-    }
-
-    /// Returns the wall clock from which new versions are assigned, or 0 while this node assigns none because its clock
-    /// is wrong. A small offset does not count, because another core may still consider the clock correct.
-    fn trusted_wall_ms(&self, wall_ms: u64) -> u64 {
-        let offset_ms = self.peers.clocks.excessive_skew_ms();
-        let is_wrong =
-            offset_ms.is_some_and(|offset_ms| offset_ms.unsigned_abs() > millis(BOUND_MARGIN));
-        if is_wrong { 0 } else { wall_ms }
     }
 
     /// Lowers the bound at a graceful shutdown. `reached` is the highest version that the clocks have reached. All
     /// cores have reported theirs, unless one took too long to stop.
-    pub(crate) async fn lower_clock_bound(&mut self, wall_ms: u64, reached: Version) {
+    pub(in crate::node::peer) async fn lower(
+        &mut self,
+        peers: &Peers,
+        guard: &RollbackGuard,
+        wall_ms: u64,
+        reached: Version,
+    ) {
         // A core that has drained may still have assigned versions for the clients of a slower core.
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
-        let least_ms = reached_ms.max(self.trusted_wall_ms(wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
-        if let Some(bound) = &self.clock_bound {
-            let bytes = encode(
-                least_ms.max(bound.started_ahead_ms),
-                self.peers.rollback_state,
-            );
-            if let Err(why) = self.clock_file.write_now(&self.rt, &bytes).await {
-                self.logger.warn(&why);
+        let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
+        if let Some(bound) = &self.bound {
+            let bytes = encode(least_ms.max(bound.started_ahead_ms), guard.state);
+            if let Err(why) = self.file.write_now(&peers.rt, &bytes).await {
+                peers.logger.warn(&why);
             }
         }
     }
+}
+
+/// Returns the wall clock from which new versions are assigned, or 0 while this node assigns none because its clock
+/// is wrong. A small offset does not count, because another core may still consider the clock correct.
+fn trusted_wall_ms(peers: &Peers, wall_ms: u64) -> u64 {
+    let offset_ms = peers.clocks.excessive_skew_ms();
+    let is_wrong =
+        offset_ms.is_some_and(|offset_ms| offset_ms.unsigned_abs() > millis(BOUND_MARGIN));
+    if is_wrong { 0 } else { wall_ms }
 }
 
 #[cfg(test)]

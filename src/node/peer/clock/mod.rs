@@ -2,4 +2,4 @@
 //! directory.
 
 pub(in crate::node) mod clock_bound;
-mod rollback_guard;
+pub(super) mod rollback_guard;

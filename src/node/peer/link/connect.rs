@@ -2,7 +2,8 @@
 //!
 //! The handshake is an HTTP upgrade, and has three possible results:
 //!
-//! - Status 101, with matching settings and a valid proof of the secret: the link is open.
+//! - Status 101, with matching settings and a valid proof of the secret: the link opens, unless `Membership` rejects
+//!   the peer's identity or detects a rollback.
 //! - Status 503: the failure is transient, and the link reconnects soon.
 //! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
 
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use super::accept::WRONG_IDENTITY_STATUS;
 use super::peers::Peers;
-use super::state::{Link, LinkId, LinkState, describe_refusal};
+use super::state::{Handshake, Link, LinkEvent, LinkId, LinkState, describe_refusal};
 use crate::base::limits::HEAD_BYTES_MAX;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector;
@@ -21,15 +22,15 @@ use crate::http::request::Method;
 use crate::http::status::Status;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::send_buffer::SendBuffer;
-use crate::rt::net::{Net, Token};
+use crate::rt::net::Net;
 use crate::rt::tls::is_tls_failure;
 use crate::wire::epochs::{
     epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation,
 };
 use crate::wire::frame;
 use crate::wire::hello::{
-    HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced, protocol_version,
-    put_initiator_core, put_protocol_version,
+    Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced,
+    protocol_version, put_initiator_core, put_protocol_version,
 };
 use crate::wire::message::Message;
 
@@ -40,8 +41,27 @@ const UNRESOLVED_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MISMATCH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl Peers {
+    /// Builds this node's handshake message for core `core` of the node named `to`.
+    pub(crate) fn hello<'a>(&'a self, to: &'a str, core: u16, nonce: u64) -> Hello<'a> {
+        Hello {
+            from: self.config.own_name(),
+            to,
+            node: self.node_uuid(),
+            core,
+            topology: self.member_table.epoch.era,
+            fields: &self.identity.fields,
+            nonce,
+            secret: self.config.secret.is_some(),
+        }
+    }
+
+    /// Returns the identity of this node's data directory.
+    pub(crate) fn node_uuid(&self) -> u128 {
+        self.identity.node_uuid
+    }
+
     /// Starts to connect a link, and queues the handshake request.
-    pub(super) fn connect(&mut self, net: &mut Net, link_id: LinkId, now: Instant) {
+    pub(super) fn connect(&mut self, net: &mut Net, link_id: LinkId, now: Instant, purged_ms: u64) {
         let failures = self.link(link_id).failures as usize;
         let Some(address) = self
             .config
@@ -73,7 +93,7 @@ impl Peers {
         put_protocol_version(&mut head);
         put_epoch(&mut head, self.member_table.epoch.number);
         put_seen_generation(&mut head, self.generation_of(name));
-        put_purged(&mut head, self.purge.stored.purged_ms);
+        put_purged(&mut head, purged_ms);
         let link = self.link(link_id);
         link.state = LinkState::Handshaking {
             token,
@@ -106,14 +126,14 @@ impl Peers {
         self.on_mismatch(net, link_id, &why);
     }
 
-    /// Processes the handshake response in `bytes`. If the handshake has succeeded, returns the length of the response
-    /// and the link's new id. Returns `None` if the response is incomplete or the link was closed.
+    /// Processes the handshake response in `bytes`. If it is valid, reports it as an event and returns its length.
+    /// Returns `None` if the response is incomplete or the link was closed.
     pub(super) fn on_handshake_response(
         &mut self,
         net: &mut Net,
         link_id: LinkId,
         bytes: &[u8],
-    ) -> Option<(usize, LinkId)> {
+    ) -> Option<usize> {
         let LinkState::Handshaking { token, nonce, .. } = self.link(link_id).state else {
             return None;
         };
@@ -144,78 +164,58 @@ impl Peers {
         let peer_epoch = epoch(fields::pairs(head.fields()));
         if accepted.is_ok() && peer_epoch != self.member_table.epoch.number {
             self.newest_epoch_seen = self.newest_epoch_seen.max(peer_epoch);
-            self.epoch_mismatch.push(name.clone());
+            self.epoch_mismatch.push(name);
         }
-        let accepted = accepted.map_err(|refusal| refusal.to_string());
-        let node = answer.hello.node;
-        match accepted.and_then(|proof| {
-            self.validate_and_learn(&name, node, peer_epoch)
-                .map(|()| proof)
-        }) {
-            Ok(_) if self.detect_rollback(&name, head.fields()) => {
-                let why = "this node may run on an old copy of its directory";
-                self.drop_link(net, link_id, why);
-                None
+        let proof = match accepted {
+            Ok(proof) => proof,
+            Err(refusal) => {
+                self.on_mismatch(net, link_id, &refusal.to_string());
+                return None;
             }
-            Ok(proof) => {
-                self.read_optional_fields(link_id, head.fields());
-                let (cores, shards) = (answer.cores, answer.shards);
-                let link_id =
-                    self.mark_open(net, link_id, token, (cores, answer.hello.core, shards));
-                if let Some(mac) = proof {
-                    frame::put(self.link(link_id).out.tail(), 0, &Message::Proof { mac });
-                    self.to_flush.push(token);
-                }
-                self.send_watermark(link_id);
-                // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall
-                // clock. Clients may be waiting for that.
-                self.ping(link_id);
-                Some((consumed, link_id))
-            }
-            Err(why) => {
-                self.on_mismatch(net, link_id, &why);
-                None
-            }
-        }
+        };
+        let pairs = || fields::pairs(head.fields());
+        self.events.push_back(LinkEvent::Handshake(Handshake {
+            link_id,
+            token,
+            node_uuid: answer.hello.node,
+            epoch: peer_epoch,
+            core: answer.hello.core,
+            cores: answer.cores,
+            shards: answer.shards,
+            protocol_version: protocol_version(pairs()),
+            seen_generation: seen_generation(pairs()),
+            purged_ms: purged(pairs()),
+            is_replacement: is_replaced(pairs()),
+            proof,
+        }));
+        Some(consumed)
     }
 
-    /// Returns true if the handshake response of an authenticated peer shows that this node's data directory was rolled
-    /// back. In that case the node stops serving.
-    fn detect_rollback(&mut self, name: &str, fields: &[u8]) -> bool {
-        let purged_ms = purged(fields::pairs(fields));
-        let is_rolled_back = self.is_behind_generation(seen_generation(fields::pairs(fields)));
-        let is_outdated = self.may_lack_purged_tombstones(purged_ms);
-        if is_rolled_back {
-            self.declare_rollback(name);
+    /// Opens a link whose handshake `Membership` has accepted, and processes the frames that have already arrived.
+    pub(in crate::node::peer) fn open(&mut self, net: &mut Net, handshake: &Handshake) {
+        let link_id = self.mark_open(net, handshake);
+        if let Some(mac) = handshake.proof {
+            frame::put(self.link(link_id).out.tail(), 0, &Message::Proof { mac });
+            self.to_flush.push(handshake.token);
         }
-        if is_outdated {
-            self.declare_outdated(name, purged_ms);
-        }
-        is_rolled_back || is_outdated
-    }
-
-    /// Processes the handshake fields that only newer versions send: whether the peer has accepted this data directory
-    /// as a replacement, and its protocol version.
-    fn read_optional_fields(&mut self, link_id: LinkId, fields: &[u8]) {
-        if is_replaced(fields::pairs(fields)) {
-            self.on_accepted_as_replacement(link_id.node);
-        }
-        let version = protocol_version(fields::pairs(fields));
-        self.members_file_changed |= self.peers[link_id.node.index()]
-            .protocol_version
-            .replace(version)
-            != Some(version);
+        self.send_watermark(link_id);
+        // Ping at once: the response tells whether the peer has rows to send to this node, and gives its wall clock.
+        // Clients may be waiting for that.
+        self.ping(link_id);
+        self.on_input(net, link_id, &[]);
     }
 
     /// Marks a link as open after its handshake, and moves it to the position of the peer's core that has answered.
     /// Returns the link's new id.
-    fn mark_open(
-        &mut self,
-        net: &mut Net,
-        link_id: LinkId,
-        token: Token,
-        (cores, core, shards): (u16, u16, u16),
-    ) -> LinkId {
+    fn mark_open(&mut self, net: &mut Net, handshake: &Handshake) -> LinkId {
+        let &Handshake {
+            link_id,
+            token,
+            core,
+            cores,
+            shards,
+            ..
+        } = handshake;
         let now = self.rt.now();
         let peer = &mut self.peers[link_id.node.index()];
         peer.shards = shards;
@@ -254,7 +254,6 @@ impl Peers {
         }
         self.detector
             .on(now, link_id.node, failure_detector::Event::Heard);
-        self.update_serving_state();
         LinkId {
             core: to as u16,
             ..link_id
@@ -272,7 +271,7 @@ impl Peers {
 
     /// Closes a link whose handshake has failed for a lasting reason, logs the reason unless it is a repetition, and
     /// schedules a later attempt.
-    fn on_mismatch(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
+    pub(in crate::node::peer) fn on_mismatch(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
         let name = self.member_table.name(link_id.node);
         let peer = &mut self.peers[link_id.node.index()];
         let is_logged = std::mem::replace(&mut peer.mismatch, true) && peer.last_error == why;
@@ -281,7 +280,7 @@ impl Peers {
             let line = LogLine::Warn(format!("peer {name}: {why}"));
             self.log_lines(&[line]);
         }
-        self.update_serving_state();
+        self.events.push_back(LinkEvent::Mismatch);
         self.drop_link(net, link_id, why);
         let at = self.rt.now() + MISMATCH_RETRY_DELAY;
         self.link(link_id).state = LinkState::Idle(Some(at));

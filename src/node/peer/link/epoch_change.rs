@@ -39,7 +39,6 @@ impl Peers {
                 self.peers
                     .push(Peer::new(self.config.addresses.enter(name), now));
                 self.detector.add_member(node, now);
-                self.catch_up.release(node);
             }
             let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
             if self.member_table.others.contains(&node)
@@ -47,37 +46,21 @@ impl Peers {
             {
                 joiners.push(node);
             }
-            // A member that joined through an epoch got its rows by streaming. If either node is such a member, this
-            // node does not wait for dirty slices from the other.
-            let joined_by_epoch = self
-                .member_table
-                .own_member()
-                .is_some_and(|member| member.since > 0);
-            if epoch.number > 0 && (joined_by_epoch || since(epoch) != Some(0)) {
-                self.catch_up.release(node);
-            }
             if epoch.number > 0 {
                 self.peers[node.index()].protocol_version = Some(PROTOCOL_VERSION_CURRENT);
             }
         }
         self.clocks
             .set_members(&self.member_table.others, self.peers.len());
-        self.is_list_confirmed |= epoch.number > 0;
-        self.routes_as_member &= role == Role::Member;
-        self.update_serving_state();
         joiners
     }
 
-    /// Adopts a new epoch while the node runs. It does the same as [`Peers::set_epoch`], and also resets the links to new
-    /// and lost members.
-    pub(crate) fn on_epoch_change(
-        &mut self,
-        net: &mut Net,
-        epoch: &Rc<Epoch>,
-        role: Role,
-    ) -> Vec<NodeId> {
-        let joiners = self.set_epoch(epoch, role);
-        let lost = epoch
+    /// Resets the links to the members that the latest epoch has added or declared lost. `joiners` is the result of
+    /// [`Peers::set_epoch`].
+    pub(in crate::node::peer) fn reset_links(&mut self, net: &mut Net, joiners: &[NodeId]) {
+        let lost = self
+            .member_table
+            .epoch
             .lost
             .iter()
             .filter_map(|name| self.member_table.find(name));
@@ -96,10 +79,7 @@ impl Peers {
                 self.peers[node.index()].links[0] = Link::new(Some(now));
             }
         }
-        self.members_file_changed = true;
         self.announce_watermark(self.oldest_epoch);
-        self.update_serving_state();
-        joiners
     }
 
     /// Closes all links to a node and resets its state, except for its address and protocol version.

@@ -1,7 +1,8 @@
-//! The connections to other members: handshakes in both directions, and the requests that are sent over them.
+//! The connections to other members: how they are opened, and the requests that are sent over them.
 
 pub(in crate::node) mod accept;
 mod connect;
 mod epoch_change;
+mod peer_status;
 pub(in crate::node) mod peers;
 pub(in crate::node) mod state;

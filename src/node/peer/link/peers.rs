@@ -12,6 +12,9 @@
 //! opened when they are first needed. Until then any open link is used, and the peer forwards the request to the right
 //! core.
 //!
+//! The pool does not decide whether a peer's identity is acceptable, or whether this node may serve. It reports what
+//! matters for those decisions as a [`LinkEvent`], which `Membership` handles.
+//!
 //! Every request gets exactly one entry in `Peers::responses`: the peer's response, or `Lost` if the link closes first.
 //! No request is ever sent twice.
 //!
@@ -19,36 +22,30 @@
 //! part of the memory budget for requests. Beyond these limits, `send` returns `Busy` at once. Responses are
 //! interpreted by the callers, such as `node::coordinator`, and inbound links are served by `node::replica`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::LocalIdentity;
-use super::state::{Link, LinkId, LinkState, Peer, PeerResponse, RequestKind};
+use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind};
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::PEER_REQUESTS_MAX;
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
-use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::clock::SkewDetector;
-use crate::cluster::failure_detector::{FailureDetector, PING_INTERVAL};
-use crate::cluster::{PeerState, failure_detector};
+use crate::cluster::failure_detector;
+use crate::cluster::failure_detector::{DOWN_AFTER, FailureDetector, PING_INTERVAL};
 use crate::node::peer::config::ClusterConfig;
 use crate::node::peer::log_messages;
 use crate::node::peer::log_messages::LogLine;
-use crate::node::peer::membership::identities::Identities;
 use crate::node::peer::membership::member_table::MemberTable;
-use crate::node::peer::membership::serving_state::ServingState;
-use crate::node::shared::cluster_view::RollbackState;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::purge_status::PurgeState;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::EpochMessage;
 use crate::wire::frame;
-use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
 use crate::wire::message::{Message, RefusalReason};
 
 /// The time limit for connecting and completing the handshake.
@@ -62,17 +59,12 @@ const INBOUND_LINKS_TIMEOUT: Duration = Duration::from_secs(10);
 /// An open link with outstanding requests is closed when it has received nothing for this long.
 const LINK_SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// One core's links to the other members, and what the core knows about those members.
+/// One core's links to the other members, and what the core has learned about those members over the links.
 pub(crate) struct Peers {
     pub rt: Rt,
     pub config: Rc<ClusterConfig>,
     /// The members according to the latest epoch that this core knows.
     pub member_table: MemberTable,
-    /// True if this core routes requests by a placement in which this node is a member.
-    pub(in crate::node::peer) routes_as_member: bool,
-    /// True once a majority of the members, this node included, has been seen with this node's member list. It is
-    /// always true after epoch 0.
-    pub is_list_confirmed: bool,
     /// The oldest epoch to which a request of this core can belong, as announced on its links.
     pub oldest_epoch: u64,
     /// The newest epoch that a peer has reported in a handshake while it was in another epoch than this node.
@@ -80,24 +72,10 @@ pub(crate) struct Peers {
     /// The names of nodes that appear to be in another epoch. The membership change code drains this list and exchanges
     /// epochs with them.
     pub epoch_mismatch: Vec<String>,
-    pub(super) identity: Rc<LocalIdentity>,
+    pub(in crate::node::peer) identity: Rc<LocalIdentity>,
     /// The state of each peer, indexed by [`NodeId`]. This node's own entry only records whether scans avoid the local
     /// replica.
     pub(in crate::node::peer) peers: Vec<Peer>,
-    /// The data directory identities of the members that this node has met.
-    pub identities: Identities,
-    /// The names of the members whose data directories were accepted as replacements for earlier ones
-    /// ([`Peers::restore`]).
-    pub(in crate::node::peer) replaced: BTreeSet<String>,
-    /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
-    pub(in crate::node::peer) unlisted_protocol_versions: BTreeMap<String, u16>,
-    /// This core's view of which slices the local replica is still missing.
-    pub(crate) catch_up: Bootstrap,
-    /// True if `MEMBERS` must be rewritten, because the bootstrap state, a peer's protocol version or the member list
-    /// has changed.
-    pub(in crate::node::peer) members_file_changed: bool,
-    /// The names and identities of newly met members. `Membership::publish_identities` drains this list.
-    pub(in crate::node::peer) newly_met: Vec<(String, u128)>,
     /// Maps each socket to the link that uses it.
     pub(super) by_token: Map<Token, LinkId>,
     /// The outstanding requests of all links, indexed by frame id.
@@ -105,18 +83,6 @@ pub(crate) struct Peers {
     /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     in_flight_bytes_max: usize,
     pub(in crate::node::peer) detector: FailureDetector,
-    pub(in crate::node::peer) serving_state: ServingState,
-    /// The generation counter of the data directory, as far as it is durable and this core has been notified of it, and
-    /// whether a rollback was detected.
-    pub rollback_state: RollbackState,
-    /// The purge limit for tombstones and its watermarks, as decided by core 0.
-    pub purge: PurgeState,
-    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
-    /// writes are then refused.
-    pub(in crate::node::peer) no_clock_bound: bool,
-    /// True once the first probe of the peers after the start has ended: each has responded or is unreachable
-    /// ([`Peers::probe_peers`]).
-    pub(in crate::node::peer) has_probed_peers: bool,
     /// When this core began to connect to its peers.
     pub(in crate::node::peer) started: Instant,
     /// The estimated offsets of the peers' wall clocks.
@@ -125,6 +91,8 @@ pub(crate) struct Peers {
     pub(super) to_flush: Vec<Token>,
     /// Responses that have not been collected yet.
     responses: Vec<ReceivedResponse>,
+    /// Events that `Membership` has not handled yet. Only [`Peers::on_ready`] and the steps of a handshake add any.
+    pub(in crate::node::peer) events: VecDeque<LinkEvent>,
     pinged_at: Instant,
     pub(in crate::node::peer) logger: Logger,
 }
@@ -169,18 +137,10 @@ impl Peers {
         Peers {
             rt: rt.clone(),
             member_table: MemberTable::new(config, identity.node_uuid),
-            routes_as_member: false,
-            is_list_confirmed: false,
             oldest_epoch: 0,
             newest_epoch_seen: 0,
             epoch_mismatch: Vec::new(),
             peers: (0..members).map(|at| Peer::new(at, now)).collect(),
-            identities: Identities::default(),
-            replaced: BTreeSet::new(),
-            unlisted_protocol_versions: BTreeMap::new(),
-            catch_up: Bootstrap::new(members, config.me),
-            members_file_changed: false,
-            newly_met: Vec::new(),
             config: Rc::clone(config),
             identity: Rc::clone(identity),
             by_token: Map::default(),
@@ -188,58 +148,31 @@ impl Peers {
             // All cores together may have half of the memory budget for requests outstanding to one member.
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
             detector: FailureDetector::new(members, config.me, now),
-            serving_state: ServingState::default(),
-            rollback_state: RollbackState::default(),
-            purge: PurgeState::default(),
-            no_clock_bound: false,
-            has_probed_peers: false,
             started: now,
             clocks: SkewDetector::new(members),
             to_flush: Vec::new(),
             responses: Vec::new(),
+            events: VecDeque::new(),
             pinged_at: now,
             logger,
         }
     }
 
-    /// Returns the current state of a member. A member without an open link counts as `Down` regardless of the failure
-    /// detector, because no request can be sent to it.
-    pub(crate) fn state(&self, node: NodeId) -> PeerState {
-        if node == self.config.me {
-            return PeerState::Up;
-        }
-        match self.peers[node.index()].links.iter().any(Link::is_open) {
-            true => self.detector.state(node),
-            false => PeerState::Down,
-        }
-    }
-
-    /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
-    pub(crate) fn is_mismatched(&self, node: NodeId) -> bool {
-        self.peers[node.index()].mismatch
-    }
-
-    /// True if the member runs a version that supports neither row metadata nor Paxos promises.
-    pub(crate) fn predates_paxos(&self, node: NodeId) -> bool {
-        self.peers[node.index()]
-            .protocol_version
-            .is_some_and(|version| version < PROTOCOL_VERSION_PAXOS)
-    }
-
-    /// Returns the number of cores of a peer, or 1 before the first handshake.
-    pub(in crate::node::peer) fn cores(&self, node: NodeId) -> usize {
-        self.peers[node.index()].links.len()
-    }
-
-    /// True once `INBOUND_LINKS_TIMEOUT` has passed since the start. If a member has no link to this node by then, the recent
-    /// start is not the reason.
+    /// True once `INBOUND_LINKS_TIMEOUT` has passed since the start. If a member has no link to this node by then, the
+    /// recent start is not the reason.
     pub(in crate::node::peer) fn is_past_startup(&self) -> bool {
         self.rt.now().since(self.started) >= INBOUND_LINKS_TIMEOUT
     }
 
-    /// Returns the number of shards of a peer, or 0 before the first handshake.
-    pub(crate) fn shards(&self, node: NodeId) -> u16 {
-        self.peers[node.index()].shards
+    /// Records that this core begins to connect to its peers. The time that they have to appear is counted from now.
+    pub(crate) fn start_probe(&mut self) {
+        self.started = self.rt.now();
+    }
+
+    /// True if this node has started so recently that other members may not have heard from it, and so cannot know yet
+    /// whether their replicas are complete.
+    pub(crate) fn has_just_started(&self) -> bool {
+        self.rt.now().since(self.started) < DOWN_AFTER
     }
 
     /// Queues a request for a peer. `request` holds the ticket and the kind that are returned with the response. `hash`
@@ -320,7 +253,7 @@ impl Peers {
     }
 
     /// Handles readiness of a link's socket. `buffer` is the core's read buffer.
-    pub(crate) fn on_ready(
+    pub(in crate::node::peer) fn on_ready(
         &mut self,
         net: &mut Net,
         token: Token,
@@ -361,13 +294,14 @@ impl Peers {
     }
 
     /// Does the periodic work: connects links that are due, closes those that have timed out, sends pings, and logs
-    /// changes in the state of peers and clocks.
-    pub(crate) fn tick(&mut self, net: &mut Net) {
+    /// changes in the state of peers and clocks. `purged_ms` is this node's purge watermark, which each handshake
+    /// carries.
+    pub(in crate::node::peer) fn tick(&mut self, net: &mut Net, purged_ms: u64) {
         let now = self.rt.now();
         let nodes: Vec<NodeId> = self.others().collect();
         for node in nodes {
             for core in 0..self.peers[node.index()].links.len() as u16 {
-                self.poll_link(net, LinkId { node, core }, now);
+                self.poll_link(net, LinkId { node, core }, now, purged_ms);
             }
         }
         if now >= self.pinged_at + PING_INTERVAL {
@@ -389,8 +323,6 @@ impl Peers {
         }
         self.log_lines(&lines);
         self.check_clock_skew(now, self.rt.wall_ms());
-        self.update_serving_state();
-        self.flush(net);
     }
 
     /// Checks the clock skew again if the wall clock has been stepped. It must run before any version is assigned in an
@@ -432,17 +364,17 @@ impl Peers {
         self.by_token.clear();
     }
 
-    /// Iterates over the other members without borrowing `crate::node::peer::link::peers`.
+    /// Iterates over the other members without borrowing `self`.
     pub(in crate::node::peer) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
         let others = Rc::clone(&self.member_table.others);
         (0..others.len()).map(move |at| others[at])
     }
 
     /// Connects a link that is due, or closes it if its handshake or its requests have timed out.
-    fn poll_link(&mut self, net: &mut Net, link_id: LinkId, now: Instant) {
+    fn poll_link(&mut self, net: &mut Net, link_id: LinkId, now: Instant, purged_ms: u64) {
         let link = &self.peers[link_id.node.index()].links[usize::from(link_id.core)];
         match link.state {
-            LinkState::Idle(Some(at)) if at <= now => self.connect(net, link_id, now),
+            LinkState::Idle(Some(at)) if at <= now => self.connect(net, link_id, now, purged_ms),
             LinkState::Handshaking { since, .. } if now.since(since) >= HANDSHAKE_TIMEOUT => {
                 self.drop_link(net, link_id, "it does not answer the handshake");
             }
@@ -497,18 +429,17 @@ impl Peers {
         }
     }
 
-    /// Processes bytes received on a link: first the handshake response, then frames.
-    fn on_input(&mut self, net: &mut Net, mut link_id: LinkId, bytes: &[u8]) {
+    /// Processes bytes received on a link: first the handshake response, then frames. Frames that arrive together with
+    /// the response stay buffered until the link is opened.
+    pub(super) fn on_input(&mut self, net: &mut Net, link_id: LinkId, bytes: &[u8]) {
         let mut input = std::mem::take(&mut self.link(link_id).input);
         let taken = frame::offer::<frame::FrameError>(&mut input, bytes, |bytes| {
-            let mut used = 0;
-            if matches!(self.link(link_id).state, LinkState::Handshaking { .. }) {
-                match self.on_handshake_response(net, link_id, bytes) {
-                    Some((head, moved_to)) => (used, link_id) = (head, moved_to),
-                    None => return Ok(0),
+            match self.link(link_id).state {
+                LinkState::Handshaking { .. } => {
+                    Ok(self.on_handshake_response(net, link_id, bytes).unwrap_or(0))
                 }
+                LinkState::Idle(_) | LinkState::Open { .. } => self.process_frames(link_id, bytes),
             }
-            Ok(used + self.process_frames(link_id, &bytes[used..])?)
         });
         match taken {
             // If the link has just been closed, the next connection attempt clears this input.
@@ -573,7 +504,11 @@ impl Peers {
                 let sent = Instant(request.ticket);
                 self.clocks.record_pong(link_id.node, sent, now, wall_ms);
                 self.peers[link_id.node.index()].missing_slices = missing_slices;
-                self.on_pending_report(link_id.node, has_pending);
+                if let Some(has_pending) = has_pending {
+                    let node = link_id.node;
+                    self.events
+                        .push_back(LinkEvent::PendingReport { node, has_pending });
+                }
             }
         }
         if let LinkState::Open { last_received, .. } = &mut self.link(link_id).state {
@@ -583,7 +518,7 @@ impl Peers {
     }
 
     /// Closes a failed link and schedules a reconnection. Its outstanding requests complete with `Lost`.
-    pub(super) fn drop_link(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
+    pub(in crate::node::peer) fn drop_link(&mut self, net: &mut Net, link_id: LinkId, why: &str) {
         let now = self.rt.now();
         let was_open = self.link(link_id).is_open();
         if let Some(token) = self.link(link_id).state.token() {

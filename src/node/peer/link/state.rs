@@ -18,6 +18,7 @@ use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
 use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
+use crate::wire::proof::Mac;
 use crate::wire::watch::WatchMessage;
 
 /// Identifies an outbound link by the peer and the peer's core.
@@ -96,6 +97,39 @@ pub(in crate::node::peer) enum LinkState {
         /// True if the peer has announced a graceful close with [`crate::wire::frame::GOAWAY`].
         received_goaway: bool,
     },
+}
+
+/// Something that has happened on a link, and that `Membership` must react to.
+pub(in crate::node::peer) enum LinkEvent {
+    /// The peer has accepted a handshake and proved the secret. The link opens only if its identity is accepted too.
+    Handshake(Handshake),
+    /// A handshake has failed for a lasting reason.
+    Mismatch,
+    /// A response to a ping has reported whether the peer has dirty slices to send to this node.
+    PendingReport { node: NodeId, has_pending: bool },
+}
+
+/// What an authenticated peer has reported in its handshake response.
+pub(in crate::node::peer) struct Handshake {
+    pub link_id: LinkId,
+    pub token: Token,
+    /// The identity of the peer's data directory.
+    pub node_uuid: u128,
+    /// The number of the peer's epoch.
+    pub epoch: u64,
+    /// The peer's core that has answered.
+    pub core: u16,
+    pub cores: u16,
+    pub shards: u16,
+    pub protocol_version: u16,
+    /// The latest generation that the peer has seen of this node.
+    pub seen_generation: Option<Generation>,
+    /// The time up to which the peer has purged tombstones.
+    pub purged_ms: u64,
+    /// True if the peer has accepted this node's data directory as a replacement for another.
+    pub is_replacement: bool,
+    /// This node's proof of the secret, which is the first frame on the link.
+    pub proof: Option<Mac>,
 }
 
 /// The kind of a request to a peer. It is returned with the response, so that the response can be dispatched.

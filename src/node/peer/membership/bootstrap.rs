@@ -16,7 +16,6 @@
 //! (`cluster::read`).
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use super::Membership;
 use super::serving_state::ServingState;
@@ -26,87 +25,55 @@ use crate::cluster::bootstrap::PendingRows;
 use crate::cluster::quorum::RequiredAcks;
 use crate::cluster::scan_plan::{NoScanPlan, NodeSlices};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
-use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::wire::message::Message;
 
-/// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
-/// remains.
-const AVOID_CORRUPT_REPLICA_FOR: Duration = Duration::from_secs(30);
-
-impl Peers {
-    /// Handles a member's report of whether it has dirty slices to send to this node. `None` means that the member does
-    /// not know yet.
-    pub(in crate::node::peer) fn on_pending_report(
-        &mut self,
-        node: NodeId,
-        has_pending: Option<bool>,
-    ) {
-        let was_incomplete = self.catch_up.incomplete_slices().is_some();
-        if has_pending.is_some_and(|has_pending| self.catch_up.on_report(node, has_pending)) {
+impl Membership {
+    /// Handles a member's report of whether it has dirty slices to send to this node.
+    pub(super) fn on_pending_report(&mut self, node: NodeId, has_pending: bool) {
+        let was_incomplete = self.bootstrap.incomplete_slices().is_some();
+        if self.bootstrap.on_report(node, has_pending) {
             self.on_bootstrap_change(node, was_incomplete);
         }
     }
 
     /// Handles a member's report that it has accepted this node's data directory as a replacement for another.
-    pub(in crate::node::peer) fn on_accepted_as_replacement(&mut self, node: NodeId) {
-        let was_incomplete = self.catch_up.incomplete_slices().is_some();
-        if self.catch_up.on_replaced() {
+    pub(super) fn on_accepted_as_replacement(&mut self, node: NodeId) {
+        let was_incomplete = self.bootstrap.incomplete_slices().is_some();
+        if self.bootstrap.on_replaced() {
             self.on_bootstrap_change(node, was_incomplete);
         }
     }
 
     /// Reacts to a report that has changed the bootstrap state: schedules a write of `MEMBERS`, logs the start or end
-    /// of bootstrapping, and updates the serving state. `was_incomplete` says whether the local replica was incomplete before
-    /// the report.
+    /// of bootstrapping, and updates the serving state. `was_incomplete` says whether the local replica was incomplete
+    /// before the report.
     fn on_bootstrap_change(&mut self, node: NodeId, was_incomplete: bool) {
         self.members_file_changed = true;
-        let is_incomplete = self.catch_up.incomplete_slices().is_some();
-        let name = self.member_table.name(node);
+        let is_incomplete = self.bootstrap.incomplete_slices().is_some();
+        let name = self.peers.member_table.name(node);
         match (was_incomplete, is_incomplete) {
-            (false, true) => self.log_lines(&[LogLine::Info(format!(
+            (false, true) => self.peers.log_lines(&[LogLine::Info(format!(
                 "{name} is sending data that this node lacks; until all of it has arrived, other replicas answer reads"
             ))]),
             (true, false) => {
                 let line = "all missing data has arrived; this node answers reads by itself";
-                self.log_lines(&[LogLine::Info(line.to_owned())]);
+                self.peers.log_lines(&[LogLine::Info(line.to_owned())]);
             }
             _ => {}
         }
         self.update_serving_state();
     }
 
-    /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
-    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
-    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
+    /// Returns the state and the missing slices of each node, for planning a scan.
     pub(crate) fn scan_candidates(
         &self,
     ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
-        let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
-        nodes.map(move |node| {
-            let peer = &self.peers[node.index()];
-            let missing_slices = match node == self.config.me {
-                true => self.catch_up.incomplete_slices(),
-                false => peer.missing_slices.as_deref(),
-            };
-            match self.state(node) {
-                PeerState::Up if peer.avoid_scans_until > now => {
-                    (PeerState::Suspect, missing_slices)
-                }
-                state => (state, missing_slices),
-            }
-        })
+        self.peers
+            .scan_candidates(self.bootstrap.incomplete_slices())
     }
 
-    /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be
-    /// this node.
-    pub(crate) fn avoid_in_scans(&mut self, node: NodeId) {
-        self.peers[node.index()].avoid_scans_until = self.rt.now() + AVOID_CORRUPT_REPLICA_FOR;
-    }
-}
-
-impl Membership {
     /// Plans a scan: chooses which members read which slices, so that each slice is read from enough replicas in each
     /// configuration. Members for which `is_excluded` returns true are not used.
     pub(crate) fn plan_scan(
@@ -121,21 +88,21 @@ impl Membership {
                 .flatten(),
         ) {
             let (is_old, is_excluded) = (Rc::ptr_eq(ring, &placement.ring), is_excluded.clone());
-            let candidates =
-                self.peers
-                    .scan_candidates()
-                    .zip(0..)
-                    .map(move |((state, missing_slices), at)| {
-                        let is_lost = is_old && placement.lost.contains(&NodeId(at));
-                        (
-                            if is_lost || is_excluded(NodeId(at)) {
-                                PeerState::Down
-                            } else {
-                                state
-                            },
-                            missing_slices,
-                        )
-                    });
+            let candidates = self
+                .peers
+                .scan_candidates(self.bootstrap.incomplete_slices())
+                .zip(0..)
+                .map(move |((state, missing_slices), at)| {
+                    let is_lost = is_old && placement.lost.contains(&NodeId(at));
+                    (
+                        if is_lost || is_excluded(NodeId(at)) {
+                            PeerState::Down
+                        } else {
+                            state
+                        },
+                        missing_slices,
+                    )
+                });
             for stream in planner.plan(
                 usize::from(required.scaled(ring.replication_factor())),
                 candidates,
@@ -152,7 +119,10 @@ impl Membership {
     /// Plans a watch: chooses one replica of the current configuration for each slice. `usable` says for each
     /// [`NodeId`] whether that node may be chosen.
     pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let candidates = self.peers.scan_candidates().zip(usable);
+        let candidates = self
+            .peers
+            .scan_candidates(self.bootstrap.incomplete_slices())
+            .zip(usable);
         let candidates = candidates.map(|((state, missing_slices), is_usable)| match is_usable {
             true => (state, missing_slices),
             false => (PeerState::Down, missing_slices),
@@ -163,7 +133,7 @@ impl Membership {
     /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
     pub(crate) fn is_incomplete(&self, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {
-            return self.peers.catch_up.is_incomplete(slice) || self.is_completeness_unknown();
+            return self.bootstrap.is_incomplete(slice) || self.is_completeness_unknown();
         }
         let missing_slices = &self.peers.peers[node.index()].missing_slices;
         missing_slices
@@ -175,7 +145,7 @@ impl Membership {
     /// it or has not reported. A member that has accepted the directory and has nothing to send cannot tell what other
     /// members have.
     fn is_completeness_unknown(&self) -> bool {
-        self.peers.serving_state != ServingState::Serving && self.peers.catch_up.is_fresh()
+        self.serving.state != ServingState::Serving && self.bootstrap.is_fresh()
     }
 
     /// Fills `out` with the replicas for a read, like [`Membership::targets`], except that other members with an
@@ -216,7 +186,7 @@ impl Membership {
     /// the event loop.
     pub(crate) fn pong(&self, name: &str, wall_ms: u64) -> Message<'static> {
         let sender = self.peers.member_table.find(name);
-        let missing = self.peers.catch_up.incomplete_slices();
+        let missing = self.bootstrap.incomplete_slices();
         Message::Pong {
             wall_ms,
             owes: sender.and_then(|node| self.has_dirty_slices_for(node)),
@@ -228,12 +198,12 @@ impl Membership {
     /// it has rows to send to this node.
     pub(crate) fn may_answer_reads_from(&self, name: &str) -> bool {
         let sender = self.peers.member_table.find(name);
-        sender.is_none_or(|node| self.peers.catch_up.pending_rows(node) != PendingRows::Unheard)
+        sender.is_none_or(|node| self.bootstrap.pending_rows(node) != PendingRows::Unheard)
     }
 
     /// True if the local replica of any of these slices is incomplete, so that a peer must ask another replica.
     pub(crate) fn is_incomplete_in_any(&self, slices: &Slices) -> bool {
-        let missing = self.peers.catch_up.incomplete_slices();
+        let missing = self.bootstrap.incomplete_slices();
         missing.is_some_and(|missing| missing.intersects(slices)) || self.is_completeness_unknown()
     }
 }

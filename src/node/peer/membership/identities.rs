@@ -10,8 +10,8 @@
 //! not its data. If it counted as a replica, it would answer reads as if it had every write, and the rows that it lacks
 //! would be lost when other replicas fail. It is therefore rejected until an operator accepts it as the old member's
 //! replacement, by starting each node that knows the old one with `-accept-member name`. Such a start first records on
-//! disk that the new member lacks everything that this node has (`node::event_loop::start`), and hinted handoff then sends those
-//! rows.
+//! disk that the new member lacks everything that this node has (`node::event_loop::start`), and hinted handoff then
+//! sends those rows.
 //!
 //! An identity is learned only on outbound links. A connecting node proves only later that it knows the secret, so
 //! anybody could otherwise connect under a member's name and lock the real member out.
@@ -20,7 +20,7 @@
 //! without their identities, because a directory that has missed deletions in the meantime would bring deleted keys
 //! back. From epoch 1 on, the identities in the epoch are used instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Membership;
 use super::members_file::FILE;
@@ -39,7 +39,7 @@ const RETIRED: u128 = 0;
 pub(crate) struct Identities(BTreeMap<String, u128>);
 
 impl Identities {
-    /// Checks whether the member called `name` may have the identity `get`. The error tells the operator what to do.
+    /// Checks whether the member called `name` may have the identity `node`. The error tells the operator what to do.
     pub(crate) fn validate(
         &self,
         topology: &Topology,
@@ -116,17 +116,38 @@ impl Identities {
     }
 }
 
-impl Peers {
-    /// Checks whether the member called `name` may have the identity `get` and be in `epoch`. An epoch that is older
+/// What one core knows about the data directories of the other members.
+#[derive(Default)]
+pub(crate) struct KnownMembers {
+    /// The data directory identities of the members that this node has met.
+    pub identities: Identities,
+    /// The names of the members whose data directories were accepted as replacements for earlier ones.
+    pub(super) replaced: BTreeSet<String>,
+    /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
+    pub(super) unlisted_protocol_versions: BTreeMap<String, u16>,
+    /// The names and identities of newly met members. [`Membership::publish_identities`] drains this list.
+    newly_met: Vec<(String, u128)>,
+}
+
+impl KnownMembers {
+    /// Records the identity that a member has reported on an outbound link. It must have been validated.
+    pub(super) fn meet(&mut self, name: &str, node: u128) {
+        if self.identities.learn(name, node) {
+            self.newly_met.push((name.to_owned(), node));
+        }
+    }
+
+    /// Checks whether the member called `name` may have the identity `node` and be in `epoch`. An epoch that is older
     /// than one that the member is known to have stored reveals a rolled-back directory.
-    pub(in crate::node::peer) fn validate_identity(
+    pub(super) fn validate(
         &self,
+        peers: &Peers,
         name: &str,
         node: u128,
         epoch: u64,
     ) -> Result<(), String> {
-        let me = self.config.own_name();
-        match self.member_table.epoch.member(name) {
+        let me = peers.config.own_name();
+        match peers.member_table.epoch.member(name) {
             Some(member) if !member.matches_directory(&format_node_id(node)) => Err(format!(
                 "{name} has a new or another data directory, {node:032x}; it is a member with {}; mend its -dir, or \
                  take an empty one in with kvstore cluster replace {name}",
@@ -138,25 +159,11 @@ impl Peers {
                 member.had
             )),
             Some(member) if !member.node.is_empty() => Ok(()),
-            None if self.member_table.epoch.number > 0 => Ok(()),
+            None if peers.member_table.epoch.number > 0 => Ok(()),
             _ => self
                 .identities
-                .validate(&self.config.topology, me, name, node),
+                .validate(&peers.config.topology, me, name, node),
         }
-    }
-
-    /// Validates the identity that a member has reported on an outbound link, and records it.
-    pub(in crate::node::peer) fn validate_and_learn(
-        &mut self,
-        name: &str,
-        node: u128,
-        epoch: u64,
-    ) -> Result<(), String> {
-        self.validate_identity(name, node, epoch)?;
-        if self.identities.learn(name, node) {
-            self.newly_met.push((name.to_owned(), node));
-        }
-        Ok(())
     }
 }
 
@@ -164,11 +171,11 @@ impl Membership {
     /// On core 0, sends the identities of newly met members to the other cores, and writes `MEMBERS` if it has changed.
     pub(crate) fn publish_identities(&mut self, port: &mut Port<Msg>) {
         let (core, now) = (self.rt.core(), self.rt.now());
-        let newly_met = std::mem::take(&mut self.peers.newly_met);
+        let newly_met = std::mem::take(&mut self.known_members.newly_met);
         if core != 0 {
             return;
         }
-        let changed = std::mem::take(&mut self.peers.members_file_changed);
+        let changed = std::mem::take(&mut self.members_file_changed);
         if changed || !newly_met.is_empty() {
             self.members_file.schedule_write(now);
         }
@@ -177,9 +184,7 @@ impl Membership {
                 MsgKind::MemberIdentity(name.clone(), node)
             });
         }
-        let peers = &self.peers;
-        let bytes = || peers.to_members_file().encode();
-        if let Err(why) = self.members_file.write_if_due(&self.rt, bytes) {
+        if let Err(why) = self.write_members_file_if_due() {
             let line = format!("{why}; members just met may be forgotten");
             self.logger.warn_once_a_minute(FILE, &line);
         }
@@ -187,7 +192,7 @@ impl Membership {
 
     /// Records the identity of a member that core 0 has met.
     pub(crate) fn on_member_met(&mut self, name: &str, node: u128) {
-        self.peers.identities.learn(name, node);
+        self.known_members.identities.learn(name, node);
     }
 }
 

@@ -13,9 +13,9 @@
 //! has nothing to send, is never waited for again (`cluster::bootstrap`). A member is therefore left out until it has
 //! reported whether it has rows to send.
 //!
-//! `topology` is the member list of the last start. A different list moves slices to other replicas (`cluster::rebalance`).
-//! The slices to send are durably marked as dirty before this file gets the new list, so an interrupted start is
-//! repeated in full.
+//! `topology` is the member list of the last start. A different list moves slices to other replicas
+//! (`cluster::rebalance`). The slices to send are durably marked as dirty before this file gets the new list, so an
+//! interrupted start is repeated in full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,12 +25,8 @@ use serde::{Deserialize, Serialize};
 use super::identities::Identities;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
-use crate::base::member::NodeId;
-use crate::base::slices::{Slice, Slices};
-use crate::cluster::bootstrap::PendingRows;
-use crate::cluster::rebalance::Rebalance;
-use crate::cluster::ring::{Ring, Topology};
-use crate::node::peer::link::peers::Peers;
+use crate::base::slices::Slices;
+use crate::cluster::ring::Topology;
 use crate::node::peer::small_file;
 use crate::node::peer::small_file::BadFile;
 use crate::rt::Rt;
@@ -174,180 +170,6 @@ impl MembersFile {
     /// Reads the file. If it does not exist, the result says that no member was ever met.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<MembersFile, BadFile> {
         small_file::read(rt, &dir.join(FILE), MembersFile::decode).await
-    }
-}
-
-impl Peers {
-    /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
-    /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
-    /// settings has changed, indexed by [`NodeId`].
-    pub(super) fn restore(
-        &mut self,
-        mut stored: MembersFile,
-        ring: &Ring,
-        is_decided: bool,
-    ) -> Vec<Slices> {
-        let config = std::rc::Rc::clone(&self.config);
-        let members = config.topology.members();
-        let names = config
-            .accept
-            .iter()
-            .filter(|_| !is_decided)
-            .map(|node| &members[node.index()].name[..]);
-        let met = names.clone().filter(|name| stored.identities.has_met(name));
-        self.replaced = std::mem::take(&mut stored.replaced);
-        self.replaced.extend(met.map(str::to_owned));
-        stored.identities.forget(names);
-        for node in self.others() {
-            let name = &members[node.index()].name;
-            let pending = match (
-                stored.identities.has_met(name),
-                stored.pending_senders.contains(name),
-            ) {
-                (false, _) => PendingRows::Unheard,
-                (true, true) => PendingRows::Owing,
-                (true, false) => PendingRows::Clear,
-            };
-            self.catch_up.restore(node, pending);
-            let version = stored.protocol_versions.remove(name);
-            // A removed member can return only with a new directory, so its protocol version is unknown.
-            self.peers[node.index()].protocol_version = version
-                .or(stored.identities.has_met(name).then_some(1))
-                .filter(|_| !stored.identities.is_retired(name));
-        }
-        self.unlisted_protocol_versions = std::mem::take(&mut stored.protocol_versions);
-        self.catch_up.mark_incomplete(&stored.missing_slices);
-        let was_met = stored.identities != Identities::default();
-        if was_met && !stored.fresh {
-            self.catch_up.mark_established();
-        }
-        self.identities = stored.identities;
-        let now = (self.config.topology.clone(), self.own_name());
-        self.members_file_changed = stored.last_start.as_ref() != Some(&now);
-        self.is_list_confirmed = !self.members_file_changed && !stored.unconfirmed;
-        // Without an earlier list, either this node ran without a cluster and held all slices, or its directory is new
-        // and has nothing to send.
-        let alone = || {
-            let me = now.0.members()[self.config.me.index()].clone();
-            Some((Topology::new(vec![me], 1, 1).ok()?, self.own_name()))
-        };
-        let before = stored.last_start.or_else(|| match was_met {
-            true => Some(now.clone()),
-            false => alone(),
-        });
-        match before {
-            Some(before) if before != now && !is_decided => self.rebalance(&before, ring),
-            _ => vec![Slices::NONE; now.0.members().len()],
-        }
-    }
-
-    /// Applies a change of the member list in the settings: marks the slices that this node gains as missing. Returns
-    /// the slices that must be sent to each member, indexed by [`NodeId`].
-    fn rebalance(&mut self, (before, old_name): &(Topology, String), ring: &Ring) -> Vec<Slices> {
-        let (now, me) = (&self.config.topology, self.config.me);
-        let moves = Rebalance::new(before, old_name, now, ring, me);
-        let gained = moves.gained();
-        if !gained.is_empty() {
-            for node in self.others() {
-                // Only members of the earlier list are recorded as senders here. The others have never met this node,
-                // and report by themselves what they have to send.
-                let stayed = before.find(&now.members()[node.index()].name).is_some();
-                if stayed && self.catch_up.pending_rows(node) == PendingRows::Clear {
-                    self.catch_up.restore(node, PendingRows::Owing);
-                }
-            }
-            self.catch_up.mark_incomplete(&gained);
-        }
-        let nodes = (0..now.members().len() as u16).map(NodeId);
-        nodes.map(|node| moves.to_send(node)).collect()
-    }
-
-    /// Applies `-reform`. No node knows which epoch the others were in, so each sends all its rows to their replicas
-    /// and waits for the rows of the others. Returns the slices that must be sent to each member, indexed by
-    /// [`NodeId`].
-    pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
-        let slices_of = |node| {
-            Slice::all()
-                .filter(|slice| ring.is_replica(*slice, node))
-                .collect::<Slices>()
-        };
-        self.others()
-            .for_each(|node| self.catch_up.restore(node, PendingRows::Owing));
-        self.catch_up.mark_incomplete(&slices_of(self.config.me));
-        (self.members_file_changed, self.is_list_confirmed) = (true, false);
-        self.member_table
-            .nodes()
-            .map(|node| {
-                if node == self.config.me {
-                    Slices::NONE
-                } else {
-                    slices_of(node)
-                }
-            })
-            .collect()
-    }
-
-    fn own_name(&self) -> String {
-        self.config.own_name().to_owned()
-    }
-
-    /// Returns this node's name and the content of `MEMBERS` for a backup. The content has only the member list,
-    /// because the backups of the other members get new identities too. An error explains why a backup made now would
-    /// be incomplete without any sign of it.
-    pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
-        let epoch = &self.member_table.epoch;
-        if let Some(why) = self.member_table.exclusion_reason() {
-            return Err(why);
-        }
-        if self.catch_up.incomplete_slices().is_some() {
-            return Err("this node is still being sent rows that it lacks".to_owned());
-        }
-        if epoch.next.is_some() {
-            return Err(format!(
-                "epoch {} is moving: {}; wait for its end",
-                epoch.number, epoch.what
-            ));
-        }
-        let stored = MembersFile {
-            last_start: Some((epoch.list.topology()?, self.own_name())),
-            decided: epoch.number > 0,
-            ..MembersFile::default()
-        };
-        Ok((self.own_name(), stored.encode()))
-    }
-
-    /// Returns the state that the next process needs, as the content of `MEMBERS`.
-    pub(super) fn to_members_file(&self) -> MembersFile {
-        let with = |pending: PendingRows| {
-            let nodes = self.others();
-            let of = nodes.filter(move |node| self.catch_up.pending_rows(*node) == pending);
-            of.map(|node| self.member_table.name(node))
-        };
-        let mut identities = self.identities.clone();
-        identities.forget(with(PendingRows::Unheard));
-        let versions = self
-            .member_table
-            .names()
-            .iter()
-            .zip(&self.peers)
-            .filter_map(|(name, peer)| Some((name.clone(), peer.protocol_version?)));
-        let mut unlisted = self.unlisted_protocol_versions.clone();
-        unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
-        MembersFile {
-            identities,
-            last_start: Some((self.config.topology.clone(), self.own_name())),
-            pending_senders: with(PendingRows::Owing).map(str::to_owned).collect(),
-            missing_slices: self
-                .catch_up
-                .incomplete_slices()
-                .cloned()
-                .unwrap_or(Slices::NONE),
-            fresh: self.catch_up.is_fresh(),
-            unconfirmed: !self.is_list_confirmed,
-            decided: false,
-            protocol_versions: unlisted.into_iter().chain(versions).collect(),
-            replaced: self.replaced.clone(),
-        }
     }
 }
 

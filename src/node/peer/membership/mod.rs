@@ -6,9 +6,12 @@
 
 mod bootstrap;
 pub(crate) mod epoch_file;
+mod handshake;
 pub(in crate::node) mod identities;
 pub(in crate::node) mod member_table;
 pub(crate) mod members_file;
+mod persistence;
+mod rollback;
 pub(in crate::node) mod serving_state;
 mod view;
 
@@ -16,30 +19,33 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use self::epoch_file::EpochFile;
+use self::identities::KnownMembers;
+use self::member_table::Role;
 use self::members_file::MembersFile;
-use super::clock::clock_bound;
-use super::clock::clock_bound::ClockBound;
+use self::serving_state::ServingGate;
+use super::clock::clock_bound::ClockWriter;
+use super::clock::rollback_guard::RollbackGuard;
 use super::config::ClusterConfig;
 use super::link::accept::LocalIdentity;
 use super::link::peers::Peers;
+use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
 use super::small_file::SmallFile;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
-use crate::base::time::Instant;
-use crate::cluster::PeerState;
+use crate::base::version::Version;
+use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::scan_plan::ScanPlanner;
 use crate::cluster::{REPLICAS_MAX, Target};
-use crate::node::shared::cluster_view::{ClusterView, Connectivity, RollbackState};
+use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::logging::Logger;
-use crate::node::shared::purge_status::{PurgeReport, PurgeState};
+use crate::node::shared::purge_status::PurgeState;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
-use crate::wire::epochs::Generation;
 
 /// Everything that one core knows about the cluster.
 pub(crate) struct Membership {
@@ -55,13 +61,18 @@ pub(crate) struct Membership {
     shared: Vec<Slices>,
     /// The scan planners: one for the current configuration and, in a joint epoch, a second for the new one.
     pub scan_planners: Vec<ScanPlanner>,
+    /// The outbound links.
     pub peers: Peers,
-    pub(super) identity: Rc<LocalIdentity>,
+    pub known_members: KnownMembers,
+    /// This core's view of which slices the local replica is still missing.
+    pub bootstrap: Bootstrap,
+    pub serving: ServingGate,
+    rollback_guard: RollbackGuard,
+    clock: ClockWriter,
+    /// The purge limit for tombstones and its watermarks, as decided by core 0.
+    pub(super) purge: PurgeState,
     /// The view of the cluster that each core last reported, indexed by core.
-    pub(super) views: Vec<ClusterView>,
-    /// True if another core has reported that it does not route as a member yet. No request may be passed to such a
-    /// core.
-    pub(super) has_non_member_core: bool,
+    views: Vec<ClusterView>,
     /// The slices that must be sent to each member because the member list in the settings has changed with this start,
     /// indexed by [`NodeId`].
     pub rebalanced_slices: Vec<Slices>,
@@ -69,15 +80,10 @@ pub(crate) struct Membership {
     pub dir: PathBuf,
     /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
     /// missing.
-    pub(super) members_file: SmallFile,
-    /// The file `CLOCK`, which records the time at which the clocks begin after the next start.
-    pub(super) clock_file: SmallFile,
-    /// The clock bound. Only core 0 has it, from just before the node begins to serve.
-    pub(super) clock_bound: Option<ClockBound>,
-    /// The rollback state that is being written to `CLOCK`, and is not durable yet.
-    pub(super) pending_rollback_state: Option<RollbackState>,
-    /// The rollback state that was last sent to the other cores.
-    pub(super) shared_rollback_state: RollbackState,
+    members_file: SmallFile,
+    /// True if `MEMBERS` must be rewritten, because the bootstrap state, a peer's protocol version or the member list
+    /// has changed.
+    members_file_changed: bool,
 }
 
 impl Membership {
@@ -100,15 +106,16 @@ impl Membership {
             logger,
             config: Rc::clone(config),
             views: vec![ClusterView::default(); usize::from(identity.cores)],
-            identity,
-            has_non_member_core: false,
+            known_members: KnownMembers::default(),
+            bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
+            serving: ServingGate::default(),
+            rollback_guard: RollbackGuard::default(),
+            clock: ClockWriter::new(dir),
+            purge: PurgeState::default(),
+            members_file_changed: false,
             rebalanced_slices: Vec::new(),
             dir: dir.to_owned(),
             members_file: SmallFile::new(dir.join(members_file::FILE)),
-            clock_file: SmallFile::new(dir.join(clock_bound::FILE)),
-            clock_bound: None,
-            pending_rollback_state: None,
-            shared_rollback_state: RollbackState::default(),
         }
     }
 
@@ -126,13 +133,14 @@ impl Membership {
         let discarded = epoch_file
             .epoch
             .take_if(|_| reforms && !epoch_file.is_reformed);
-        self.rebalanced_slices = self.peers.restore(
+        let ring = Rc::clone(&self.placement.ring);
+        self.rebalanced_slices = self.restore_members(
             members_file,
-            &self.placement.ring,
+            &ring,
             epoch_file.epoch.is_some() || discarded.is_some(),
         );
         if let Some(before) = &discarded {
-            self.rebalanced_slices = self.peers.reform(&self.placement.ring);
+            self.rebalanced_slices = self.reform(&ring);
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;
@@ -146,10 +154,7 @@ impl Membership {
             .former
             .iter()
             .for_each(|name| self.peers.member_table.register(name));
-        self.peers.set_epoch(
-            &epoch,
-            self.peers.role_in(&epoch, epoch_file.is_rolled_back),
-        );
+        self.set_epoch(&epoch, self.role_in(&epoch, epoch_file.is_rolled_back));
         self.peers.oldest_epoch = epoch.number;
         self.switch_placement();
         self.peers
@@ -190,6 +195,103 @@ impl Membership {
             .collect()
     }
 
+    /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
+    /// that this core has detected in another way counts too.
+    pub(crate) fn role_in(&self, epoch: &Epoch, is_rolled_back: bool) -> Role {
+        Role::of(
+            &self.config,
+            epoch,
+            self.peers.node_uuid(),
+            is_rolled_back || self.is_rolled_back(),
+        )
+    }
+
+    /// Adopts a new epoch while the node runs, and resets the links to new and lost members. Returns the members that
+    /// are new to this core.
+    pub(crate) fn on_epoch_change(
+        &mut self,
+        net: &mut Net,
+        epoch: &Rc<Epoch>,
+        role: Role,
+    ) -> Vec<NodeId> {
+        let joiners = self.set_epoch(epoch, role);
+        self.peers.reset_links(net, &joiners);
+        self.members_file_changed = true;
+        self.update_serving_state();
+        joiners
+    }
+
+    /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
+    /// new to this core.
+    fn set_epoch(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
+        let known_nodes = self.peers.peers.len();
+        let joiners = self.peers.set_epoch(epoch, role);
+        let member_table = &self.peers.member_table;
+        // A member that joined through an epoch got its rows by streaming. If either node is such a member, this node
+        // does not wait for dirty slices from the other.
+        let has_joined = member_table.own_member().is_some_and(|own| own.since > 0);
+        for node in member_table.nodes().filter(|node| *node != self.config.me) {
+            let since = epoch
+                .member(member_table.name(node))
+                .map(|member| member.since);
+            if node.index() >= known_nodes || (epoch.number > 0 && (has_joined || since != Some(0)))
+            {
+                self.bootstrap.release(node);
+            }
+        }
+        self.serving.is_list_confirmed |= epoch.number > 0;
+        self.serving.routes_as_member &= role == Role::Member;
+        self.update_serving_state();
+        joiners
+    }
+
+    /// Handles readiness of an outbound link's socket, and the events that result. `buffer` is the core's read buffer.
+    pub(crate) fn on_link_ready(
+        &mut self,
+        net: &mut Net,
+        token: Token,
+        buffer: &mut [u8],
+        ready: (bool, bool),
+    ) {
+        self.peers.on_ready(net, token, buffer, ready);
+        while let Some(event) = self.peers.events.pop_front() {
+            match event {
+                LinkEvent::Handshake(handshake) => self.on_handshake(net, &handshake),
+                LinkEvent::Mismatch => self.update_serving_state(),
+                LinkEvent::PendingReport { node, has_pending } => {
+                    self.on_pending_report(node, has_pending)
+                }
+            }
+        }
+    }
+
+    /// Does the periodic work of the links, whose timeouts may change the serving state.
+    pub(crate) fn tick(&mut self, net: &mut Net) {
+        self.peers.tick(net, self.purge.stored.purged_ms);
+        self.update_serving_state();
+        self.peers.flush(net);
+    }
+
+    /// Writes the first clock bound. See [`ClockWriter::init`].
+    pub(crate) async fn init_clock_bound(&mut self, newest: Version) {
+        self.clock
+            .init(&self.peers, &mut self.rollback_guard, newest)
+            .await;
+    }
+
+    /// Keeps the clock bound above the clocks. See [`ClockWriter::renew`].
+    pub(crate) fn renew_clock_bound(&mut self, wall_ms: u64) {
+        self.clock
+            .renew(&self.peers, &mut self.rollback_guard, wall_ms);
+    }
+
+    /// Lowers the clock bound at a graceful shutdown. See [`ClockWriter::lower`].
+    pub(crate) async fn lower_clock_bound(&mut self, wall_ms: u64, reached: Version) {
+        self.clock
+            .lower(&self.peers, &self.rollback_guard, wall_ms, reached)
+            .await;
+    }
+
     /// Switches the routing of requests to the placement of the latest epoch.
     pub(crate) fn switch_placement(&mut self) {
         let (member_table, me) = (&self.peers.member_table, self.config.me);
@@ -208,7 +310,7 @@ impl Membership {
         self.quorums = self.config.quorums(placement.replication_factor());
         self.placement = placement;
         let exclusion = member_table.exclusion_reason();
-        self.peers.routes_as_member = exclusion.is_none();
+        self.serving.routes_as_member = exclusion.is_none();
         self.peers
             .log_lines(exclusion.map(LogLine::Info).as_slice());
     }
@@ -221,72 +323,12 @@ impl Membership {
                 .views
                 .iter()
                 .any(|view| view.has_dirty_slices.contains(&true));
-        has_dirty_slices || self.peers.catch_up.incomplete_slices().is_some()
-    }
-
-    /// Handles readiness of a link's socket. `buffer` is the core's read buffer.
-    pub(crate) fn on_link_ready(
-        &mut self,
-        net: &mut Net,
-        token: Token,
-        buffer: &mut [u8],
-        ready: (bool, bool),
-    ) {
-        self.peers.on_ready(net, token, buffer, ready);
-    }
-
-    /// Does the periodic work of the links.
-    pub(crate) fn tick(&mut self, net: &mut Net) {
-        self.peers.tick(net);
-    }
-
-    /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
-    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
-        self.peers.probe_peers(now)
-    }
-
-    /// Restores the rollback state that an earlier process recorded in `CLOCK`.
-    pub(crate) fn restore_rollback_state(&mut self, state: RollbackState) {
-        self.peers.rollback_state = state;
-    }
-
-    /// Adopts the rollback state that core 0 has determined.
-    pub(crate) fn set_rollback_state(&mut self, state: RollbackState) {
-        self.peers.set_rollback_state(state);
-    }
-
-    /// Returns the durable generation counter of the data directory.
-    pub(crate) fn generation(&self) -> Option<Generation> {
-        self.peers.rollback_state.generation
+        has_dirty_slices || self.bootstrap.incomplete_slices().is_some()
     }
 
     /// Returns the purge limit for tombstones and its watermarks.
     pub(crate) fn purge(&self) -> &PurgeState {
-        &self.peers.purge
-    }
-
-    /// Returns the purge report that this node sends to the other members.
-    pub(crate) fn purge_report(&self) -> PurgeReport {
-        self.peers.purge_report()
-    }
-
-    /// Returns this node's name and the content of `MEMBERS` for a backup.
-    pub(crate) fn for_backup(&self) -> Result<(String, Vec<u8>), String> {
-        self.peers.for_backup()
-    }
-
-    /// Returns the state and the missing slices of each node, for planning a scan.
-    pub(crate) fn scan_candidates(
-        &self,
-    ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
-        self.peers.scan_candidates()
-    }
-
-    /// Writes `MEMBERS`, and waits until it is durable.
-    pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        self.members_file
-            .write_now(&self.rt, &self.peers.to_members_file().encode())
-            .await
+        &self.purge
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.

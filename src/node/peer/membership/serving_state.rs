@@ -5,11 +5,11 @@
 //! node does not serve until that member accepts it.
 //!
 //! A node that has lost its disk still has the name and the settings of a member, but none of the data, so it would
-//! answer every read with "not found". The other members detect this (`peer::membership::identities`) and say so in the handshake. If
-//! they have accepted the new directory, their first response to a ping says that they have rows to send
-//! (`peer::membership::bootstrap`). The node waits for these reports. It does not wait for members that its directory has met
-//! before, because they know the directory. Nor does it wait longer than the failure detector takes to declare the
-//! others down, because the first start of a cluster looks the same, and one node of a new cluster must be able to
+//! answer every read with "not found". The other members detect this (`peer::membership::identities`) and say so in the
+//! handshake. If they have accepted the new directory, their first response to a ping says that they have rows to send
+//! (`peer::membership::bootstrap`). The node waits for these reports. It does not wait for members that its directory
+//! has met before, because they know the directory. Nor does it wait longer than the failure detector takes to declare
+//! the others down, because the first start of a cluster looks the same, and one node of a new cluster must be able to
 //! serve alone. A lost disk therefore goes unnoticed while no other member is reachable.
 //!
 //! A node also does not serve if most of the members that it reaches have another member list: either the keys are
@@ -26,10 +26,9 @@ use super::Membership;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
-use crate::cluster::bootstrap::PendingRows;
+use crate::cluster::bootstrap::{Bootstrap, PendingRows};
 use crate::cluster::failure_detector::DOWN_AFTER;
 use crate::node::peer::link::peers::Peers;
-use crate::node::peer::link::state::Link;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
 
@@ -47,95 +46,98 @@ pub(crate) enum ServingState {
     Outvoted(NodeId),
 }
 
-impl Peers {
+/// Decides for one core whether client requests may be served.
+#[derive(Default)]
+pub(crate) struct ServingGate {
+    pub(super) state: ServingState,
+    /// True if this core routes requests by a placement in which this node is a member.
+    pub(super) routes_as_member: bool,
+    /// True if another core has reported that it does not route as a member yet. No request may be passed to such a
+    /// core.
+    pub(super) has_non_member_core: bool,
+    /// True once a majority of the members, this node included, has been seen with this node's member list. It is
+    /// always true after epoch 0.
+    pub is_list_confirmed: bool,
+    /// True once the first probe of the peers after the start has ended: each has responded or is unreachable.
+    pub(in crate::node::peer) has_probed_peers: bool,
+}
+
+impl ServingGate {
     /// Updates the serving state after a change in a peer's state or a timeout. It also confirms the member list once a
-    /// majority has links with it.
-    pub(in crate::node::peer) fn update_serving_state(&mut self) {
-        let refusing = |node: &NodeId| self.peers[node.index()].rejects_our_identity;
-        let differing: Vec<NodeId> = self
+    /// majority has links with it, and returns true if that has just happened.
+    fn update(&mut self, peers: &Peers, bootstrap: &Bootstrap) -> bool {
+        let refusing = |node: &NodeId| peers.peers[node.index()].rejects_our_identity;
+        let differing: Vec<NodeId> = peers
             .others()
-            .filter(|node| self.peers[node.index()].has_other_member_list)
+            .filter(|node| peers.peers[node.index()].has_other_member_list)
             .collect();
-        let agreeing = 1 + self
-            .others()
-            .filter(|node| self.peers[node.index()].links.iter().any(Link::is_open))
-            .count();
-        if !self.is_list_confirmed && 2 * agreeing > self.member_table.others.len() + 1 {
-            (self.is_list_confirmed, self.members_file_changed) = (true, true);
-            self.identities.retire(&self.config.topology);
-        }
-        let has_confirmed_list = |node: &NodeId| self.peers[node.index()].has_confirmed_list;
+        let agreeing = 1 + peers.others().filter(|node| peers.is_linked(*node)).count();
+        let is_newly_confirmed =
+            !self.is_list_confirmed && 2 * agreeing > peers.member_table.others.len() + 1;
+        self.is_list_confirmed |= is_newly_confirmed;
+        let has_confirmed_list = |node: &NodeId| peers.peers[node.index()].has_confirmed_list;
         let loses_ties = !self.is_list_confirmed && differing.iter().any(has_confirmed_list);
-        self.serving_state = match self.others().find(refusing) {
+        self.state = match peers.others().find(refusing) {
             Some(node) => ServingState::IdentityRejected(node),
             None if differing.len() + usize::from(loses_ties) > agreeing => {
                 ServingState::Outvoted(differing[0])
             }
             // A node that serves does not become undecided again. Only the two cases above stop it.
-            None if self.serving_state == ServingState::Serving => ServingState::Serving,
-            None if self.others().all(|node| self.has_reported_or_failed(node)) => {
+            None if self.state == ServingState::Serving => ServingState::Serving,
+            None if peers
+                .others()
+                .all(|node| has_reported_or_failed(peers, bootstrap, node)) =>
+            {
                 ServingState::Serving
             }
             None => ServingState::Undecided,
         };
-    }
-
-    /// Records that this core begins to connect to its peers. The time that they have to appear is counted from now.
-    pub(crate) fn start_probe(&mut self) {
-        self.started = self.rt.now();
+        is_newly_confirmed
     }
 
     /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
     ///
     /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
     /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
-    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
+    fn probe(&mut self, peers: &mut Peers, bootstrap: &Bootstrap, now: Instant) -> Connectivity {
         let has_responded =
-            |node: &NodeId| self.clocks.has_sample(*node) && self.state(*node) != PeerState::Down;
-        let missing: Vec<NodeId> = self.others().filter(|node| !has_responded(node)).collect();
+            |node: &NodeId| peers.clocks.has_sample(*node) && peers.state(*node) != PeerState::Down;
+        let missing: Vec<NodeId> = peers.others().filter(|node| !has_responded(node)).collect();
         let is_unreachable = |node: &NodeId| {
-            let has_failed_handshake = self.peers[node.index()].has_failed_handshake;
-            has_failed_handshake || self.detector.state(*node) == PeerState::Down
+            let has_failed_handshake = peers.peers[node.index()].has_failed_handshake;
+            has_failed_handshake || peers.detector.state(*node) == PeerState::Down
         };
-        let is_behind = self.newest_epoch_seen > self.oldest_epoch && self.has_just_started();
-        if self.serving_state == ServingState::Undecided
-            || is_behind
-            || !missing.iter().all(is_unreachable)
+        let is_behind = peers.newest_epoch_seen > peers.oldest_epoch && peers.has_just_started();
+        if self.state == ServingState::Undecided || is_behind || !missing.iter().all(is_unreachable)
         {
             return Connectivity::Pending;
         }
-        let replication_factor = self.member_table.epoch.list.replication_factor();
+        let replication_factor = peers.member_table.epoch.list.replication_factor();
         let (left, (w, r)) = (
             usize::from(replication_factor).saturating_sub(missing.len()),
-            self.config.quorums(replication_factor),
+            peers.config.quorums(replication_factor),
         );
-        let connectivity = if missing.is_empty() || now.since(self.started) >= DOWN_AFTER {
+        let connectivity = if missing.is_empty() || now.since(peers.started) >= DOWN_AFTER {
             Connectivity::All
-        } else if !self.catch_up.is_fresh() && left >= usize::from(w.max(r)) {
+        } else if !bootstrap.is_fresh() && left >= usize::from(w.max(r)) {
             Connectivity::Quorums
         } else {
             return Connectivity::Pending;
         };
         if !self.has_probed_peers {
-            self.check_clock_skew(now, self.rt.wall_ms());
+            peers.check_clock_skew(now, peers.rt.wall_ms());
             self.has_probed_peers = true;
         }
         connectivity
     }
+}
 
-    /// True if this node has started so recently that other members may not have heard from it, and so cannot know yet
-    /// whether their replicas are complete.
-    pub(crate) fn has_just_started(&self) -> bool {
-        self.rt.now().since(self.started) < DOWN_AFTER
-    }
-
-    /// True if there is no need to wait for this member's first report: it is known, the handshake has failed for a
-    /// lasting reason, or the member is down.
-    fn has_reported_or_failed(&self, node: NodeId) -> bool {
-        self.catch_up.pending_rows(node) != PendingRows::Unheard
-            || self.peers[node.index()].has_failed_handshake
-            || self.detector.state(node) == PeerState::Down
-    }
+/// True if there is no need to wait for this member's first report: it is known, the handshake has failed for a
+/// lasting reason, or the member is down.
+fn has_reported_or_failed(peers: &Peers, bootstrap: &Bootstrap, node: NodeId) -> bool {
+    bootstrap.pending_rows(node) != PendingRows::Unheard
+        || peers.peers[node.index()].has_failed_handshake
+        || peers.detector.state(node) == PeerState::Down
 }
 
 /// Returns the error text for a client whose write is refused because of clock skew.
@@ -157,6 +159,19 @@ pub(crate) struct NotServing {
 }
 
 impl Membership {
+    /// Updates the serving state. When that confirms the member list, the members outside the list are retired.
+    pub(super) fn update_serving_state(&mut self) {
+        if self.serving.update(&self.peers, &self.bootstrap) {
+            self.members_file_changed = true;
+            self.known_members.identities.retire(&self.config.topology);
+        }
+    }
+
+    /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
+    pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
+        self.serving.probe(&mut self.peers, &self.bootstrap, now)
+    }
+
     /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
     /// misread them.
     pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
@@ -181,14 +196,14 @@ impl Membership {
     /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
     /// own clients.
     pub(crate) fn may_propose(&self) -> bool {
-        self.peers.has_probed_peers && self.may_serve(true).is_ok()
+        self.serving.has_probed_peers && self.may_serve(true).is_ok()
     }
 
     /// Checks whether a request for data may be executed. `write` says whether the request would change data.
     pub(crate) fn may_serve(&self, write: bool) -> Result<(), NotServing> {
         let member_table = &self.peers.member_table;
-        let (code, why) = match self.peers.serving_state {
-            _ if !self.peers.routes_as_member || self.has_non_member_core => {
+        let (code, why) = match self.serving.state {
+            _ if !self.serving.routes_as_member || self.serving.has_non_member_core => {
                 let soon = || "this node is being added to the cluster; try again".to_owned();
                 ("not_member", member_table.exclusion_reason().unwrap_or_else(soon))
             }
@@ -200,7 +215,7 @@ impl Membership {
                     member_table.name(node)
                 ),
             ),
-            ServingState::Serving if write && self.peers.no_clock_bound => (
+            ServingState::Serving if write && self.clock.has_no_bound => (
                 "clock_skew",
                 "this node's clock was set back, and its disk refuses the file CLOCK, without which versions could \
                  repeat; nothing was done; write through another node"

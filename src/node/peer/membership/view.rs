@@ -8,16 +8,14 @@ use super::Membership;
 use super::serving_state::ServingState;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
-use crate::node::peer::link::peers::Peers;
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::rt::mesh::Port;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_WATCH};
 
 impl Membership {
-    /// Sends this core's view to the other cores if it has changed. `has_dirty_slices` says for each [`NodeId`] whether this
-    /// core's shards have dirty slices to send to that member. `linked_cores` lists the members, and their cores, that use a
-    /// link to this core.
+    /// Sends this core's view to the other cores if it has changed. `has_dirty_slices` says for each [`NodeId`] whether
+    /// this core's shards have dirty slices to send to that member. `users` lists the members, and their cores, that
+    /// use a link to this core.
     pub(crate) fn share_view<'a>(
         &mut self,
         has_dirty_slices: Vec<bool>,
@@ -38,7 +36,7 @@ impl Membership {
         let view = ClusterView {
             has_dirty_slices,
             linked_cores: users,
-            ..self.peers.view()
+            ..self.core_view()
         };
         if view != self.views[core] {
             self.views[core] = view.clone();
@@ -49,7 +47,7 @@ impl Membership {
     /// Records the view that another core has sent.
     pub(crate) fn on_core_view(&mut self, core: usize, view: ClusterView) {
         if core == 0 {
-            self.peers.no_clock_bound = view.no_clock_bound;
+            self.clock.has_no_bound = view.no_clock_bound;
         }
         self.views[core] = view;
         let mut others = self
@@ -57,12 +55,12 @@ impl Membership {
             .iter()
             .enumerate()
             .filter(|(core, _)| *core != self.rt.core());
-        self.has_non_member_core = others.any(|(_, view)| view.not_member);
+        self.serving.has_non_member_core = others.any(|(_, view)| view.not_member);
     }
 
     /// Returns the view of the node, which is the worst that any of its cores sees.
     pub(crate) fn view(&self) -> ClusterView {
-        let mut view = self.peers.view();
+        let mut view = self.core_view();
         for other in &self.views {
             view.merge_worst(other);
         }
@@ -89,51 +87,35 @@ impl Membership {
             cores.contains(&None) || cores.len() >= self.peers.cores(node)
         })
     }
-}
-
-impl Peers {
-    /// True if the protocol version that the member last reported supports status and watch messages.
-    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_WATCH)
-    }
-
-    /// True if the protocol version that the member last reported supports membership changes.
-    pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_CURRENT)
-    }
-
-    /// Returns the last error of a link to the member. It is empty once a link is open.
-    pub(crate) fn last_error(&self, node: NodeId) -> &str {
-        &self.peers[node.index()].last_error
-    }
 
     /// Returns this core's current view of the cluster.
-    fn view(&self) -> ClusterView {
-        let nodes = (0..self.peers.len() as u16).map(NodeId);
-        let peer_status = |node| match (self.is_mismatched(node), self.state(node)) {
-            _ if !self.member_table.others.contains(&node) => PeerStatus::Gone,
+    fn core_view(&self) -> ClusterView {
+        let nodes = (0..self.peers.peers.len() as u16).map(NodeId);
+        let peer_status = |node| match (self.peers.is_mismatched(node), self.peers.state(node)) {
+            _ if !self.peers.member_table.others.contains(&node) => PeerStatus::Gone,
             (true, _) => PeerStatus::Mismatch,
             (_, PeerState::Up) => PeerStatus::Up,
             (_, PeerState::Suspect) => PeerStatus::Suspect,
             (_, PeerState::Down) => PeerStatus::Down,
         };
-        let (epoch, me) = (&self.member_table.epoch, self.config.own_name());
+        let (epoch, me) = (&self.peers.member_table.epoch, self.config.own_name());
         ClusterView {
             peers: nodes.map(peer_status).collect(),
-            not_member: !self.routes_as_member,
-            leaving: self.routes_as_member
+            not_member: !self.serving.routes_as_member,
+            leaving: self.serving.routes_as_member
                 && epoch
                     .next
                     .as_ref()
                     .is_some_and(|next| next.member(me).is_none()),
-            joining: self.serving_state == ServingState::Undecided || !self.has_probed_peers,
+            joining: self.serving.state == ServingState::Undecided
+                || !self.serving.has_probed_peers,
             refused: matches!(
-                self.serving_state,
+                self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_)
             ),
-            skewed: self.clocks.excessive_skew_ms().is_some() || self.no_clock_bound,
-            no_clock_bound: self.no_clock_bound,
-            ahead_tenths: -self.clocks.offset_ms() / 100,
+            skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.clock.has_no_bound,
+            no_clock_bound: self.clock.has_no_bound,
+            ahead_tenths: -self.peers.clocks.offset_ms() / 100,
             linked_cores: Vec::new(),
             unlinked: false,
             has_dirty_slices: Vec::new(),

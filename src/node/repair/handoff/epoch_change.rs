@@ -1,37 +1,15 @@
 //! Adapts hinted handoff to membership changes. Dirty slices that two members no longer share are dropped. A hint whose
 //! target no longer replicates its slice is redirected to the current replicas.
 
-use super::{InFlight, ReplicaRepair, ShardHints, TargetHandoff};
+use super::{ReplicaRepair, ShardHints, TargetHandoff};
 use crate::base::hash::KeyHash;
-use crate::base::limits::HINT_BYTES_PER_MEMBER_MAX;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
 use crate::base::slices::Slice;
-use crate::base::time::Instant;
 use crate::cluster::PeerState;
-use crate::cluster::hints::Handoff;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_row::Hint;
 use crate::node::shards::Shards;
-
-impl TargetHandoff {
-    /// Creates the state for a member with nothing pending. `shards` is the number of shards of the whole node, which
-    /// share the space for hints.
-    pub(super) fn new(shards: u16) -> TargetHandoff {
-        TargetHandoff {
-            state: Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards)),
-            is_up: false,
-            due: None,
-            in_flight: InFlight::Nothing,
-            sent: 0,
-            remaining: None,
-            unsaved: false,
-            saving: false,
-            save_from: Instant::default(),
-            shared: None,
-        }
-    }
-}
 
 impl ShardHints {
     /// Adds the new members as targets. `names` lists all nodes in the order of [`NodeId`], beginning with the existing

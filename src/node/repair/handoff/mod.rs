@@ -27,7 +27,9 @@ use super::{ReplicaRepair, TaskResult};
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
-use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{
+    FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
+};
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
@@ -605,9 +607,26 @@ impl ReplicaRepair {
 }
 
 impl TargetHandoff {
+    /// Creates the state for a member with nothing pending. `shards` is the number of shards of the whole node, which
+    /// share the space for hints.
+    fn new(shards: u16) -> TargetHandoff {
+        TargetHandoff {
+            state: Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards)),
+            is_up: false,
+            due: None,
+            in_flight: InFlight::Nothing,
+            sent: 0,
+            remaining: None,
+            unsaved: false,
+            saving: false,
+            save_from: Instant::default(),
+            shared: None,
+        }
+    }
+
     /// Marks a slice as dirty, because the member has missed rows in it that the hint log does not hold. It does
-    /// nothing if the slice is not shared with the member, or if `is_local` says that the member is this node, which a pass
-    /// cannot help.
+    /// nothing if the slice is not shared with the member, or if `is_local` says that the member is this node, which a
+    /// pass cannot help.
     fn mark_dirty(&mut self, slice: Slice, is_local: bool) {
         if !is_local
             && self

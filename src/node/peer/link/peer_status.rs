@@ -1,0 +1,128 @@
+//! What a core has learned about each peer over its links: whether the peer is up, its version, shards and generation,
+//! and whether scans should use it.
+
+use std::time::Duration;
+
+use super::peers::Peers;
+use super::state::Link;
+use crate::base::member::NodeId;
+use crate::base::slices::Slices;
+use crate::cluster::PeerState;
+use crate::wire::epochs::Generation;
+use crate::wire::hello::{
+    PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_WATCH,
+};
+
+/// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
+/// remains.
+const AVOID_CORRUPT_REPLICA_FOR: Duration = Duration::from_secs(30);
+
+impl Peers {
+    /// Returns the current state of a member. A member without an open link counts as `Down` regardless of the failure
+    /// detector, because no request can be sent to it.
+    pub(crate) fn state(&self, node: NodeId) -> PeerState {
+        if node == self.config.me {
+            return PeerState::Up;
+        }
+        match self.is_linked(node) {
+            true => self.detector.state(node),
+            false => PeerState::Down,
+        }
+    }
+
+    /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
+    pub(crate) fn is_mismatched(&self, node: NodeId) -> bool {
+        self.peers[node.index()].mismatch
+    }
+
+    /// True if the member runs a version that supports neither row metadata nor Paxos promises.
+    pub(crate) fn predates_paxos(&self, node: NodeId) -> bool {
+        self.peers[node.index()]
+            .protocol_version
+            .is_some_and(|version| version < PROTOCOL_VERSION_PAXOS)
+    }
+
+    /// Returns the number of cores of a peer, or 1 before the first handshake.
+    pub(in crate::node::peer) fn cores(&self, node: NodeId) -> usize {
+        self.peers[node.index()].links.len()
+    }
+
+    /// Returns the number of shards of a peer, or 0 before the first handshake.
+    pub(crate) fn shards(&self, node: NodeId) -> u16 {
+        self.peers[node.index()].shards
+    }
+
+    /// True if the protocol version that the member last reported supports status and watch messages.
+    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_WATCH)
+    }
+
+    /// True if the protocol version that the member last reported supports membership changes.
+    pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_CURRENT)
+    }
+
+    /// Returns the last error of a link to the member. It is empty once a link is open.
+    pub(crate) fn last_error(&self, node: NodeId) -> &str {
+        &self.peers[node.index()].last_error
+    }
+
+    /// Records the protocol version that a member has reported. Returns true if it has changed.
+    pub(in crate::node::peer) fn record_protocol_version(
+        &mut self,
+        node: NodeId,
+        version: u16,
+    ) -> bool {
+        self.peers[node.index()].protocol_version.replace(version) != Some(version)
+    }
+
+    /// True if any link to the member is open.
+    pub(in crate::node::peer) fn is_linked(&self, node: NodeId) -> bool {
+        self.peers[node.index()].links.iter().any(Link::is_open)
+    }
+
+    /// Returns the latest generation that this core has received from the member with this name.
+    pub(in crate::node::peer) fn generation_of(&self, name: &str) -> Option<Generation> {
+        self.peers
+            .get(self.member_table.find(name)?.index())?
+            .generation
+    }
+
+    /// Records a member's generation, unless a later one is known. Generations can arrive out of order, because the
+    /// member's cores send them on separate links.
+    pub(super) fn record_generation(&mut self, node: NodeId, generation: Generation) {
+        let known = &mut self.peers[node.index()].generation;
+        if !known.is_some_and(|known| known.is_after(generation)) {
+            *known = Some(generation);
+        }
+    }
+
+    /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
+    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
+    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
+    pub(in crate::node::peer) fn scan_candidates<'a>(
+        &'a self,
+        missing_locally: Option<&'a Slices>,
+    ) -> impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone + use<'a> {
+        let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
+        nodes.map(move |node| {
+            let peer = &self.peers[node.index()];
+            let missing_slices = match node == self.config.me {
+                true => missing_locally,
+                false => peer.missing_slices.as_deref(),
+            };
+            match self.state(node) {
+                PeerState::Up if peer.avoid_scans_until > now => {
+                    (PeerState::Suspect, missing_slices)
+                }
+                state => (state, missing_slices),
+            }
+        })
+    }
+
+    /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be
+    /// this node.
+    pub(crate) fn avoid_in_scans(&mut self, node: NodeId) {
+        self.peers[node.index()].avoid_scans_until = self.rt.now() + AVOID_CORRUPT_REPLICA_FOR;
+    }
+}

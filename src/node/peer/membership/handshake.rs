@@ -1,0 +1,167 @@
+//! Decides which handshakes lead to a link. It validates the requests of inbound connections and builds their
+//! responses, and it checks the responses that arrive on outbound links.
+
+use super::Membership;
+use crate::http::fields;
+use crate::node::peer::link::accept::HandshakeRejection;
+use crate::node::peer::link::state::Handshake;
+use crate::node::shared::mesh::InboundPeer;
+use crate::node::shared::send_buffer::SendBuffer;
+use crate::rt::net::Net;
+use crate::rt::tls::Binding;
+use crate::wire::hello::{Field, Hello};
+use crate::wire::proof::HandshakeContext;
+use crate::wire::{epochs, hello};
+
+impl Membership {
+    /// Validates the header fields of another node's upgrade request. Returns the core that is to serve the connection,
+    /// and the state that this core needs, which includes the handshake response.
+    pub(crate) fn accept_handshake(
+        &self,
+        request_fields: &[u8],
+        binding: Option<Binding>,
+    ) -> Result<(usize, InboundPeer), HandshakeRejection> {
+        let pairs = fields::pairs(request_fields);
+        let remote_core = hello::initiator_core(pairs.iter().copied());
+        let predates_paxos =
+            hello::protocol_version(pairs.iter().copied()) < hello::PROTOCOL_VERSION_PAXOS;
+        let (is_rpc, epoch) = (
+            epochs::is_rpc(pairs.iter().copied()),
+            epochs::epoch(pairs.iter().copied()),
+        );
+        let seen_generation = epochs::seen_generation(pairs.iter().copied());
+        let purged_ms = epochs::purged(pairs.iter().copied());
+        let theirs = Hello::read_request(pairs)
+            .map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
+        let (config, identity) = (&*self.config, &*self.peers.identity);
+        let core = if is_rpc {
+            0
+        } else {
+            theirs.core % identity.cores
+        };
+        let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
+        if is_rpc {
+            mine.topology = theirs.topology;
+            hello::check_compatible(&mine, &theirs)
+                .map_err(|mismatch| self.reject_handshake(theirs.from, mismatch.to_string()))?;
+        } else {
+            self.check_link_allowed(&mine, &theirs, epoch)?;
+            // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
+            // node from serving.
+            if self.rollback_guard.is_behind(&self.peers, seen_generation)
+                || self.may_lack_purged_tombstones(purged_ms)
+            {
+                let why = "it may run on an old copy of its data directory";
+                return Err(HandshakeRejection::TryLater(why.to_owned()));
+            }
+        }
+        let mut head = mine.answer_head(
+            &theirs,
+            identity.cores,
+            identity.shards,
+            config.secret_for(binding).as_ref(),
+        );
+        hello::put_protocol_version(&mut head);
+        epochs::put_epoch(&mut head, self.peers.member_table.epoch.number);
+        epochs::put_seen_generation(&mut head, self.peers.generation_of(theirs.from));
+        epochs::put_purged(&mut head, self.purge.stored.purged_ms);
+        if self.known_members.replaced.contains(theirs.from) {
+            hello::put_replaced(&mut head);
+        }
+        let inbound = InboundPeer {
+            name: theirs.from.to_owned(),
+            core: remote_core,
+            is_legacy: predates_paxos,
+            is_rpc,
+            handshake: HandshakeContext::of(&theirs, &mine),
+            unsent: SendBuffer::new(head),
+            input: Vec::new(),
+        };
+        Ok((usize::from(core), inbound))
+    }
+
+    /// Checks whether the connecting node, which is in `epoch`, may open a link.
+    fn check_link_allowed(
+        &self,
+        mine: &Hello<'_>,
+        theirs: &Hello<'_>,
+        epoch: u64,
+    ) -> Result<(), HandshakeRejection> {
+        let member_table = &self.peers.member_table;
+        let identity_check =
+            self.known_members
+                .validate(&self.peers, theirs.from, theirs.node, epoch);
+        let settings_check = hello::check_compatible(mine, theirs);
+        if let Err(mismatch) = &settings_check
+            && !matches!(mismatch.field, Field::Topology(_))
+        {
+            return Err(self.reject_handshake(theirs.from, mismatch.to_string()));
+        }
+        if let Some(why) = member_table.exclusion_reason() {
+            return Err(HandshakeRejection::TryLater(why));
+        }
+        // An identity error takes precedence over a topology mismatch. A member that has lost both its disk and a
+        // setting must learn about the disk, or it would serve.
+        if let (Err(mismatch), Ok(())) = (settings_check, &identity_check) {
+            let majority_note = if self.serving.is_list_confirmed {
+                hello::MAJORITY_LIST_SUFFIX
+            } else {
+                ""
+            };
+            return Err(self.reject_handshake(theirs.from, format!("{mismatch}{majority_note}")));
+        }
+        let is_member = member_table
+            .find(theirs.from)
+            .is_some_and(|node| member_table.others.contains(&node));
+        let not_a_member = "it is not a member of this cluster".to_owned();
+        let why = match identity_check {
+            Ok(()) if is_member => return Ok(()),
+            _ if epoch > member_table.epoch.number && mine.topology == theirs.topology => {
+                return Err(HandshakeRejection::TryLater(format!(
+                    "it has not heard of epoch {epoch} yet"
+                )));
+            }
+            _ if !is_member && member_table.epoch.number == 0 => {
+                return Err(self.reject_handshake(theirs.from, not_a_member));
+            }
+            identity_check => identity_check.err().unwrap_or(not_a_member),
+        };
+        self.reject_handshake(theirs.from, why.clone());
+        Err(HandshakeRejection::WrongIdentity(why))
+    }
+
+    /// Logs the rejection of a handshake, at most once a minute, and returns it as a settings mismatch.
+    fn reject_handshake(&self, name: &str, why: String) -> HandshakeRejection {
+        let name: String = name.chars().take(64).collect();
+        let line = format!("peer {name} was turned away: {why}");
+        self.logger.warn_once_a_minute(&line, &line);
+        HandshakeRejection::Mismatch(why)
+    }
+
+    /// Opens an outbound link after its handshake, unless the peer has the wrong identity or shows that this node's
+    /// data directory was rolled back.
+    pub(super) fn on_handshake(&mut self, net: &mut Net, handshake: &Handshake) {
+        let (link_id, node) = (handshake.link_id, handshake.link_id.node);
+        let name = self.peers.member_table.name(node).to_owned();
+        let (node_uuid, epoch) = (handshake.node_uuid, handshake.epoch);
+        if let Err(why) = self
+            .known_members
+            .validate(&self.peers, &name, node_uuid, epoch)
+        {
+            return self.peers.on_mismatch(net, link_id, &why);
+        }
+        self.known_members.meet(&name, node_uuid);
+        if self.detect_rollback(&name, handshake) {
+            let why = "this node may run on an old copy of its directory";
+            return self.peers.drop_link(net, link_id, why);
+        }
+        if handshake.is_replacement {
+            self.on_accepted_as_replacement(node);
+        }
+        self.members_file_changed |= self
+            .peers
+            .record_protocol_version(node, handshake.protocol_version);
+        self.peers.open(net, handshake);
+        self.update_serving_state();
+    }
+}
