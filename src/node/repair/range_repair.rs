@@ -108,6 +108,25 @@ impl RangeRepair {
         self.suspended.clear();
     }
 
+    /// True if a job is running, and waits for the result of the request with this number.
+    fn awaits(&self, request_id: u64) -> bool {
+        self.job.is_some() && self.request_id == request_id
+    }
+
+    /// Handles the result of closing a gap, and returns the job if it has succeeded. A result that arrives after a
+    /// timeout or a reset is ignored, because it says nothing about the job that is running now.
+    fn finish(&mut self, now: Instant, request_id: u64, closed: bool) -> Option<GapJob> {
+        if !self.awaits(request_id) {
+            return None;
+        }
+        if !closed {
+            self.fail(now);
+            return None;
+        }
+        (self.failures, self.due) = (0, now);
+        self.job.take()
+    }
+
     /// Suspends the current job after a failure, and schedules a retry with exponential backoff.
     fn fail(&mut self, now: Instant) {
         self.suspended.extend(self.job.take());
@@ -233,7 +252,7 @@ impl ReplicaRepair {
         request_id: u64,
         done: bool,
     ) {
-        if self.range_repair.job.is_none() || self.range_repair.request_id != request_id {
+        if !self.range_repair.awaits(request_id) {
             return;
         }
         match done {
@@ -244,15 +263,12 @@ impl ReplicaRepair {
 
     /// Handles the result of closing a gap.
     pub(super) fn on_gap_closed(&mut self, shards: &Shards, request_id: u64, closed: bool) {
-        let now = shards.rt.now();
-        if self.range_repair.request_id != request_id || !closed {
-            return self.range_repair.fail(now);
-        }
-        let Some(job) = self.range_repair.job.take() else {
+        let Some(job) = self
+            .range_repair
+            .finish(shards.rt.now(), request_id, closed)
+        else {
             return;
         };
-        self.range_repair.failures = 0;
-        self.range_repair.due = now;
         let line = format!(
             "shard {}: the other replicas have sent what they have of the rows that were lost to damage",
             shards.first() + job.shard_index as u16
@@ -283,4 +299,57 @@ pub(super) fn repair_sources(
         sources.extend(theirs.map(|shard| (node, shard)));
     }
     (!sources.is_empty()).then_some(sources)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::version::Version;
+
+    const NOW: Instant = Instant(0);
+
+    /// Starts a job for the gap `id` that only has to close the gap, and returns the number of that request.
+    fn begin_closing(repair: &mut RangeRepair, id: u64) -> u64 {
+        let gap = TableMeta {
+            id,
+            bytes: 0,
+            smallest: b"a".to_vec(),
+            largest: b"z".to_vec(),
+            entries: 0,
+            tombstones: 0,
+            min_version: Version::ZERO,
+            max_version: Version::ZERO,
+            thins_ms: None,
+        };
+        repair.begin(0, gap, VecDeque::new());
+        repair.request_id += 1;
+        repair.request_id
+    }
+
+    #[test]
+    fn a_late_result_of_closing_a_gap_leaves_the_running_repair_alone() {
+        let interruptions: [fn(&mut RangeRepair); 2] = [RangeRepair::reset, |it| it.fail(NOW)];
+        for interrupt in interruptions {
+            for closed in [true, false] {
+                let mut repair = RangeRepair::new(NOW);
+                let late = begin_closing(&mut repair, 1);
+                interrupt(&mut repair);
+                let backoff = (repair.failures, repair.due);
+                assert!(repair.finish(NOW, late, closed).is_none());
+                let running = begin_closing(&mut repair, 2);
+                assert!(repair.finish(NOW, late, closed).is_none());
+                assert_eq!((repair.failures, repair.due), backoff);
+                let finished = repair.finish(NOW, running, true);
+                assert_eq!(finished.map(|job| job.gap.id), Some(2));
+            }
+        }
+    }
+
+    #[test]
+    fn a_gap_that_cannot_be_closed_is_retried_later() {
+        let mut repair = RangeRepair::new(NOW);
+        let request_id = begin_closing(&mut repair, 1);
+        assert!(repair.finish(NOW, request_id, false).is_none());
+        assert_eq!((repair.suspended.len(), repair.due), (1, NOW + RETRY_AFTER));
+    }
 }
