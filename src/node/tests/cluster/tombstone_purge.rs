@@ -9,8 +9,13 @@ use serde_json::{Value, json};
 use super::membership::Files;
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
+use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::PurgeBug;
+use crate::base::member::NodeId;
+use crate::base::slices::Slice;
+use crate::cluster::ring::Ring;
+use crate::node::peer::purge_file;
 use crate::node::tests::client::{get, post};
 
 const GRACE: Duration = Duration::from_secs(60);
@@ -301,4 +306,47 @@ fn deleting_frees_a_full_disk_while_a_member_is_down() {
     cluster.world.run_for(2 * SETTLE_TIME);
     assert_eq!(warning(&cluster, A)["reason"], "member_down");
     (0..stored / 4).for_each(|at| assert_eq!(put(at, "w=2"), "200 OK", "{at} of {stored}"));
+}
+
+/// After a change of `-peers`, A holds rows of slices that it no longer replicates, and no comparison covers them. They
+/// could bring deleted keys back when they arrive, so A's passes must not count until it has sent them.
+#[test]
+fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() {
+    let mut cluster = TestCluster::new(0);
+    (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
+    cluster.replication_factor = 2;
+    let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
+    let leaves_a = |key: &String| {
+        let slice = Slice::of(KeyHash::of(key.as_bytes()).token());
+        !ring.is_replica(slice, NodeId(A))
+    };
+    let key = (0..)
+        .map(|at| format!("k{at}"))
+        .find(leaves_a)
+        .expect("endless");
+    cluster.members = 1;
+    cluster.boot(A);
+    write(&cluster, A, (&key, Some(&"v".repeat(1 << 20))), 1);
+    cluster.stop(A);
+    cluster.members = 3;
+    // The new replicas are up and complete their passes, but their disks have no space for the row.
+    for node in [B, C] {
+        cluster.boot(node);
+        let disk = cluster.world.disk(ip_of(node));
+        disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
+    }
+    cluster.boot(A);
+    let received_ms = || {
+        cluster.world.run_for(2 * SETTLE_TIME);
+        let file = purge_file::decode(cluster.file(A, "PURGE").as_bytes());
+        file.expect("intact").expect("watermarks").received_ms
+    };
+    assert_eq!(received_ms(), 0);
+    assert!(cluster.metric(A, "dirty_slices") > 0 && cluster.metric(A, "repair_passes") > 0);
+    for node in [B, C] {
+        cluster.world.disk(ip_of(node)).set_capacity(1 << 30);
+    }
+    cluster.world.run_for(2 * SETTLE_TIME);
+    assert_eq!(cluster.metric(A, "dirty_slices"), 0);
+    assert!(received_ms() > 0);
 }
