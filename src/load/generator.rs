@@ -5,6 +5,7 @@
 
 use super::keys::Keys;
 use super::plan::{KeySpace, Plan, Work, WorkloadOp};
+use super::queue::Step;
 use super::stats::{Failure, Op, ResponseResult};
 use super::template::PlaceholderValues;
 use crate::checker::listing::listed;
@@ -146,11 +147,32 @@ impl<'a> RequestGenerator<'a> {
                         let key = self.keys.add();
                         self.put(target, space, key, out)
                     }
-                    WorkloadOp::Delete => self.delete(target, space, out),
-                    WorkloadOp::Scan => self.scan(target, space, out),
+                    WorkloadOp::Delete => {
+                        let key = self.draw();
+                        self.delete(target, space, key, out)
+                    }
+                    WorkloadOp::Scan => {
+                        let key = self.draw();
+                        self.scan(target, space, key, None, out)
+                    }
                     WorkloadOp::Batch => self.batch(target, space, out),
                 }
             }
+        }
+    }
+
+    /// Appends a request of the workload `queue`.
+    pub(super) fn queue_request(
+        &mut self,
+        target: usize,
+        step: Step,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
+        let space = self.plan.work.space();
+        match step {
+            Step::Append(job) => self.put(target, space, job, out),
+            Step::Scan => self.scan(target, space, 0, Some(space.format.prefix()), out),
+            Step::Delete(job) => self.delete(target, space, job, out),
         }
     }
 
@@ -276,8 +298,13 @@ impl<'a> RequestGenerator<'a> {
         self.body.extend_from_slice(b"\"}");
     }
 
-    fn delete(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
-        let key = self.draw();
+    fn delete(
+        &mut self,
+        target: usize,
+        space: &KeySpace,
+        key: u64,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
         out.extend_from_slice(b"POST /delete?key=");
         space.format.put(out, key);
         self.end_query(b'&', out);
@@ -290,14 +317,24 @@ impl<'a> RequestGenerator<'a> {
         }
     }
 
-    fn scan(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
-        let key = self.draw();
+    fn scan(
+        &mut self,
+        target: usize,
+        space: &KeySpace,
+        key: u64,
+        prefix: Option<&str>,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
         let rows = match space.scan_rows_vary {
             true => self.rng.usize(1..=space.scan_rows),
             false => space.scan_rows,
         };
         out.extend_from_slice(b"GET /scan?start=");
         space.format.put(out, key);
+        if let Some(prefix) = prefix {
+            out.extend_from_slice(b"&prefix=");
+            out.extend_from_slice(prefix.as_bytes());
+        }
         out.extend_from_slice(b"&limit=");
         put_decimal(out, rows as u64);
         self.end_query(b'&', out);
@@ -434,132 +471,4 @@ fn check_rows(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::http::client::{ParsedResponse, ResponseParser};
-    use crate::http::request::Method;
-    use crate::load::keys::Distribution;
-    use crate::load::plan::acts;
-    use crate::load::values::{Sizes, Values};
-
-    const KEYS: u64 = 12;
-
-    fn space(format: &str) -> KeySpace {
-        KeySpace {
-            keys: Keys::new(Distribution::Sequential, KEYS),
-            format: format.parse().unwrap(),
-            values: Values::new(Sizes::Fixed(40)),
-            batch_items: 1,
-            scan_rows: 3,
-            scan_rows_vary: false,
-        }
-    }
-
-    fn plan(workload: &str, format: &str, loaded: bool) -> Plan {
-        let work = Work::Mix {
-            acts: acts(workload, 50).unwrap(),
-            space: space(format),
-        };
-        Plan {
-            verify: true,
-            loaded,
-            ..crate::load::worker::tests::plan_of(work)
-        }
-    }
-
-    /// Validates this response to a request for key number `key`.
-    fn validated(plan: &Plan, op: Op, key: u64, status: &str, body: &str) -> ResponseResult {
-        let thread = Thread {
-            index: 0,
-            count: 1,
-            connections: 1,
-            first: None,
-        };
-        let source = RequestGenerator::new(plan, thread);
-        let bytes = format!(
-            "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let mut answers = ResponseParser::new(1 << 20);
-        let ParsedResponse::Answer { answer, .. } = answers.next(bytes.as_bytes(), Method::Get)
-        else {
-            panic!("a whole answer")
-        };
-        let items = 3;
-        source.validate(RequestInfo { op, key, items }, &answer)
-    }
-
-    #[test]
-    fn loaded_keys_must_exist_unless_the_workload_deletes() {
-        let lost = |workload: &str, loaded: bool, key: u64| {
-            let ending = validated(
-                &plan(workload, "{seq:2}", loaded),
-                Op::Get,
-                key,
-                "404 X",
-                "",
-            );
-            (ending.failure, ending.missing)
-        };
-        let vanished = (Some(Failure::Vanished), false);
-        assert_eq!(lost("get", true, KEYS - 1), vanished);
-        assert_eq!(lost("get", false, 1), (None, true));
-        assert_eq!(lost("delete", true, 1), (None, true));
-        assert_eq!(lost("ycsb-d", true, KEYS), (None, true), "added by the run");
-        let one = Plan {
-            query: "consistency=one".to_string(),
-            ..plan("get", "{seq:2}", true)
-        };
-        assert!(
-            validated(&one, Op::Get, 1, "404 X", "").missing,
-            "a copy may lag"
-        );
-    }
-
-    #[test]
-    fn a_scan_leaves_nothing_out_that_was_loaded() {
-        let answer = |keys: &[&str], format: &str, loaded: bool, from: u64, cut: bool| {
-            let plan = plan("scan", format, loaded);
-            let space = plan.work.space();
-            let mut rng = fastrand::Rng::with_seed(1);
-            let rows = keys.iter().map(|key| {
-                let mut value = Vec::new();
-                if let Some(number) = space.format.number(key) {
-                    space.values.put(&mut value, &mut rng, number, 7);
-                }
-                format!("\"{key}\":\"{}\"", String::from_utf8(value).unwrap())
-            });
-            let body = format!("{{{}}}", rows.collect::<Vec<_>>().join(","));
-            let status = match cut {
-                true => "200 X\r\nX-Kv-Next: 07",
-                false => "200 X",
-            };
-            let ending = validated(&plan, Op::Scan, from, status, &body);
-            ending.failure.ok_or(ending.items)
-        };
-        let rows = |keys: &[&str], format, loaded, from| answer(keys, format, loaded, from, false);
-        let (good, vanished) = (|rows| Err(rows), Ok(Failure::Vanished));
-        for (keys, from, wanted) in [
-            (&["05", "06", "07"][..], 5, good(3)),
-            (&["05", "07", "08"], 5, vanished),
-            (&["06", "07", "08"], 5, vanished),
-            (&["05", "06"], 5, vanished),
-            (&[], 5, vanished),
-            (&["10", "11"], 10, good(2)),
-            (&["10", "11", "z"], 10, good(2)),
-            // The first page is full before the next key is due, the second is not.
-            (&["05", "05a", "05b"], 5, good(1)),
-            (&["05", "x", "y"], 5, vanished),
-            // Added by the run.
-            (&["11", "12", "13"], 11, good(3)),
-            (&["06", "05"], 5, Ok(Failure::WrongValue)),
-        ] {
-            assert_eq!(rows(keys, "{seq:2}", true, from), wanted, "{keys:?}");
-        }
-        assert_eq!(rows(&[], "{seq:2}", false, 5), good(0), "nobody wrote them");
-        assert_eq!(answer(&["05", "06"], "{seq:2}", true, 5, true), good(2));
-        // Here 10 comes before 2, so only the first key is certain.
-        assert_eq!(rows(&["5", "6"], "{seq}", true, 5), good(2));
-        assert_eq!(rows(&["6"], "{seq}", true, 5), vanished);
-    }
-}
+mod tests;

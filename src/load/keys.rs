@@ -331,6 +331,11 @@ impl KeyFormat {
         is_ours.then_some(number)
     }
 
+    /// Returns the text in front of the number.
+    pub(super) fn prefix(&self) -> &str {
+        &self.before
+    }
+
     /// True if the keys with numbers less than `below` sort in numeric order.
     #[must_use]
     pub fn sorts(&self, below: u64) -> bool {

@@ -110,7 +110,27 @@ pub struct KeySpace {
     pub scan_rows_vary: bool,
 }
 
+/// The name of the workload that [`Work::queue`] describes.
+pub(crate) const QUEUE_WORKLOAD: &str = "queue";
+
+/// The operations of the queue. They have no weights, because they follow each other instead of being drawn at random.
+const QUEUE_OPS: [(WorkloadOp, u32); 3] = [
+    (WorkloadOp::Insert, 0),
+    (WorkloadOp::Scan, 0),
+    (WorkloadOp::Delete, 0),
+];
+
 impl Work {
+    /// Returns the workload `queue`. It is a kind of [`Work::Mix`], because this enum is released and gets no variant.
+    pub(crate) fn queue(space: KeySpace) -> Work {
+        let acts = QUEUE_OPS.to_vec();
+        Work::Mix { acts, space }
+    }
+
+    pub(crate) fn is_queue(&self) -> bool {
+        matches!(self, Work::Mix { acts, .. } if *acts == QUEUE_OPS)
+    }
+
     /// Returns the operation type under which a request is counted if it could not even be generated.
     #[must_use]
     pub fn main_op(&self) -> Op {

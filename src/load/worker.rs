@@ -14,9 +14,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::generator::{RequestGenerator, Thread};
+use super::generator::Thread;
 use super::phases::PhaseTimes;
 use super::plan::{Plan, Work, share};
+use super::requests::Requests;
 use super::schedule::{Due, Schedule};
 use super::seconds::IntervalStats;
 use super::session::{PendingRequest, Session, State};
@@ -45,7 +46,7 @@ pub enum SocketAction {
 /// One thread's part of a run.
 pub struct Worker<'a> {
     plan: &'a Plan,
-    generator: RequestGenerator<'a>,
+    requests: Requests<'a>,
     schedule: Schedule,
     sessions: Vec<Session>,
     /// The open connections that can take another request. Only used at a fixed rate.
@@ -86,7 +87,7 @@ impl<'a> Worker<'a> {
         let schedule = Schedule::new(plan, thread, start, left);
         Worker {
             plan,
-            generator: RequestGenerator::new(plan, thread),
+            requests: Requests::new(plan, thread, before..before + connections),
             sessions: (0..connections)
                 .map(|at| Session::new(target(at), method))
                 .collect(),
@@ -194,14 +195,15 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, generator) = (&mut self.seconds, &self.generator);
+        let (seconds, requests) = (&mut self.seconds, &mut self.requests);
         let mut keep_alive = self.plan.keep_alive && !self.sessions[at].closing;
         seconds.advance(now);
         seconds.tally.bytes_in += bytes.len() as u64;
         self.sessions[at].record_first_byte(now);
         let taken = self.sessions[at].received(bytes, |waiting, answer| {
             keep_alive &= answer.keep_alive;
-            seconds.answered(generator, waiting, answer, now);
+            requests.on_response(at, waiting.asked, answer);
+            seconds.answered(&requests.generator, waiting, answer, now);
         });
         if let Err(failure) = taken {
             self.broken(at, now, failure);
@@ -219,9 +221,11 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, generator) = (&mut self.seconds, &self.generator);
-        self.sessions[at]
-            .ended(|waiting, answer| seconds.answered(generator, waiting, answer, now));
+        let (seconds, requests) = (&mut self.seconds, &mut self.requests);
+        self.sessions[at].ended(|waiting, answer| {
+            requests.on_response(at, waiting.asked, answer);
+            seconds.answered(&requests.generator, waiting, answer, now);
+        });
         if self.sessions[at].depth() > 0 {
             self.broken(at, now, Failure::Closed);
         } else {
@@ -272,7 +276,7 @@ impl<'a> Worker<'a> {
     /// Retries the request in flight on a new connection, if it is idempotent. Returns true if it does.
     fn retry(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
-        let may = |waiting: PendingRequest| self.generator.may_repeat(waiting.asked);
+        let may = |waiting: PendingRequest| self.requests.generator.may_repeat(waiting.asked);
         let repeats = !self.schedule.is_stopped()
             && session.oldest().is_some_and(may)
             && session.keep_request(now);
@@ -331,7 +335,7 @@ impl<'a> Worker<'a> {
     fn take_one(&mut self, now: Instant) -> Option<Due> {
         let due = self.schedule.take(now)?;
         if due.is_first {
-            self.generator.restart();
+            self.requests.generator.restart();
         }
         Some(due)
     }
@@ -396,7 +400,7 @@ impl<'a> Worker<'a> {
         let session = &mut self.sessions[at];
         let target = session.target;
         let (out, follow) = session.request();
-        let asked = self.generator.next(target, follow, out);
+        let asked = self.requests.next(at, target, follow, out);
         session.push_pending(PendingRequest {
             asked,
             intended: due.intended,
@@ -427,7 +431,7 @@ impl<'a> Worker<'a> {
     pub fn finish(self, now: Instant) -> (u32, RequestStats, Instant, u64) {
         let unsent = self.schedule.unsent(now);
         let mut seconds = self.seconds;
-        seconds.tally.keys_end = self.generator.keys_end();
+        seconds.tally.keys_end = self.requests.keys_end();
         (seconds.current, seconds.tally, seconds.last_ended, unsent)
     }
 }

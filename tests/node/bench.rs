@@ -1,5 +1,7 @@
 //! Tests `kvstore bench` against a real node and against other HTTP servers.
 
+mod queue;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -8,7 +8,7 @@ use super::request::{consistency, fields, work, workload};
 use crate::cli::StartError;
 use crate::cli::args::url::{Url, url};
 use crate::cli::args::{describe_error, normalize_flags};
-use crate::load::plan::{Plan, Work};
+use crate::load::plan::{Plan, QUEUE_WORKLOAD, Work};
 use crate::load::template::Template;
 
 /// The options of a benchmark run.
@@ -248,10 +248,11 @@ fn rate(raw: &RawFlags<'_>, connections: usize) -> Result<Option<f64>, StartErro
 
 fn pipeline(raw: &RawFlags<'_>, workload: Option<&str>) -> Result<usize, StartError> {
     let pipeline = raw.count("pipeline")?;
-    if pipeline > 1 && (workload == Some("ycsb-f") || raw.is_on("disable-keepalive")?) {
+    let is_sequential = matches!(workload, Some("ycsb-f" | QUEUE_WORKLOAD));
+    if pipeline > 1 && (is_sequential || raw.is_on("disable-keepalive")?) {
         return Err(StartError::usage(
-            format!("-pipeline {pipeline} does not go with -disable-keepalive or ycsb-f"),
-            "their next request needs the answer to the last",
+            format!("-pipeline {pipeline} does not go with -disable-keepalive, ycsb-f or queue"),
+            "their next request needs the response to the previous one",
         ));
     }
     Ok(pipeline)

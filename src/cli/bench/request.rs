@@ -8,7 +8,7 @@ use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
 use crate::base::text;
 use crate::cli::StartError;
 use crate::load::keys::{Distribution, Keys};
-use crate::load::plan::{KeySpace, WORKLOADS, Work, acts};
+use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, WORKLOADS, Work, acts};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 use crate::rt::blocking_fs;
@@ -20,8 +20,9 @@ pub(super) fn workload(raw: &RawFlags<'_>) -> Result<Option<&'static str>, Start
     let Some(name) = raw.text("workload") else {
         return Ok(None);
     };
-    let known = WORKLOADS.into_iter().find(|known| *known == name);
-    let needs = || format!("one of {}", WORKLOADS.join(", "));
+    let names = [&WORKLOADS[..], &[QUEUE_WORKLOAD]].concat();
+    let known = names.iter().copied().find(|known| *known == name);
+    let needs = || format!("one of {}", names.join(", "));
     known
         .map(Some)
         .ok_or_else(|| invalid_value("workload", name, &needs()))
@@ -56,11 +57,31 @@ pub(super) fn work(
         let error = "-H with {{..}} does not go with -workload, which makes its own requests";
         return Err(StartError::usage(error, HELP_HINT));
     }
+    if name == QUEUE_WORKLOAD {
+        return queue(raw, space(raw, workload)?);
+    }
     let reads = raw.number("read-ratio", 0, 100)?;
     Ok(Work::Mix {
         acts: acts(name, reads as u32).expect("every name in the table has acts"),
         space: space(raw, workload)?,
     })
+}
+
+/// The key format of a queue must keep at least this many jobs in order, and twice the number that `-load` writes.
+const QUEUE_JOBS_MIN: u64 = 100_000_000;
+
+fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Work, StartError> {
+    if raw.text("dist").is_some() {
+        let error = "-dist does not go with -workload queue, which takes its keys in order";
+        return Err(StartError::usage(error, HELP_HINT));
+    }
+    let jobs = QUEUE_JOBS_MIN.max(2 * space.keys.count());
+    if !space.format.sorts(jobs) {
+        let digits = (jobs - 1).ilog10() + 1;
+        let needs = format!("jobs must sort by age, which needs at least {{seq:{digits:02}}}");
+        return Err(invalid_value("key-format", raw.value("key-format"), &needs));
+    }
+    Ok(Work::queue(space))
 }
 
 fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError> {
