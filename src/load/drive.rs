@@ -98,11 +98,11 @@ impl<'a> Driver<'a> {
             self.worker.tick(now);
             self.perform_actions()?;
             self.sample_cpu_time(now);
-            for (second, tally) in self.worker.complete() {
+            for (second, stats) in self.worker.complete() {
                 report(ThreadReport::Second {
                     thread,
                     second,
-                    tally,
+                    tally: stats,
                 });
             }
             if self.worker.is_done(now) {
@@ -116,17 +116,17 @@ impl<'a> Driver<'a> {
                 }
                 if event.readable {
                     self.readable(event.socket, event.ended, now);
-                    // One clock reading per readable event: it times both the answer and the request that is sent next.
+                    // One clock reading per readable event times both the response and the next request.
                     now = self.clock.now();
                 }
                 self.perform_actions()?;
             }
         }
-        let (second, tally, last, unsent) = self.worker.finish(now);
+        let (second, stats, last, unsent) = self.worker.finish(now);
         report(ThreadReport::Done {
             thread,
             second,
-            tally,
+            tally: stats,
             last,
             unsent,
         });

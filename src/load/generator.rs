@@ -135,9 +135,9 @@ impl<'a> RequestGenerator<'a> {
                 match self.choose_op(acts) {
                     WorkloadOp::Get => self.get(target, space, out),
                     WorkloadOp::ReadModifyWrite => {
-                        let asked = self.get(target, space, out);
-                        *follow = Some(asked.key);
-                        asked
+                        let request = self.get(target, space, out);
+                        *follow = Some(request.key);
+                        request
                     }
                     WorkloadOp::Put => {
                         let key = self.draw();
@@ -204,7 +204,7 @@ impl<'a> RequestGenerator<'a> {
             space,
         } = &plan.work
         else {
-            unreachable!("asked for by the kind of work")
+            unreachable!("only called for custom requests")
         };
         let path = &plan.targets[target].path;
         let keyed = path.has_keys()
@@ -212,7 +212,7 @@ impl<'a> RequestGenerator<'a> {
             || body
                 .as_ref()
                 .is_some_and(super::template::Template::has_keys);
-        let mut filling = PlaceholderValues {
+        let mut values = PlaceholderValues {
             number: self.number,
             key: if keyed {
                 self.keys.draw(&mut self.rng, self.in_flight)
@@ -225,13 +225,13 @@ impl<'a> RequestGenerator<'a> {
         self.number += self.step;
         out.extend_from_slice(method.as_bytes());
         out.push(b' ');
-        path.put(out, &mut filling);
+        path.put(out, &mut values);
         self.body.clear();
         if let Some(body) = body {
-            body.put(&mut self.body, &mut filling);
+            body.put(&mut self.body, &mut values);
         }
         out.extend_from_slice(&self.heads[target]);
-        fields.put(out, &mut filling);
+        fields.put(out, &mut values);
         self.end_fields(body.is_some(), out);
         RequestInfo {
             op: Op::Request,
@@ -371,54 +371,55 @@ impl<'a> RequestGenerator<'a> {
 
     /// Whether the request may be sent twice without harm (RFC 9110 9.2.2).
     #[must_use]
-    pub fn may_repeat(&self, asked: RequestInfo) -> bool {
+    pub fn may_repeat(&self, request: RequestInfo) -> bool {
         match &self.plan.work {
             Work::Spelt { method, .. } => matches!(
                 method.as_str(),
                 "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"
             ),
-            Work::Mix { .. } => matches!(asked.op, Op::Get | Op::Scan),
+            Work::Mix { .. } => matches!(request.op, Op::Get | Op::Scan),
         }
     }
 
     /// Validates the response to a request.
     #[must_use]
-    pub fn validate(&self, asked: RequestInfo, answer: &Answer<'_>) -> ResponseResult {
-        let absent = answer.status == 404 && matches!(asked.op, Op::Get | Op::Delete);
-        let mut ending = ResponseResult {
-            status: answer.status,
+    pub fn validate(&self, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
+        let absent = response.status == 404 && matches!(request.op, Op::Get | Op::Delete);
+        let mut result = ResponseResult {
+            status: response.status,
             failure: None,
             missing: absent,
-            items: asked.items,
+            items: request.items,
         };
-        if answer.status >= 400 && !absent {
-            ending.failure = Some(Failure::Status(answer.status));
-            ending.items = 0;
+        if response.status >= 400 && !absent {
+            result.failure = Some(Failure::Status(response.status));
+            result.items = 0;
         } else if absent {
-            if asked.key < self.must_exist_below {
-                ending.failure = Some(Failure::Vanished);
-                ending.missing = false;
+            if request.key < self.must_exist_below {
+                result.failure = Some(Failure::Vanished);
+                result.missing = false;
             }
         } else if let Work::Mix { space, .. } = &self.plan.work {
-            match asked.op {
-                Op::Get if self.plan.verify && !space.values.is_of(answer.body, asked.key) => {
-                    ending.failure = Some(Failure::WrongValue);
+            match request.op {
+                Op::Get if self.plan.verify && !space.values.is_of(response.body, request.key) => {
+                    result.failure = Some(Failure::WrongValue);
                 }
                 Op::Scan if self.plan.verify => {
-                    // If values are large the server ends its answer before the limit, and says so.
-                    let cut = answer.field("X-Kv-Next").is_some();
-                    let rows = check_rows(space, asked, self.must_exist_below, (answer.body, cut));
-                    ending.items = rows.unwrap_or(0);
-                    ending.failure = rows.err();
+                    // If values are large the server ends its response before the limit, and says so.
+                    let cut = response.field("X-Kv-Next").is_some();
+                    let rows =
+                        check_rows(space, request, self.must_exist_below, (response.body, cut));
+                    result.items = rows.unwrap_or(0);
+                    result.failure = rows.err();
                 }
                 Op::Scan => {
                     // Our keys and values hold no quotes, so a row has four.
-                    ending.items = memchr::memchr_iter(b'"', answer.body).count() as u64 / 4;
+                    result.items = memchr::memchr_iter(b'"', response.body).count() as u64 / 4;
                 }
                 _ => {}
             }
         }
-        ending
+        result
     }
 }
 
@@ -427,16 +428,16 @@ impl<'a> RequestGenerator<'a> {
 /// may be missing. `cut` is true if the server has more rows.
 fn check_rows(
     space: &KeySpace,
-    asked: RequestInfo,
+    request: RequestInfo,
     must_exist_below: u64,
     (body, cut): (&[u8], bool),
 ) -> Result<u64, Failure> {
     let mut start = Vec::new();
-    space.format.put(&mut start, asked.key);
+    space.format.put(&mut start, request.key);
     let rows = listed(body).map_err(|_| Failure::WrongValue)?;
     let first = rows.first().map(|(key, _)| key.as_bytes());
     let from_start = first.is_none_or(|key| key >= start.as_slice());
-    let few = rows.len() as u64 <= asked.items;
+    let few = rows.len() as u64 <= request.items;
     // Rows written by others may lie in the range too; their values are not checked.
     let ours = rows
         .iter()
@@ -452,14 +453,14 @@ fn check_rows(
     // If keys do not sort in numeric order, only the start key is certain to be in the result.
     let end = match space.format.sorts(must_exist_below) {
         true => must_exist_below,
-        false => must_exist_below.min(asked.key + 1),
+        false => must_exist_below.min(request.key + 1),
     };
     let mut met = numbers.iter().filter(|number| **number < must_exist_below);
-    let absent = (asked.key..end).find(|due| met.next() != Some(due));
+    let absent = (request.key..end).find(|due| met.next() != Some(due));
     if let Some(absent) = absent {
         let mut name = Vec::new();
         space.format.put(&mut name, absent);
-        let full = cut || rows.len() as u64 == asked.items;
+        let full = cut || rows.len() as u64 == request.items;
         let behind = rows
             .last()
             .is_some_and(|(last, _)| last.as_bytes() < name.as_slice());

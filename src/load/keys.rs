@@ -1,7 +1,7 @@
 //! Pure. Key selection: draws key numbers from a distribution, and formats them as keys.
 //!
 //! Zipf's law by Gray et al., "Quickly generating billion-record synthetic databases" (SIGMOD 1994), as YCSB uses it:
-//! the k-th most popular of n keys is asked for with a probability in proportion to 1/k^theta. Ranks are scattered over
+//! the k-th most popular of n keys is requested with a probability in proportion to 1/k^theta. Ranks are scattered over
 //! the keys; otherwise the popular ones would be neighbours.
 //!
 //! YCSB's workloads have other shares: its `ScrambledZipfianGenerator` draws a rank among 10^16 and hashes it to a key.
@@ -262,7 +262,7 @@ impl Zipf {
     }
 }
 
-/// How a key is spelt: `bench:{seq:08}` is `bench:` and the number in eight digits. Only bytes that need no escaping in
+/// The format of keys: `bench:{seq:08}` is `bench:` and the number in eight digits. Only bytes that need no escaping in
 /// a query or in JSON are allowed, so that a key can be copied as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFormat {
@@ -393,12 +393,12 @@ mod tests {
         assert!((3_600..3_960).contains(&of(0)), "{}", of(0));
         assert!((1_780..2_030).contains(&of(1)), "{}", of(1));
         // Ranks far beyond the number of keys spread the rest of the requests.
-        let asked_for = hits.iter().filter(|hits| **hits > 0).count();
-        assert!((74000..79000).contains(&asked_for), "{asked_for}");
+        let distinct = hits.iter().filter(|hits| **hits > 0).count();
+        assert!((74000..79000).contains(&distinct), "{distinct}");
     }
 
     #[test]
-    fn popular_keys_are_no_neighbours() {
+    fn popular_keys_are_not_adjacent() {
         let powers = (6..40).map(|power| 1 << power);
         for count in powers.chain([100, 1_000, 10_000, 100_000, 1_000_000]) {
             let mut popular: Vec<u64> = (0..8).map(|rank| scattered(rank, count)).collect();

@@ -18,7 +18,7 @@ pub struct Run {
     pub connections: usize,
     pub threads: usize,
     pub pipeline: usize,
-    /// Requests per second over all connections; `None`: as fast as answers come.
+    /// Requests per second over all connections; `None` in a closed loop.
     pub rate_per_s: Option<f64>,
     pub warmup_ns: u64,
     pub requests: Option<u64>,
@@ -68,7 +68,7 @@ pub struct Second {
 pub struct Outcome {
     pub run: Run,
     pub machine: Machine,
-    /// From the start of the measurement to the last answer, but at least as long as it was meant to last.
+    /// From the start of the measurement to the last response, but at least the planned duration.
     pub elapsed: Duration,
     pub total: RequestStats,
     pub seconds: Vec<Second>,
@@ -81,14 +81,14 @@ pub struct Outcome {
 impl Second {
     /// Latencies are response times if there are any, otherwise service times.
     #[must_use]
-    pub fn of(second: u32, tally: &RequestStats) -> Second {
-        let latencies = tally.response().unwrap_or_else(|| tally.service());
+    pub fn of(second: u32, stats: &RequestStats) -> Second {
+        let latencies = stats.response().unwrap_or_else(|| stats.service());
         Second {
             second,
-            requests: tally.ended(),
-            failed: tally.failed(),
-            bytes_in: tally.bytes_in,
-            bytes_out: tally.bytes_out,
+            requests: stats.ended(),
+            failed: stats.failed(),
+            bytes_in: stats.bytes_in,
+            bytes_out: stats.bytes_out,
             p50_ns: latencies.value_at_quantile(0.5),
             p90_ns: latencies.value_at_quantile(0.9),
             p99_ns: latencies.value_at_quantile(0.99),

@@ -1,7 +1,7 @@
 //! Pure. Open-loop pacing: computes when each request is due at a fixed rate.
 //!
-//! The schedule is fixed before the first request is sent and never waits for an answer: that is what makes a stall of
-//! the server visible in the response times of all requests that were due in it.
+//! The schedule is fixed before the first request is sent, and never waits for a response. So a stall of the server
+//! shows in the response times of all requests that were due during it.
 
 use crate::base::time::Instant;
 
@@ -24,10 +24,10 @@ impl Pace {
         }
     }
 
-    /// When the next one is due.
+    /// Returns when the next request is due.
     #[must_use]
     pub fn due(&self) -> Instant {
-        // Multiplied, not added up: errors must not grow with the run.
+        // Multiplying instead of adding keeps rounding errors from accumulating.
         Instant(
             self.start
                 .0

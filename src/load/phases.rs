@@ -18,7 +18,7 @@ pub enum Phase {
     /// Opening the connection.
     Connect,
     Write,
-    /// From the last byte of the request to the first of the answer.
+    /// From the last byte of the request to the first of the response.
     Wait,
     Read,
 }
@@ -33,7 +33,7 @@ pub struct PhaseTimes {
     /// The request was given to an open connection.
     pub begun: Option<Instant>,
     pub written: Option<Instant>,
-    /// The first byte of the answer has come.
+    /// When the first byte of the response arrived.
     pub heard: Option<Instant>,
 }
 
@@ -94,7 +94,7 @@ impl Phases {
         }
     }
 
-    /// `None`: nothing was answered.
+    /// Returns the durations of a phase, or `None` if no request was answered.
     #[must_use]
     pub fn span(&self, phase: Phase) -> Option<Span> {
         let at = phase as usize;

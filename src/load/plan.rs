@@ -15,19 +15,19 @@ pub use crate::load::released::in_plan::*;
 /// One run of the load generator.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// At least one; connections are spread over them.
+    /// The servers over which the connections are spread. There is at least one.
     pub targets: Vec<Target>,
     pub work: Work,
-    /// The exact number of measured requests; `None`: until `duration` is over.
+    /// The exact number of measured requests; with `None`, the run lasts for `duration`.
     pub requests: Option<u64>,
     /// Nothing is sent later than this after the measurement began.
     pub duration: Option<Duration>,
     pub connections: usize,
-    /// At most one per connection.
+    /// The number of threads, which is at most the number of connections.
     pub threads: usize,
     /// The most requests in flight on one connection.
     pub pipeline: usize,
-    /// Requests per second over all connections, sent when they are due; `None`: as soon as there is an answer.
+    /// Requests per second over all connections. With `None`, each response triggers the next request.
     pub rate: Option<f64>,
     /// Requests before this are not counted.
     pub warmup: Duration,
@@ -37,7 +37,7 @@ pub struct Plan {
     pub seed: u64,
     /// Busy-poll for responses instead of sleeping until they arrive.
     pub awake: bool,
-    /// Check what is read.
+    /// Whether the values that are read are verified.
     pub verify: bool,
     /// Every key was written before the run.
     pub loaded: bool,
@@ -138,7 +138,7 @@ impl Work {
             Work::Spelt { .. } => Op::Request,
             Work::Mix { acts, .. } => {
                 let most = acts.iter().max_by_key(|(_, weight)| *weight);
-                match most.map_or(WorkloadOp::Get, |(act, _)| *act) {
+                match most.map_or(WorkloadOp::Get, |(op, _)| *op) {
                     WorkloadOp::Get | WorkloadOp::ReadModifyWrite => Op::Get,
                     WorkloadOp::Put | WorkloadOp::Insert => Op::Put,
                     WorkloadOp::Delete => Op::Delete,
@@ -157,8 +157,8 @@ impl Work {
     }
 }
 
-/// The acts of a workload by its name, with their weights; `None`: no such workload. `reads` is the percentage of gets
-/// in `mixed`. The six of YCSB are those of its core workloads (Cooper et al., SoCC 2010).
+/// Returns the operations of a workload with their weights, or `None` for an unknown name. `reads` is the percentage
+/// of gets in `mixed`. The six YCSB workloads are its core workloads (Cooper et al., SoCC 2010).
 #[must_use]
 pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
     Some(match workload {
@@ -177,7 +177,7 @@ pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
     })
 }
 
-/// The names [`acts`] knows.
+/// The workload names that [`acts`] accepts.
 pub const WORKLOADS: [&str; 12] = [
     "get", "put", "delete", "scan", "batch", "mixed", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d",
     "ycsb-e", "ycsb-f",

@@ -113,11 +113,13 @@ mod tests {
             let length = body.len();
             let bytes = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\n\r\n{body}");
             let mut parser = ResponseParser::new(1 << 20);
-            let ParsedResponse::Answer { answer, .. } = parser.next(bytes.as_bytes(), Method::Get)
+            let ParsedResponse::Answer {
+                answer: response, ..
+            } = parser.next(bytes.as_bytes(), Method::Get)
             else {
                 panic!("a complete response")
             };
-            queue.on_scan(0, &answer);
+            queue.on_scan(0, &response);
             assert_eq!(queue.next(0), expected, "{head} {body}");
         }
     }

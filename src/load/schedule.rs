@@ -16,7 +16,7 @@ pub(super) struct Schedule {
     pace: Option<Pace>,
     /// How far stalls of this thread have put it behind the schedule since it last caught up.
     client_lag: Duration,
-    /// Measured requests not sent yet; `None`: as many as the time allows.
+    /// The number of measured requests not sent yet, or `None` if only the time is limited.
     pub(super) left: Option<u64>,
     /// When sending begins. Connections are opened earlier, and requests are measured from `measure_from` on.
     pub(super) start: Instant,
@@ -133,7 +133,7 @@ impl Schedule {
         due.is_some_and(|due| sent - due <= self.client_lag * 2)
     }
 
-    /// From now on nothing is sent.
+    /// Stops sending requests.
     pub(super) fn stop(&mut self, now: Instant) {
         self.stopped.get_or_insert(now);
     }
@@ -177,13 +177,13 @@ mod tests {
             connections: plan.connections,
             first: Some(0),
         };
-        let mut supply = Schedule::new(&plan, thread, ms(0), Some(2));
-        assert_eq!(supply.take(ms(0)), None, "not begun");
-        assert!(supply.begins(ms(0)) && !supply.begins(ms(0)));
-        let taken: Vec<Due> = std::iter::from_fn(|| supply.take(ms(100))).collect();
-        let told = taken.iter().map(|due| (due.measured, due.is_first));
+        let mut schedule = Schedule::new(&plan, thread, ms(0), Some(2));
+        assert_eq!(schedule.take(ms(0)), None, "not begun");
+        assert!(schedule.begins(ms(0)) && !schedule.begins(ms(0)));
+        let taken: Vec<Due> = std::iter::from_fn(|| schedule.take(ms(100))).collect();
+        let flags = taken.iter().map(|due| (due.measured, due.is_first));
         let (warm, first, next) = ((false, false), (true, true), (true, false));
-        assert_eq!(told.collect::<Vec<_>>(), [warm, warm, first, next]);
-        assert!(!supply.may_send(ms(100)), "all are sent");
+        assert_eq!(flags.collect::<Vec<_>>(), [warm, warm, first, next]);
+        assert!(!schedule.may_send(ms(100)), "all are sent");
     }
 }

@@ -8,7 +8,7 @@ use super::stats::{Failure, RequestStats, Times};
 use crate::base::time::Instant;
 use crate::http::client::Answer;
 
-/// The time that one tally covers.
+/// The length of one interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The statistics of the current second, and those of completed seconds that have not been reported yet.
@@ -17,7 +17,7 @@ pub(super) struct IntervalStats {
     pub(super) current: u32,
     /// True once the measurement has begun. The statistics of the warm-up are discarded.
     begun: bool,
-    pub(super) tally: RequestStats,
+    pub(super) stats: RequestStats,
     pub(super) complete: Vec<(u32, RequestStats)>,
     pub(super) last_ended: Instant,
 }
@@ -28,7 +28,7 @@ impl IntervalStats {
             from,
             current: 0,
             begun: false,
-            tally: RequestStats::default(),
+            stats: RequestStats::default(),
             complete: Vec::new(),
             last_ended: from,
         }
@@ -38,39 +38,39 @@ impl IntervalStats {
     pub(super) fn advance(&mut self, now: Instant) {
         if !self.begun && now >= self.from {
             self.begun = true;
-            self.tally = RequestStats::default();
+            self.stats = RequestStats::default();
         }
         let at = now.since(self.from).as_secs() / INTERVAL.as_secs();
         while u64::from(self.current) < at {
-            let tally = std::mem::take(&mut self.tally);
-            self.complete.push((self.current, tally));
+            let stats = std::mem::take(&mut self.stats);
+            self.complete.push((self.current, stats));
             self.current += 1;
         }
     }
 
     pub(super) fn answered(
         &mut self,
-        source: &RequestGenerator<'_>,
-        waiting: PendingRequest,
-        answer: &Answer<'_>,
+        generator: &RequestGenerator<'_>,
+        pending: PendingRequest,
+        response: &Answer<'_>,
         now: Instant,
     ) {
-        if !waiting.measured {
+        if !pending.measured {
             return;
         }
         let times = Times {
-            intended: waiting.intended,
-            sent: waiting.sent,
+            intended: pending.intended,
+            sent: pending.sent,
             ended: now,
-            held_up: waiting.held_up,
+            held_up: pending.held_up,
         };
-        let ending = source.validate(waiting.asked, answer);
-        self.tally.answered(waiting.asked.op, times, ending);
-        if let Some(Failure::Status(status)) = ending.failure {
-            self.tally.record_error_body(status, answer.body);
+        let result = generator.validate(pending.asked, response);
+        self.stats.answered(pending.asked.op, times, result);
+        if let Some(Failure::Status(status)) = result.failure {
+            self.stats.record_error_body(status, response.body);
         }
-        self.tally.phases.add(waiting.sent, waiting.marks, now);
-        self.tally.body_bytes += answer.body.len() as u64;
+        self.stats.phases.add(pending.sent, pending.marks, now);
+        self.stats.body_bytes += response.body.len() as u64;
         self.last_ended = now;
     }
 }

@@ -26,17 +26,17 @@ pub struct Session {
     pub used: bool,
     /// True if the connection is in the worker's queue of connections that can take another request.
     pub listed: bool,
-    waiting: VecDeque<PendingRequest>,
+    pending: VecDeque<PendingRequest>,
     /// The output buffer. Sent bytes are kept until the next request is queued, because they may have to be resent.
     out: Vec<u8>,
     sent: usize,
     /// Where in `out` the newest request begins.
     newest: usize,
     receive_state: ReceiveState,
-    /// The beginning of an answer that has not arrived completely.
+    /// The beginning of a response that has not arrived completely.
     partial_response: Vec<u8>,
-    answers: ResponseParser,
-    /// `HEAD` has answers without bodies.
+    parser: ResponseParser,
+    /// `HEAD` has responses without bodies.
     method: Method,
 }
 
@@ -54,8 +54,8 @@ pub enum State {
 enum ReceiveState {
     Nothing,
     /// Only complete responses.
-    Answers,
-    /// The beginning of an answer.
+    Complete,
+    /// The beginning of a response.
     Part,
 }
 
@@ -68,7 +68,7 @@ pub struct PendingRequest {
     /// The start of the service time. In a closed loop, this is when connecting began if the request had to wait for
     /// that.
     pub sent: Instant,
-    /// True if the load generator itself caused any delay. See [`Times`](super::tally::Times).
+    /// True if the load generator itself caused any delay. See [`Times`](super::stats::Times).
     pub held_up: bool,
     pub measured: bool,
     pub marks: PhaseTimes,
@@ -84,13 +84,13 @@ impl Session {
             closing: false,
             used: false,
             listed: false,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             out: Vec::new(),
             sent: 0,
             newest: 0,
             receive_state: ReceiveState::Nothing,
             partial_response: Vec::new(),
-            answers: ResponseParser::new(RESPONSE_BYTES_MAX),
+            parser: ResponseParser::new(RESPONSE_BYTES_MAX),
             method,
         }
     }
@@ -105,21 +105,21 @@ impl Session {
         (&mut self.out, &mut self.follow)
     }
 
-    pub fn push_pending(&mut self, waiting: PendingRequest) {
+    pub fn push_pending(&mut self, pending: PendingRequest) {
         self.used = true;
-        self.waiting.push_back(waiting);
+        self.pending.push_back(pending);
     }
 
     /// Returns the number of requests in flight.
     #[must_use]
     pub fn depth(&self) -> usize {
-        self.waiting.len()
+        self.pending.len()
     }
 
     /// The request that has waited longest.
     #[must_use]
     pub fn oldest(&self) -> Option<PendingRequest> {
-        self.waiting.front().copied()
+        self.pending.front().copied()
     }
 
     /// Bytes to be written.
@@ -134,33 +134,33 @@ impl Session {
 
     /// Records that the connection has opened for the request that was waiting for it.
     pub fn begin(&mut self, now: Instant) {
-        if let Some(waiting) = self.waiting.front_mut() {
-            waiting.marks.begun = Some(now);
+        if let Some(pending) = self.pending.front_mut() {
+            pending.marks.begun = Some(now);
         }
     }
 
     /// Records that all queued requests have been written to the socket.
     pub fn written(&mut self, now: Instant) {
-        let new = self.waiting.iter_mut().rev();
-        for waiting in new.take_while(|waiting| waiting.marks.written.is_none()) {
-            waiting.marks.written = Some(now);
+        let new = self.pending.iter_mut().rev();
+        for pending in new.take_while(|pending| pending.marks.written.is_none()) {
+            pending.marks.written = Some(now);
         }
     }
 
     /// Records the arrival of the first response byte for the oldest request, unless it is already recorded.
     pub fn record_first_byte(&mut self, now: Instant) {
-        if let Some(waiting) = self.waiting.front_mut() {
-            waiting.marks.heard.get_or_insert(now);
+        if let Some(pending) = self.pending.front_mut() {
+            pending.marks.heard.get_or_insert(now);
         }
     }
 
-    /// Passes each complete answer to `take`. Err: the bytes are not HTTP, or an answer without a request.
+    /// Passes each complete response to `take`. Fails if the bytes are not HTTP, or if no request awaits them.
     pub fn received(
         &mut self,
         bytes: &[u8],
         mut take: impl FnMut(PendingRequest, &Answer<'_>),
     ) -> Result<(), Failure> {
-        // A read almost always holds whole answers, which are parsed in place.
+        // A read almost always holds complete responses, which are parsed in place.
         let joined;
         let input = if self.partial_response.is_empty() {
             bytes
@@ -171,10 +171,10 @@ impl Session {
         };
         let mut at = 0;
         while at < input.len() {
-            let Some(waiting) = self.waiting.front() else {
+            let Some(pending) = self.pending.front() else {
                 return Err(Failure::Malformed);
             };
-            match self.answers.next(&input[at..], self.method) {
+            match self.parser.next(&input[at..], self.method) {
                 ParsedResponse::NeedMore { consumed } => {
                     at += consumed;
                     self.receive_state = ReceiveState::Part;
@@ -184,11 +184,14 @@ impl Session {
                     at += consumed;
                     self.receive_state = ReceiveState::Part;
                 }
-                ParsedResponse::Answer { answer, consumed } => {
+                ParsedResponse::Answer {
+                    answer: response,
+                    consumed,
+                } => {
                     at += consumed;
-                    self.receive_state = ReceiveState::Answers;
-                    take(*waiting, &answer);
-                    self.waiting.pop_front();
+                    self.receive_state = ReceiveState::Complete;
+                    take(*pending, &response);
+                    self.pending.pop_front();
                 }
                 ParsedResponse::Bad { .. } => return Err(Failure::Malformed),
             }
@@ -197,11 +200,11 @@ impl Session {
         Ok(())
     }
 
-    /// The server has closed: an answer without a length ends now.
+    /// Handles the server's close, which ends a response that has no length.
     pub fn ended(&mut self, take: impl FnOnce(PendingRequest, &Answer<'_>)) {
-        if let (Some(waiting), Some(answer)) = (self.waiting.front(), self.answers.closed()) {
-            take(*waiting, &answer);
-            self.waiting.pop_front();
+        if let (Some(pending), Some(response)) = (self.pending.front(), self.parser.closed()) {
+            take(*pending, &response);
+            self.pending.pop_front();
         }
     }
 
@@ -212,18 +215,18 @@ impl Session {
     /// next connection and returns true. With several pending requests none is kept, because it is unknown which of
     /// them the server has seen.
     pub fn keep_request(&mut self, not_before: Instant) -> bool {
-        if self.receive_state != ReceiveState::Answers || self.waiting.len() != 1 {
+        if self.receive_state != ReceiveState::Complete || self.pending.len() != 1 {
             return false;
         }
         let mut out = std::mem::take(&mut self.out);
         out.drain(..self.newest);
-        self.waiting[0].marks = PhaseTimes::default();
+        self.pending[0].marks = PhaseTimes::default();
         *self = Session {
             state: State::Closed(not_before),
             follow: self.follow,
             used: true,
             listed: self.listed,
-            waiting: std::mem::take(&mut self.waiting),
+            pending: std::mem::take(&mut self.pending),
             out,
             ..Session::new(self.target, self.method)
         };
@@ -232,7 +235,7 @@ impl Session {
 
     /// Resets the state after the connection was lost, and returns the requests that will get no response.
     pub fn reset(&mut self, not_before: Instant) -> impl Iterator<Item = PendingRequest> + use<> {
-        let lost = std::mem::take(&mut self.waiting);
+        let lost = std::mem::take(&mut self.pending);
         let method = self.method;
         *self = Session {
             state: State::Closed(not_before),

@@ -68,11 +68,11 @@ pub enum Failure {
     NoPort,
     /// The server closed or reset the connection before the response was complete.
     Closed,
-    /// No answer within the time allowed.
+    /// No response arrived within the timeout.
     TimedOut,
-    /// What came is not an HTTP/1.1 answer.
+    /// The received bytes are not an HTTP/1.1 response.
     Malformed,
-    /// An answer with a status of 400 or above (404 to a get or delete is an answer like any other).
+    /// A response with a status of 400 or above, except a 404 to a get or delete.
     Status(u16),
     /// With `-verify`: a value that was never written to this key, or rows out of order.
     WrongValue,
@@ -107,17 +107,17 @@ pub fn histogram() -> Histogram<u64> {
 /// The statistics of one operation type.
 #[derive(Clone, Debug)]
 pub struct OpStats {
-    /// From the sending to the last byte of the answer, for all answers, good or bad.
+    /// The time from sending a request to the last byte of its response, including failed responses.
     pub service: Histogram<u64>,
     /// The latencies measured from the scheduled send time. `None` in a closed loop, where they equal the service
     /// times.
     pub response: Option<Histogram<u64>>,
-    /// Requests that ended, with or without an answer.
+    /// Requests that ended, with or without a response.
     pub ended: u64,
     pub failed: u64,
     /// Gets and deletes of keys that did not exist. They do not count as failed.
     pub missing: u64,
-    /// Items of batches and rows of scans; otherwise one per answer.
+    /// Items of batches and rows of scans; otherwise one per response.
     pub items: u64,
 }
 
@@ -132,7 +132,7 @@ pub struct RequestStats {
     /// All bytes received and sent, heads included.
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Bytes of the bodies of the answers that count.
+    /// The body bytes of the measured responses.
     pub body_bytes: u64,
     /// At a given rate: how late the requests were sent that waited for a free connection.
     pub waited: Option<Box<Histogram<u64>>>,
@@ -144,7 +144,7 @@ pub struct RequestStats {
     pub watched: Duration,
     /// The exclusive upper bound of the key numbers that may have been written. It is set when a thread finishes.
     pub keys_end: u64,
-    /// Where the time of the answered requests went.
+    /// The phase durations of the answered requests.
     pub phases: Phases,
 }
 
@@ -239,8 +239,8 @@ impl RequestStats {
         all
     }
 
-    /// Counts an answer.
-    pub fn answered(&mut self, op: Op, times: Times, ending: ResponseResult) {
+    /// Counts a response.
+    pub fn answered(&mut self, op: Op, times: Times, result: ResponseResult) {
         let of = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
         of.service
             .saturating_record(nanos(times.ended - times.sent));
@@ -255,10 +255,10 @@ impl RequestStats {
             lag.saturating_record(nanos(times.sent - intended));
         }
         of.ended += 1;
-        of.missing += u64::from(ending.missing);
-        of.items += ending.items;
-        *self.statuses.entry(ending.status).or_default() += 1;
-        if let Some(failure) = ending.failure {
+        of.missing += u64::from(result.missing);
+        of.items += result.items;
+        *self.statuses.entry(result.status).or_default() += 1;
+        if let Some(failure) = result.failure {
             of.failed += 1;
             *self.failures.entry(failure).or_default() += 1;
         }
@@ -291,7 +291,7 @@ impl RequestStats {
         })
     }
 
-    /// Counts a request that will get no answer.
+    /// Counts a request that will get no response.
     pub fn lost(&mut self, op: Op, failure: Failure) {
         let of = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
         of.ended += 1;
@@ -365,23 +365,23 @@ mod tests {
 
     #[test]
     fn a_stall_shows_in_the_response_time_alone() {
-        let mut tally = RequestStats::default();
-        tally.answered(Op::Get, times(Some(0), 1_000_000, 1_500_000), GOOD);
-        let of = tally.op(Op::Get).expect("one get");
+        let mut stats = RequestStats::default();
+        stats.answered(Op::Get, times(Some(0), 1_000_000, 1_500_000), GOOD);
+        let of = stats.op(Op::Get).expect("one get");
         assert!((490_000..=510_000).contains(&of.service.max()));
         let response = of.response.as_ref().expect("a rate was given");
         assert!((1_490_000..=1_510_000).contains(&response.max()));
-        assert!(tally.lag().expect("sent late").max() >= 999_000);
-        assert!(tally.held_up.is_none(), "it waited for a connection");
-        assert!(tally.ops[Op::Put as usize].is_none(), "no histogram unused");
+        assert!(stats.lag().expect("sent late").max() >= 999_000);
+        assert!(stats.held_up.is_none(), "it waited for a connection");
+        assert!(stats.ops[Op::Put as usize].is_none(), "no histogram unused");
     }
 
     #[test]
     fn short_latencies_have_three_digits_too() {
         for took in [1_003, 20_040, 300_700] {
-            let mut tally = RequestStats::default();
-            tally.answered(Op::Get, times(None, 0, took), GOOD);
-            let found = tally.service().value_at_quantile(0.5);
+            let mut stats = RequestStats::default();
+            stats.answered(Op::Get, times(None, 0, took), GOOD);
+            let found = stats.service().value_at_quantile(0.5);
             assert!(found.abs_diff(took) * 1_000 <= took, "{found} for {took}");
         }
     }
@@ -408,8 +408,8 @@ mod tests {
         let failures = [(Failure::TimedOut, 1), (Failure::Status(503), 1)];
         assert_eq!(other.failures, BTreeMap::from(failures));
         let reasons: Vec<(String, u64)> = other.reasons().collect();
-        let told = ["no answer in time", "status 503: overloaded"];
-        assert_eq!(reasons, told.map(|it| (it.to_owned(), 1)));
+        let expected = ["no answer in time", "status 503: overloaded"];
+        assert_eq!(reasons, expected.map(|it| (it.to_owned(), 1)));
         assert_eq!(
             other.ops().map(|(op, _)| op.name()).collect::<Vec<_>>(),
             ["get", "put"]

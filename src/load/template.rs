@@ -1,4 +1,4 @@
-//! Pure. Text with placeholders that are filled anew for each request: `{"key":"bench:{{.RequestNumber}}"}`.
+//! Pure. Text with placeholders that are filled in for each request: `{"key":"bench:{{.RequestNumber}}"}`.
 //!
 //! | placeholder | stands for |
 //! |---|---|
@@ -119,16 +119,16 @@ impl Template {
         self.parts.contains(&Part::Key)
     }
 
-    pub fn put(&self, out: &mut Vec<u8>, filling: &mut PlaceholderValues<'_>) {
+    pub fn put(&self, out: &mut Vec<u8>, values: &mut PlaceholderValues<'_>) {
         for part in &self.parts {
             match part {
                 Part::Text(text) => out.extend_from_slice(text),
-                Part::Number => crate::http::response::put_decimal(out, filling.number),
+                Part::Number => crate::http::response::put_decimal(out, values.number),
                 Part::Below(below) => {
-                    crate::http::response::put_decimal(out, filling.rng.u64(..*below));
+                    crate::http::response::put_decimal(out, values.rng.u64(..*below));
                 }
-                Part::Key => filling.keys.put(out, filling.key),
-                Part::Uuid => out.extend_from_slice(uuid(filling.rng).as_bytes()),
+                Part::Key => values.keys.put(out, values.key),
+                Part::Uuid => out.extend_from_slice(uuid(values.rng).as_bytes()),
             }
         }
     }

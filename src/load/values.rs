@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_as_asked() {
+    fn values_have_the_requested_lengths() {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut draw = |sizes: &str| {
             let sizes: Sizes = sizes.parse().unwrap();

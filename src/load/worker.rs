@@ -159,7 +159,7 @@ impl<'a> Worker<'a> {
                 && self.sessions.iter().all(|session| session.depth() == 0)
     }
 
-    /// From now on nothing is sent.
+    /// Stops sending requests.
     pub fn stop(&mut self, now: Instant) {
         self.schedule.stop(now);
     }
@@ -198,12 +198,12 @@ impl<'a> Worker<'a> {
         let (seconds, requests) = (&mut self.seconds, &mut self.requests);
         let mut keep_alive = self.plan.keep_alive && !self.sessions[at].closing;
         seconds.advance(now);
-        seconds.tally.bytes_in += bytes.len() as u64;
+        seconds.stats.bytes_in += bytes.len() as u64;
         self.sessions[at].record_first_byte(now);
-        let taken = self.sessions[at].received(bytes, |waiting, answer| {
-            keep_alive &= answer.keep_alive;
-            requests.on_response(at, waiting.asked, answer);
-            seconds.answered(&requests.generator, waiting, answer, now);
+        let taken = self.sessions[at].received(bytes, |pending, response| {
+            keep_alive &= response.keep_alive;
+            requests.on_response(at, pending.asked, response);
+            seconds.answered(&requests.generator, pending, response, now);
         });
         if let Err(failure) = taken {
             self.broken(at, now, failure);
@@ -222,9 +222,9 @@ impl<'a> Worker<'a> {
             return;
         }
         let (seconds, requests) = (&mut self.seconds, &mut self.requests);
-        self.sessions[at].ended(|waiting, answer| {
-            requests.on_response(at, waiting.asked, answer);
-            seconds.answered(&requests.generator, waiting, answer, now);
+        self.sessions[at].ended(|pending, response| {
+            requests.on_response(at, pending.asked, response);
+            seconds.answered(&requests.generator, pending, response, now);
         });
         if self.sessions[at].depth() > 0 {
             self.broken(at, now, Failure::Closed);
@@ -253,9 +253,9 @@ impl<'a> Worker<'a> {
         // request.
         let costs_next = opening && self.sessions[at].depth() == 0;
         // All pending requests fail: after a timeout, the responses behind the late one would have come later still.
-        for waiting in self.sessions[at].reset(now + pause) {
-            if waiting.measured {
-                self.lost(now, waiting.asked.op, failure);
+        for pending in self.sessions[at].reset(now + pause) {
+            if pending.measured {
+                self.lost(now, pending.asked.op, failure);
             }
         }
         if costs_next && self.take_one(now).is_some_and(|due| due.measured) {
@@ -264,10 +264,10 @@ impl<'a> Worker<'a> {
         self.reopen(at, now);
     }
 
-    /// Counts a request that gets no answer. After the planned end it does not make the run longer: how long the last
-    /// ones were waited for says nothing about the server's rate.
+    /// Counts a request that gets no response. After the planned end it does not extend the run, because the wait
+    /// for the last requests says nothing about the server's rate.
     fn lost(&mut self, now: Instant, op: Op, failure: Failure) {
-        self.seconds.tally.lost(op, failure);
+        self.seconds.stats.lost(op, failure);
         if self.schedule.until.is_none_or(|until| now <= until) {
             self.seconds.last_ended = now;
         }
@@ -276,7 +276,7 @@ impl<'a> Worker<'a> {
     /// Retries the request in flight on a new connection, if it is idempotent. Returns true if it does.
     fn retry(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
-        let may = |waiting: PendingRequest| self.requests.generator.may_repeat(waiting.asked);
+        let may = |pending: PendingRequest| self.requests.generator.may_repeat(pending.asked);
         let repeats = !self.schedule.is_stopped()
             && session.oldest().is_some_and(may)
             && session.keep_request(now);
@@ -299,7 +299,7 @@ impl<'a> Worker<'a> {
         } else {
             REOPEN_PAUSE
         };
-        // Nothing is under way on it.
+        // No request is in flight on this connection.
         self.sessions[at].reset(now + pause).for_each(drop);
         self.reopen(at, now);
     }
@@ -322,7 +322,7 @@ impl<'a> Worker<'a> {
     }
 
     pub fn wrote(&mut self, at: usize, bytes: usize) {
-        self.seconds.tally.bytes_out += bytes as u64;
+        self.seconds.stats.bytes_out += bytes as u64;
         self.sessions[at].wrote(bytes);
     }
 
@@ -384,7 +384,7 @@ impl<'a> Worker<'a> {
 
     fn has_capacity(&self, at: usize) -> bool {
         let session = &self.sessions[at];
-        // A connection that is closed after its answer takes one request.
+        // A connection that is closed after its response takes one request.
         let most = if self.plan.keep_alive {
             self.plan.pipeline
         } else {
@@ -400,9 +400,9 @@ impl<'a> Worker<'a> {
         let session = &mut self.sessions[at];
         let target = session.target;
         let (out, follow) = session.request();
-        let asked = self.requests.next(at, target, follow, out);
+        let request = self.requests.next(at, target, follow, out);
         session.push_pending(PendingRequest {
-            asked,
+            asked: request,
             intended: due.intended,
             sent,
             held_up,
@@ -421,8 +421,8 @@ impl<'a> Worker<'a> {
 
     /// Adds the processor time this thread has used during the last `watched`.
     pub fn busy(&mut self, busy: Duration, watched: Duration) {
-        self.seconds.tally.busy += busy;
-        self.seconds.tally.watched += watched;
+        self.seconds.stats.busy += busy;
+        self.seconds.stats.watched += watched;
     }
 
     /// Finishes the thread's work. Returns the current second and its statistics, when the last request ended, and the
@@ -431,8 +431,8 @@ impl<'a> Worker<'a> {
     pub fn finish(self, now: Instant) -> (u32, RequestStats, Instant, u64) {
         let unsent = self.schedule.unsent(now);
         let mut seconds = self.seconds;
-        seconds.tally.keys_end = self.requests.keys_end();
-        (seconds.current, seconds.tally, seconds.last_ended, unsent)
+        seconds.stats.keys_end = self.requests.keys_end();
+        (seconds.current, seconds.stats, seconds.last_ended, unsent)
     }
 }
 

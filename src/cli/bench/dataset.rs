@@ -16,12 +16,12 @@ const CONNECTIONS_MAX: usize = 16;
 /// The number of deletions in flight on one connection. The server syncs them in one group commit.
 const REMOVALS_IN_FLIGHT: usize = 16;
 
-/// Returns a plan that applies `act` to each of the first `keys` keys, without a rate limit.
-fn for_each_key(plan: &Plan, act: WorkloadOp, keys: u64, requests: u64) -> Plan {
+/// Returns a plan that applies `op` to each of the first `keys` keys, without a rate limit.
+fn for_each_key(plan: &Plan, op: WorkloadOp, keys: u64, requests: u64) -> Plan {
     let connections = plan.connections.min(CONNECTIONS_MAX);
     Plan {
         work: Work::Mix {
-            acts: vec![(act, 1)],
+            acts: vec![(op, 1)],
             space: KeySpace {
                 keys: Keys::new(Distribution::Sequential, keys),
                 ..plan.work.space().clone()

@@ -63,26 +63,26 @@ pub(super) fn run(
     let mut hlog = Hlog::begin(run_info, &mut bytes);
     let (mut last_completed, mut all_unsent, mut failed, mut failure) = (measured_from, 0, 0, None);
     let mut report_seconds = |complete: Vec<(u32, RequestStats)>| {
-        for (second, tally) in complete {
-            hlog.second(second, &tally, &mut bytes);
-            failed += tally.failed();
-            show(&live::line(&Second::of(second, &tally), failed));
+        for (second, stats) in complete {
+            hlog.second(second, &stats, &mut bytes);
+            failed += stats.failed();
+            show(&live::line(&Second::of(second, &stats), failed));
         }
     };
     drive::run(plan, clock, start, stop, |message| match message {
         ThreadReport::Second {
             thread,
             second,
-            tally,
-        } => report_seconds(recorder.take(thread, second, &tally)),
+            tally: stats,
+        } => report_seconds(recorder.take(thread, second, &stats)),
         ThreadReport::Done {
             thread,
             second,
-            tally,
+            tally: stats,
             last,
             unsent,
         } => {
-            report_seconds(recorder.end(thread, second, &tally));
+            report_seconds(recorder.end(thread, second, &stats));
             last_completed = last_completed.max(last);
             all_unsent += unsent;
         }

@@ -40,30 +40,33 @@ fn validated(plan: &Plan, op: Op, key: u64, status: &str, body: &str) -> Respons
         connections: 1,
         first: None,
     };
-    let source = RequestGenerator::new(plan, thread);
+    let generator = RequestGenerator::new(plan, thread);
     let bytes = format!(
         "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    let mut answers = ResponseParser::new(1 << 20);
-    let ParsedResponse::Answer { answer, .. } = answers.next(bytes.as_bytes(), Method::Get) else {
+    let mut parser = ResponseParser::new(1 << 20);
+    let ParsedResponse::Answer {
+        answer: response, ..
+    } = parser.next(bytes.as_bytes(), Method::Get)
+    else {
         panic!("a whole answer")
     };
     let items = 3;
-    source.validate(RequestInfo { op, key, items }, &answer)
+    generator.validate(RequestInfo { op, key, items }, &response)
 }
 
 #[test]
 fn loaded_keys_must_exist_unless_the_workload_deletes() {
     let lost = |workload: &str, loaded: bool, key: u64| {
-        let ending = validated(
+        let result = validated(
             &plan(workload, "{seq:2}", loaded),
             Op::Get,
             key,
             "404 X",
             "",
         );
-        (ending.failure, ending.missing)
+        (result.failure, result.missing)
     };
     let vanished = (Some(Failure::Vanished), false);
     assert_eq!(lost("get", true, KEYS - 1), vanished);
@@ -82,7 +85,7 @@ fn loaded_keys_must_exist_unless_the_workload_deletes() {
 
 #[test]
 fn a_scan_leaves_nothing_out_that_was_loaded() {
-    let answer = |keys: &[&str], format: &str, loaded: bool, from: u64, cut: bool| {
+    let response = |keys: &[&str], format: &str, loaded: bool, from: u64, cut: bool| {
         let plan = plan("scan", format, loaded);
         let space = plan.work.space();
         let mut rng = fastrand::Rng::with_seed(1);
@@ -98,10 +101,10 @@ fn a_scan_leaves_nothing_out_that_was_loaded() {
             true => "200 X\r\nX-Kv-Next: 07",
             false => "200 X",
         };
-        let ending = validated(&plan, Op::Scan, from, status, &body);
-        ending.failure.ok_or(ending.items)
+        let result = validated(&plan, Op::Scan, from, status, &body);
+        result.failure.ok_or(result.items)
     };
-    let rows = |keys: &[&str], format, loaded, from| answer(keys, format, loaded, from, false);
+    let rows = |keys: &[&str], format, loaded, from| response(keys, format, loaded, from, false);
     let (good, vanished) = (|rows| Err(rows), Ok(Failure::Vanished));
     for (keys, from, wanted) in [
         (&["05", "06", "07"][..], 5, good(3)),
@@ -121,7 +124,7 @@ fn a_scan_leaves_nothing_out_that_was_loaded() {
         assert_eq!(rows(keys, "{seq:2}", true, from), wanted, "{keys:?}");
     }
     assert_eq!(rows(&[], "{seq:2}", false, 5), good(0), "nobody wrote them");
-    assert_eq!(answer(&["05", "06"], "{seq:2}", true, 5, true), good(2));
+    assert_eq!(response(&["05", "06"], "{seq:2}", true, 5, true), good(2));
     // Here 10 comes before 2, so only the first key is certain.
     assert_eq!(rows(&["5", "6"], "{seq}", true, 5), good(2));
     assert_eq!(rows(&["6"], "{seq}", true, 5), vanished);

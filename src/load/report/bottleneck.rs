@@ -87,7 +87,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// Adds `count` requests, each sent `late` and answered after `service`, in nanoseconds.
-    fn add(tally: &mut RequestStats, count: u64, held_up: bool, late: u64, service: u64) {
+    fn add(stats: &mut RequestStats, count: u64, held_up: bool, late: u64, service: u64) {
         for _ in 0..count {
             let times = Times {
                 intended: Some(Instant(0)),
@@ -95,23 +95,23 @@ mod tests {
                 ended: Instant(late + service),
                 held_up,
             };
-            let ending = ResponseResult {
+            let result = ResponseResult {
                 status: 200,
                 failure: None,
                 missing: false,
                 items: 1,
             };
-            tally.answered(Op::Get, times, ending);
+            stats.answered(Op::Get, times, result);
         }
     }
 
     #[test]
     fn only_client_stalls_are_attributed_to_the_client() {
         let warned = |held_up: bool, count: u64, late: u64, service: u64| {
-            let mut tally = RequestStats::default();
-            add(&mut tally, 1_000 - count, true, MS / 20, service);
-            add(&mut tally, count, held_up, late, service);
-            warnings(&tally, 0).join("; ")
+            let mut stats = RequestStats::default();
+            add(&mut stats, 1_000 - count, true, MS / 20, service);
+            add(&mut stats, count, held_up, late, service);
+            warnings(&stats, 0).join("; ")
         };
         assert!(warned(true, 300, 900 * MS, MS).starts_with("the load generator was held up"));
         let waited = warned(false, 300, 900 * MS, MS);
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn one_unsent_request_causes_no_warning() {
-        let mut tally = RequestStats::default();
-        add(&mut tally, 1_000, true, 0, MS);
-        assert!(warnings(&tally, 1).is_empty());
-        assert!(warnings(&tally, 50)[0].starts_with("50 requests were due but not sent"));
+        let mut stats = RequestStats::default();
+        add(&mut stats, 1_000, true, 0, MS);
+        assert!(warnings(&stats, 1).is_empty());
+        assert!(warnings(&stats, 50)[0].starts_with("50 requests were due but not sent"));
     }
 }

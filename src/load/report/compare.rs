@@ -8,7 +8,7 @@ use super::metric::Metric;
 use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
 use super::{ms, put};
 
-/// The whole table, with its last end of line.
+/// Returns the table, which ends with a newline.
 #[must_use]
 pub fn compare(a: &Report, b: &Report) -> String {
     let mut out = String::new();
@@ -163,12 +163,12 @@ mod tests {
         report.run.duration_ns = None;
         report.seconds = (0..=12)
             .map(|second| {
-                let wander = u64::from(second * 7 % 5);
+                let vary = u64::from(second * 7 % 5);
                 Second {
                     second,
                     // The last one is cut short.
-                    requests: if second == 12 { 1 } else { rate + wander },
-                    p99_ns: p99_ns + 1_000 * wander,
+                    requests: if second == 12 { 1 } else { rate + vary },
+                    p99_ns: p99_ns + 1_000 * vary,
                     ..one
                 }
             })

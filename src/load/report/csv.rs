@@ -9,8 +9,8 @@ use super::super::outcome::Outcome;
 
 const HEADER: &str = "second,requests,failed,bytes_in,bytes_out,p50_ns,p99_ns,p999_ns,max_ns";
 
-/// Header and rows, each with its end of line. Only numbers, so nothing needs quotes. A second without answers has no
-/// latencies, and their cells are empty.
+/// Returns the header and the rows. They hold only numbers, so nothing needs quotes. The latency cells of a second
+/// without responses are empty.
 #[must_use]
 pub fn csv(outcome: &Outcome) -> String {
     let mut out = format!("{HEADER}\n");
@@ -51,9 +51,9 @@ mod tests {
     #[test]
     fn a_second_of_failures_has_no_latencies() {
         let mut outcome = Outcome::default();
-        let mut tally = RequestStats::default();
-        tally.lost(Op::Get, Failure::Closed);
-        outcome.seconds.push(Second::of(0, &tally));
+        let mut stats = RequestStats::default();
+        stats.lost(Op::Get, Failure::Closed);
+        outcome.seconds.push(Second::of(0, &stats));
         assert!(csv(&outcome).ends_with("\n0,1,1,0,0,,,,\n"));
     }
 }

@@ -26,7 +26,7 @@ pub struct FailIf {
     above: bool,
     bound: f64,
     percent: bool,
-    /// As typed.
+    /// The condition as the user typed it.
     text: String,
 }
 
@@ -166,12 +166,12 @@ mod tests {
             .collect()
     }
 
-    /// A run of ten seconds, each like the first one of the report except for what `wander` changes.
-    fn long(report: &Report, wander: impl Fn(u64, &mut Second)) -> Report {
+    /// A run of ten seconds, each like the first one of the report except for what `vary` changes.
+    fn long(report: &Report, vary: impl Fn(u64, &mut Second)) -> Report {
         let one = report.seconds[0];
         let second = |at: u32| {
             let mut second = Second { second: at, ..one };
-            wander(u64::from(at * 7 % 5), &mut second);
+            vary(u64::from(at * 7 % 5), &mut second);
             second
         };
         Report {
@@ -184,13 +184,13 @@ mod tests {
     /// Two runs of which the second is slower by every figure, in each of its seconds.
     fn slower() -> (Report, Report) {
         let a = Report::of(&example::closed());
-        let mut b = long(&a, |wander, second| {
-            second.requests = 900 + wander;
-            second.p99_ns = second.p99_ns * 5 / 4 + wander;
+        let mut b = long(&a, |vary, second| {
+            second.requests = 900 + vary;
+            second.p99_ns = second.p99_ns * 5 / 4 + vary;
         });
-        let a = long(&a, |wander, second| {
-            second.requests += wander;
-            second.p99_ns += wander;
+        let a = long(&a, |vary, second| {
+            second.requests += vary;
+            second.p99_ns += vary;
         });
         b.totals.service.p99_ns = a.totals.service.p99_ns * 5 / 4;
         b.totals.requests_per_s = a.totals.requests_per_s * 0.9;
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_does_not_fail_and_runs_too_short_to_tell_do() {
+    fn noise_passes_and_inconclusive_runs_fail() {
         let (a, mut b) = slower();
         b.seconds.clone_from(&a.seconds);
         let conditions = parse("p99>+10%,rate<-5%,failed>0%,p90>0%").expect("conditions");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_answers_does_not_pass_for_a_fast_one() {
+    fn a_run_without_responses_does_not_count_as_fast() {
         let (a, mut b) = slower();
         b.totals.service.answers = 0;
         b.totals.service.p99_ns = 0;

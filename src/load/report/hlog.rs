@@ -49,9 +49,9 @@ impl Hlog {
     }
 
     /// Appends one second.
-    pub fn second(&mut self, second: u32, tally: &RequestStats, out: &mut Vec<u8>) {
-        self.interval(second, None, &headline_latencies(tally), out);
-        for (op, of) in tally.ops() {
+    pub fn second(&mut self, second: u32, stats: &RequestStats, out: &mut Vec<u8>) {
+        self.interval(second, None, &headline_latencies(stats), out);
+        for (op, of) in stats.ops() {
             match &of.response {
                 Some(response) => {
                     self.interval(second, Some(op.name()), response, out);

@@ -53,7 +53,7 @@ svg text{font-size:13px;fill:var(--soft)}svg .y{text-anchor:end}svg .x,svg .labe
 .warn{border-left:4px solid var(--b)}
 ";
 
-/// The whole page.
+/// Returns the HTML page.
 #[must_use]
 pub fn html(outcome: &Outcome) -> String {
     let title = format!("kvstore bench: {}", outcome.run.workload);
@@ -232,7 +232,7 @@ fn card(out: &mut String, title: &str, chart: &str, lines: &[(&str, &str)]) {
 struct Point {
     second: f64,
     rate: f64,
-    /// p50, p99 and max, in milliseconds. `None`: no answers.
+    /// p50, p99 and max, in milliseconds. `None` if there were no responses.
     latencies: Option<[f64; 3]>,
 }
 
@@ -488,15 +488,15 @@ mod tests {
     /// A server that cannot keep up with the rate makes response times as long as the run.
     #[test]
     fn long_latencies_fit_on_their_cards() {
-        let told = [0.5, 99.99, 9_999.9, 21_575.5, 600_000.0].map(short);
+        let labels = [0.5, 99.99, 9_999.9, 21_575.5, 600_000.0].map(short);
         assert_eq!(
-            told,
+            labels,
             ["0.500 ms", "99.99 ms", "9999.9 ms", "21.6 s", "600.0 s"]
         );
     }
 
     #[test]
-    fn nothing_from_outside_becomes_markup() {
+    fn untrusted_text_is_escaped() {
         let evil = "\"><img src=x onerror=alert(1)>'&\u{7}".to_owned();
         let mut outcome = example::closed();
         outcome.run.targets = vec![evil.clone()];

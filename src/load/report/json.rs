@@ -27,7 +27,7 @@ pub struct Report {
     pub totals: OpReport,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Bytes of the bodies of the answers.
+    /// The body bytes of the responses.
     pub body_bytes: u64,
     /// At a given rate: how much later than intended requests were sent.
     pub lag: Option<Latencies>,
@@ -81,7 +81,7 @@ pub struct Failures {
     pub count: u64,
 }
 
-/// The JSON text of a run, with its last end of line.
+/// Returns the JSON text of a run, which ends with a newline.
 #[must_use]
 pub fn json(outcome: &Outcome) -> String {
     let report = Report::of(outcome);
@@ -242,7 +242,7 @@ mod tests {
 
     /// Reports of later versions with the same schema can be read too, and may say more.
     #[test]
-    fn more_fields_do_no_harm() {
+    fn unknown_fields_are_ignored() {
         let outcome = example::closed();
         let text = json(&outcome).replacen('{', "{\"more\": [1],", 1);
         assert_eq!(read(text.as_bytes()), Ok(Report::of(&outcome)));

@@ -37,7 +37,7 @@ impl Metric {
         }
     }
 
-    /// Requests per second, nanoseconds, or requests. `None`: a latency where nothing was answered.
+    /// Requests per second, nanoseconds, or requests. Returns `None` for a latency without responses.
     pub(super) fn of(self, kind: &OpReport) -> Option<f64> {
         let latency = |of: fn(&Latencies) -> u64| {
             let latencies = kind.headline_latencies();

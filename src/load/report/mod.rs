@@ -35,8 +35,8 @@ use super::stats::{OpStats, RequestStats};
 pub use crate::load::released::in_report::*;
 
 /// Returns the headline latencies: response times if there are any, otherwise service times.
-fn headline_latencies(tally: &RequestStats) -> Histogram<u64> {
-    tally.response().unwrap_or_else(|| tally.service())
+fn headline_latencies(stats: &RequestStats) -> Histogram<u64> {
+    stats.response().unwrap_or_else(|| stats.service())
 }
 
 /// Returns the headline latencies of one operation type.
@@ -124,7 +124,7 @@ pub(crate) mod example {
         let mut total = RequestStats::default();
         let mut seconds = Vec::new();
         for second in 0..3 {
-            let mut tally = RequestStats::default();
+            let mut stats = RequestStats::default();
             for n in 0..1_000 {
                 let took = 80_000 + 200 * n + 10_000 * u64::from(second);
                 let times = Times {
@@ -133,19 +133,19 @@ pub(crate) mod example {
                     ended: Instant(took),
                     held_up: false,
                 };
-                tally.answered(Op::Request, times, good(1));
+                stats.answered(Op::Request, times, good(1));
                 let marks = PhaseTimes {
                     begun: Some(Instant(if n == 0 { 20_000 } else { 0 })),
                     written: Some(Instant(30_000)),
                     heard: Some(times.ended),
                 };
-                tally.phases.add(times.sent, marks, times.ended);
+                stats.phases.add(times.sent, marks, times.ended);
             }
-            tally.bytes_in = 120_000;
-            tally.bytes_out = 90_000;
-            tally.body_bytes = 11_000;
-            seconds.push(Second::of(second, &tally));
-            total.merge(&tally);
+            stats.bytes_in = 120_000;
+            stats.bytes_out = 90_000;
+            stats.body_bytes = 11_000;
+            seconds.push(Second::of(second, &stats));
+            total.merge(&stats);
         }
         let mut run = run(
             "kvstore bench -n 3000 http://localhost:8081/get?key=1",
@@ -164,14 +164,14 @@ pub(crate) mod example {
         }
     }
 
-    /// At a given rate, several kinds, with a stall in the second second, missing keys, refusals and lost answers.
+    /// At a given rate, several kinds, with a stall in the second second, missing keys, refusals and lost responses.
     pub(crate) fn paced() -> Outcome {
         let mut total = RequestStats::default();
         let mut seconds = Vec::new();
         for second in 0..3 {
-            let tally = paced_second(second);
-            seconds.push(Second::of(second, &tally));
-            total.merge(&tally);
+            let stats = paced_second(second);
+            seconds.push(Second::of(second, &stats));
+            total.merge(&stats);
         }
         let mut run = run(
             "kvstore bench -z 3s -rate 600 -workload mixed http://localhost:8081",
@@ -190,7 +190,7 @@ pub(crate) mod example {
     }
 
     fn paced_second(second: u32) -> RequestStats {
-        let mut tally = RequestStats::default();
+        let mut stats = RequestStats::default();
         let late = if second == 1 { 300_000_000 } else { 50_000 };
         for n in 0..600_u64 {
             let sent = late * (600 - n) / 600;
@@ -206,27 +206,27 @@ pub(crate) mod example {
                 ended: Instant(sent + 200_000 + 1_000 * n),
                 held_up: false,
             };
-            let mut ending = good(items);
+            let mut result = good(items);
             if op == Op::Get && n % 50 == 0 {
-                ending.status = 404;
-                ending.missing = true;
+                result.status = 404;
+                result.missing = true;
             }
             if second == 1 && n % 100 == 99 {
-                ending.status = 503;
-                ending.failure = Some(Failure::Status(503));
+                result.status = 503;
+                result.failure = Some(Failure::Status(503));
             }
-            tally.answered(op, times, ending);
-            tally
+            stats.answered(op, times, result);
+            stats
                 .phases
                 .add(times.sent, PhaseTimes::default(), times.ended);
         }
         if second == 1 {
-            tally.lost(Op::Put, Failure::TimedOut);
-            tally.lost(Op::Put, Failure::Closed);
+            stats.lost(Op::Put, Failure::TimedOut);
+            stats.lost(Op::Put, Failure::Closed);
         }
-        tally.bytes_in = 500_000;
-        tally.bytes_out = 400_000;
-        tally.body_bytes = 300_000;
-        tally
+        stats.bytes_in = 500_000;
+        stats.bytes_out = 400_000;
+        stats.body_bytes = 300_000;
+        stats
     }
 }

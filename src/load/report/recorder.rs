@@ -5,8 +5,8 @@
 //! thread 1:  0 ────────────── 1 ───────▶      second 1 too; second 2 waits for thread 1
 //! ```
 //!
-//! One [`Second`] is kept per second (80 bytes: an hour is less than 300 KB) and one total; the tally of a
-//! second lives only until all threads have reported theirs, or have ended. So memory is bounded by how far the threads
+//! One [`Second`] is kept per second (80 bytes: an hour is less than 300 KB) and one total; the statistics of a
+//! second live only until all threads have reported theirs, or have ended. So memory is bounded by how far the threads
 //! are apart.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub struct Recorder {
 /// A second that not all threads have reported yet.
 #[derive(Debug)]
 struct PendingSecond {
-    tally: RequestStats,
+    stats: RequestStats,
     reported: Vec<bool>,
 }
 
@@ -51,24 +51,24 @@ impl Recorder {
         }
     }
 
-    /// Takes one second of a thread. Each thread reports each second once, with an empty tally if nothing happened.
+    /// Takes one second of a thread. Each thread reports each second once, even if nothing happened.
     /// Returns the seconds that are complete now, in order.
     pub fn take(
         &mut self,
         thread: usize,
         second: u32,
-        tally: &RequestStats,
+        stats: &RequestStats,
     ) -> Vec<(u32, RequestStats)> {
         let open = self.open.entry(second).or_insert_with(|| PendingSecond {
-            tally: RequestStats::default(),
+            stats: RequestStats::default(),
             reported: vec![false; self.ended.len()],
         });
         assert!(
             !open.reported[thread],
-            "thread {thread} told of second {second} twice"
+            "thread {thread} reported second {second} twice"
         );
         open.reported[thread] = true;
-        open.tally.merge(tally);
+        open.stats.merge(stats);
         self.complete()
     }
 
@@ -77,9 +77,9 @@ impl Recorder {
         &mut self,
         thread: usize,
         second: u32,
-        tally: &RequestStats,
+        stats: &RequestStats,
     ) -> Vec<(u32, RequestStats)> {
-        let mut complete = self.take(thread, second, tally);
+        let mut complete = self.take(thread, second, stats);
         self.ended[thread] = true;
         complete.extend(self.complete());
         complete
@@ -93,9 +93,9 @@ impl Recorder {
                 break;
             }
             let (second, open) = first.remove_entry();
-            self.seconds.push(Second::of(second, &open.tally));
-            self.total.merge(&open.tally);
-            complete.push((second, open.tally));
+            self.seconds.push(Second::of(second, &open.stats));
+            self.total.merge(&open.stats);
+            complete.push((second, open.stats));
         }
         complete
     }
@@ -117,17 +117,17 @@ mod tests {
     use crate::load::stats::{Failure, Op};
 
     fn lost(count: usize) -> RequestStats {
-        let mut tally = RequestStats::default();
+        let mut stats = RequestStats::default();
         for _ in 0..count {
-            tally.lost(Op::Get, Failure::Closed);
+            stats.lost(Op::Get, Failure::Closed);
         }
-        tally
+        stats
     }
 
     fn summary(complete: &[(u32, RequestStats)]) -> Vec<(u32, u64)> {
         complete
             .iter()
-            .map(|(second, tally)| (*second, tally.ended()))
+            .map(|(second, stats)| (*second, stats.ended()))
             .collect()
     }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "told of second 0 twice")]
+    #[should_panic(expected = "reported second 0 twice")]
     fn a_thread_that_counts_a_second_twice_is_a_bug() {
         let mut recorder = Recorder::new(2);
         recorder.take(0, 0, &lost(1));

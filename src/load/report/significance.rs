@@ -19,7 +19,7 @@ pub(super) const SIGNIFICANCE_LEVEL: f64 = 0.01;
 pub(super) enum Significance {
     /// Not tested. Failures come in bursts, and the test would treat a thousand in one second as a single outlier.
     NotTested,
-    /// There are too few seconds, or too few with answers.
+    /// There are too few seconds, or too few with responses.
     TooFew,
     /// The p-value. Below [`SIGNIFICANCE_LEVEL`], the difference is significant.
     PValue(f64),
@@ -37,7 +37,7 @@ pub(super) fn test_significance(metric: Metric, a: &Report, b: &Report) -> Signi
 }
 
 /// The seconds of a run, without the last one if it was cut short, and without those after the planned end, in which
-/// only late answers came: their rates would be too low.
+/// only late responses came: their rates would be too low.
 fn complete_seconds(report: &Report) -> &[Second] {
     let planned = report.run.duration_ns.unwrap_or(u64::MAX);
     let end = report.elapsed_ns.min(planned);
@@ -50,7 +50,7 @@ fn complete_seconds(report: &Report) -> &[Second] {
     &report.seconds[..count]
 }
 
-/// Two-sided probability that chance alone makes such a difference. `None`: too few seconds to say.
+/// Two-sided probability that chance alone makes such a difference. Returns `None` for too few seconds.
 fn mann_whitney(a: &[f64], b: &[f64]) -> Option<f64> {
     if a.len() < SECONDS_MIN || b.len() < SECONDS_MIN {
         return None;
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_second_is_no_evidence() {
+    fn an_incomplete_second_is_not_a_sample() {
         let mut report = Report::of(&example::paced());
         assert_eq!(complete_seconds(&report).len(), 3);
         report.elapsed_ns = 2_900_000_000;

@@ -22,7 +22,7 @@ const TICKS: f64 = 5.0;
 
 /// Half the width of a digit in a label, at the font size for phones, which is the largest.
 const DIGIT_HALF: f64 = 4.4;
-/// Between two labels.
+/// The minimum gap between two labels.
 const GAP: f64 = 4.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_lie_where_the_figures_say() {
+    fn lines_are_drawn_at_their_values() {
         let chart = Chart {
             description: "a chart".to_owned(),
             x: Axis::linear("s", 10.0),

@@ -31,7 +31,7 @@ const PERCENTS: [(&str, f64); 9] = [
     ("99.99", 0.9999),
 ];
 
-/// The whole summary, with its last end of line.
+/// Returns the summary, which ends with a newline.
 #[must_use]
 pub fn text(outcome: &Outcome) -> String {
     let latencies = headline_latencies(&outcome.total);
@@ -145,8 +145,8 @@ fn distribution(total: &RequestStats, latencies: &Histogram<u64>) -> String {
         (of(latencies), of(&service))
     };
     for (percent, share) in PERCENTS.into_iter().chain([("100", 1.0)]) {
-        let (judged, service) = quantile(share);
-        let line = format!("  {percent}% in {judged}");
+        let (headline_time, service) = quantile(share);
+        let line = format!("  {percent}% in {headline_time}");
         match paced {
             true => put(&mut lines, format_args!("{line:<43}{service}\n")),
             false => put(&mut lines, format_args!("{line}\n")),
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_any_answer_has_a_summary_too() {
+    fn a_run_without_responses_has_a_summary() {
         let mut outcome = Outcome::default();
         outcome
             .total

@@ -55,7 +55,7 @@ pub(in crate::load) fn ms(at: u64) -> Instant {
     Instant(at * 1_000_000)
 }
 
-/// A server that answers at once, unless told to be silent. Records what it was sent.
+/// A server that answers at once, unless `silent` is set. Records what it was sent.
 struct MockServer {
     sent: Vec<String>,
     opened: usize,
@@ -104,10 +104,10 @@ impl MockServer {
 /// A worker that has begun, and a server that does not answer yet.
 fn unanswered(plan: &Plan) -> (Worker<'_>, MockServer) {
     let mut worker = Worker::new(plan, 0, ms(0));
-    let mut world = MockServer::new();
-    world.silent = true;
-    world.step(&mut worker, ms(0));
-    (worker, world)
+    let mut server = MockServer::new();
+    server.silent = true;
+    server.step(&mut worker, ms(0));
+    (worker, server)
 }
 
 fn numbers(sent: &[String]) -> Vec<u64> {
@@ -119,7 +119,7 @@ fn numbers(sent: &[String]) -> Vec<u64> {
 }
 
 #[test]
-fn exactly_so_many_requests_each_with_its_number() {
+fn exactly_the_requested_number_is_sent_and_each_is_numbered() {
     for (connections, pipeline, keep_alive) in [(1, 1, true), (2, 3, true), (7, 1, false)] {
         let plan = Plan {
             connections,
@@ -128,19 +128,19 @@ fn exactly_so_many_requests_each_with_its_number() {
             ..plan()
         };
         let mut worker = Worker::new(&plan, 0, ms(20));
-        let mut world = MockServer::new();
-        world.step(&mut worker, ms(1));
-        assert_eq!(world.sent.len(), 0, "connections first");
-        assert_eq!(world.opened, connections);
-        world.step(&mut worker, ms(20));
+        let mut server = MockServer::new();
+        server.step(&mut worker, ms(1));
+        assert_eq!(server.sent.len(), 0, "connections first");
+        assert_eq!(server.opened, connections);
+        server.step(&mut worker, ms(20));
         assert!(worker.is_done(ms(20)));
-        assert_eq!(numbers(&world.sent), [0, 1, 2, 3, 4, 5, 6]);
-        let (_, tally, last, unsent) = worker.finish(ms(21));
+        assert_eq!(numbers(&server.sent), [0, 1, 2, 3, 4, 5, 6]);
+        let (_, stats, last, unsent) = worker.finish(ms(21));
         assert_eq!(
-            (tally.ended(), tally.failed(), last, unsent),
+            (stats.ended(), stats.failed(), last, unsent),
             (7, 0, ms(20), 0)
         );
-        assert_eq!(tally.bytes_in, 7 * OK.len() as u64);
+        assert_eq!(stats.bytes_in, 7 * OK.len() as u64);
     }
 }
 
@@ -151,13 +151,13 @@ fn thread_shares_add_up_to_the_request_count() {
         connections: 3,
         ..plan()
     };
-    let mut world = MockServer::new();
+    let mut server = MockServer::new();
     for index in 0..2 {
         let mut worker = Worker::new(&plan, index, ms(0));
-        world.step(&mut worker, ms(0));
+        server.step(&mut worker, ms(0));
         assert!(worker.is_done(ms(0)));
     }
-    assert_eq!(numbers(&world.sent), [0, 1, 2, 3, 4, 5, 6]);
+    assert_eq!(numbers(&server.sent), [0, 1, 2, 3, 4, 5, 6]);
 }
 
 /// As many for each connection, so that all threads are done at about the same time.
@@ -186,13 +186,13 @@ fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
         duration: Some(Duration::from_millis(100)),
         ..plan()
     };
-    let (mut worker, mut world) = unanswered(&plan);
+    let (mut worker, mut server) = unanswered(&plan);
     worker.received(0, ms(90), OK);
-    world.step(&mut worker, ms(90));
-    world.step(&mut worker, ms(1_100));
+    server.step(&mut worker, ms(90));
+    server.step(&mut worker, ms(1_100));
     assert!(worker.is_done(ms(1_100)));
-    let (_, tally, last, _) = worker.finish(ms(1_100));
-    assert_eq!((tally.failures.len(), last), (1, ms(90)));
+    let (_, stats, last, _) = worker.finish(ms(1_100));
+    assert_eq!((stats.failures.len(), last), (1, ms(90)));
 }
 
 #[test]
@@ -211,8 +211,8 @@ fn a_new_connection_for_each_request_is_part_of_its_latency() {
         worker.tick(ms(20));
         worker.opened(0, ms(45));
         worker.received(0, ms(50), OK);
-        let (_, tally, _, _) = worker.finish(ms(50));
-        let found = tally.service().max() / 1_000_000;
+        let (_, stats, _, _) = worker.finish(ms(50));
+        let found = stats.service().max() / 1_000_000;
         assert_eq!(found, latency, "at a rate the schedule shows it");
     }
 }
@@ -232,8 +232,8 @@ fn the_time_of_a_request_is_divided_among_its_phases() {
     worker.written(0, ms(4));
     worker.received(0, ms(9), &OK[..10]);
     worker.received(0, ms(11), &OK[10..]);
-    let (_, tally, _, _) = worker.finish(ms(11));
-    let took = Phase::ALL.map(|phase| tally.phases.span(phase).expect("answered").most);
+    let (_, stats, _, _) = worker.finish(ms(11));
+    let took = Phase::ALL.map(|phase| stats.phases.span(phase).expect("answered").most);
     assert_eq!(took.map(|of| of.as_millis()), [3, 1, 5, 2]);
 }
 
@@ -246,9 +246,9 @@ fn the_put_that_follows_a_get_outlives_the_connection() {
     };
     (plan.connections, plan.keep_alive, plan.requests) = (1, false, Some(4));
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = MockServer::new();
-    world.step(&mut worker, ms(0));
-    let methods = world.sent.iter().map(|head| &head[..4]);
+    let mut server = MockServer::new();
+    server.step(&mut worker, ms(0));
+    let methods = server.sent.iter().map(|head| &head[..4]);
     assert_eq!(
         methods.collect::<Vec<_>>(),
         ["GET ", "POST", "GET ", "POST"]
@@ -264,23 +264,23 @@ fn server_stall_counts_for_all_due_requests() {
         connections: 1,
         ..plan()
     };
-    let (mut worker, mut world) = unanswered(&plan);
-    world.step(&mut worker, ms(300));
-    assert_eq!(world.sent.len(), 1, "the only connection waits");
-    world.silent = false;
+    let (mut worker, mut server) = unanswered(&plan);
+    server.step(&mut worker, ms(300));
+    assert_eq!(server.sent.len(), 1, "the only connection waits");
+    server.silent = false;
     worker.received(0, ms(300), OK);
-    world.step(&mut worker, ms(300));
-    assert_eq!(world.sent.len(), 31, "0 to 300 ms were due");
+    server.step(&mut worker, ms(300));
+    assert_eq!(server.sent.len(), 31, "0 to 300 ms were due");
     assert_eq!(worker.due(ms(300)), ms(310));
-    let (_, tally, _, unsent) = worker.finish(ms(400));
-    let of = tally.op(Op::Request).unwrap();
+    let (_, stats, _, unsent) = worker.finish(ms(400));
+    let of = stats.op(Op::Request).unwrap();
     let response = of.response.as_ref().unwrap();
     // All but the first were sent and answered at 300 ms: no service time, 0 to 290 ms too late.
     assert!(of.service.value_at_quantile(0.9) < 2_000);
     assert!((145_000_000..155_000_000).contains(&response.value_at_quantile(0.5)));
     assert_eq!(unsent, 9, "due from 310 ms to 390 ms, and nobody sent them");
-    assert!(tally.waited.unwrap().max() >= 290_000_000);
-    assert!(tally.held_up.is_none_or(|lag| lag.max() < 1_000));
+    assert!(stats.waited.unwrap().max() >= 290_000_000);
+    assert!(stats.held_up.is_none_or(|lag| lag.max() < 1_000));
 }
 
 /// A thread that was stopped finds a second's requests due at once. Those that then wait for a connection are late
@@ -296,26 +296,26 @@ fn client_stall_is_not_attributed_to_the_server() {
             ..plan()
         };
         let mut worker = Worker::new(&plan, 0, ms(0));
-        let mut world = MockServer::new();
+        let mut server = MockServer::new();
         for at in (0..100).step_by(2) {
-            world.step(&mut worker, ms(at));
+            server.step(&mut worker, ms(at));
         }
-        world.silent = is_busy;
-        world.step(&mut worker, ms(100));
-        world.silent = false;
+        server.silent = is_busy;
+        server.step(&mut worker, ms(100));
+        server.silent = false;
         worker.woken(ms(900) - worker.due(ms(100)));
         if is_busy {
             worker.received(0, ms(900), OK);
         }
-        world.step(&mut worker, ms(900));
-        assert_eq!(world.sent.len(), 451);
+        server.step(&mut worker, ms(900));
+        assert_eq!(server.sent.len(), 451);
         // From here on it is the server that is slow.
-        world.silent = true;
-        world.step(&mut worker, ms(902));
+        server.silent = true;
+        server.step(&mut worker, ms(902));
         worker.received(0, ms(910), OK);
         worker.received(0, ms(911), OK);
-        let (_, tally, _, _) = worker.finish(ms(911));
-        let (held_up, waited) = (tally.held_up.unwrap(), tally.waited.unwrap());
+        let (_, stats, _, _) = worker.finish(ms(911));
+        let (held_up, waited) = (stats.held_up.unwrap(), stats.waited.unwrap());
         assert!(held_up.max() > 790_000_000);
         assert!((5_900_000..6_100_000).contains(&waited.max()), "{is_busy}");
     }
@@ -328,52 +328,52 @@ fn unanswered_requests_fail_and_the_connection_reopens() {
         pipeline: 3,
         ..plan()
     };
-    let (mut worker, mut world) = unanswered(&plan);
-    world.step(&mut worker, ms(900));
-    assert_eq!((world.sent.len(), world.opened), (3, 1));
-    world.step(&mut worker, ms(1000));
-    assert_eq!((world.sent.len(), world.opened), (6, 2));
+    let (mut worker, mut server) = unanswered(&plan);
+    server.step(&mut worker, ms(900));
+    assert_eq!((server.sent.len(), server.opened), (3, 1));
+    server.step(&mut worker, ms(1000));
+    assert_eq!((server.sent.len(), server.opened), (6, 2));
     worker.ended(0, ms(1001));
-    world.silent = false;
-    world.step(&mut worker, ms(1001));
+    server.silent = false;
+    server.step(&mut worker, ms(1001));
     assert!(worker.is_done(ms(1001)));
-    let (second, tally, _, _) = worker.finish(ms(1002));
+    let (second, stats, _, _) = worker.finish(ms(1002));
     assert_eq!(second, 1);
     let failures = [(Failure::Closed, 3), (Failure::TimedOut, 3)];
-    assert_eq!(tally.failures, failures.into());
-    assert_eq!((tally.ended(), tally.failed()), (7, 6));
+    assert_eq!(stats.failures, failures.into());
+    assert_eq!((stats.ended(), stats.failed()), (7, 6));
 }
 
 #[test]
-fn a_connection_that_is_to_be_closed_gets_no_request_more() {
+fn a_closing_connection_gets_no_further_request() {
     let plan = Plan {
         connections: 1,
         pipeline: 2,
         ..plan()
     };
-    let (mut worker, mut world) = unanswered(&plan);
+    let (mut worker, mut server) = unanswered(&plan);
     let last = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
     worker.received(0, ms(1), last);
     assert!(worker.is_open(0));
-    world.step(&mut worker, ms(1));
-    assert_eq!((world.sent.len(), world.opened), (2, 1));
+    server.step(&mut worker, ms(1));
+    assert_eq!((server.sent.len(), server.opened), (2, 1));
     worker.received(0, ms(2), OK);
     assert!(!worker.is_open(0));
-    world.step(&mut worker, ms(2));
-    assert_eq!((world.sent.len(), world.opened), (4, 2), "opened once");
-    // A server that closes a connection on which nothing was asked is left alone for a moment.
+    server.step(&mut worker, ms(2));
+    assert_eq!((server.sent.len(), server.opened), (4, 2), "opened once");
+    // A server that closes a connection before any request is reconnected only after a pause.
     let plan = Plan {
         rate: Some(1.0),
         ..plan
     };
     let mut worker = Worker::new(&plan, 0, ms(1000));
-    let mut world = MockServer::new();
-    world.step(&mut worker, ms(0));
+    let mut server = MockServer::new();
+    server.step(&mut worker, ms(0));
     worker.ended(0, ms(1));
-    world.step(&mut worker, ms(1));
-    assert_eq!(world.opened, 1);
-    world.step(&mut worker, ms(200));
-    assert_eq!(world.opened, 2);
+    server.step(&mut worker, ms(1));
+    assert_eq!(server.opened, 1);
+    server.step(&mut worker, ms(200));
+    assert_eq!(server.opened, 2);
 }
 
 #[test]
@@ -381,21 +381,21 @@ fn a_refused_connection_costs_a_request_and_a_pause() {
     let mut plan = plan();
     plan.connections = 1;
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = MockServer::new();
-    world.refuse = true;
+    let mut server = MockServer::new();
+    server.refuse = true;
     for at in 0..20 {
-        world.step(&mut worker, ms(at * 100));
+        server.step(&mut worker, ms(at * 100));
     }
     assert!(worker.is_done(ms(2000)));
     let failures: u64 = worker
         .complete()
-        .map(|(_, tally)| tally.failures[&Failure::Connect])
+        .map(|(_, stats)| stats.failures[&Failure::Connect])
         .sum();
     assert_eq!(failures, 7);
 }
 
 #[test]
-fn warmup_does_not_count_and_a_stop_is_obeyed() {
+fn warmup_is_not_counted_and_a_stop_ends_the_run() {
     let plan = Plan {
         warmup: Duration::from_millis(100),
         requests: None,
@@ -404,22 +404,22 @@ fn warmup_does_not_count_and_a_stop_is_obeyed() {
         ..plan()
     };
     let mut worker = Worker::new(&plan, 0, ms(0));
-    let mut world = MockServer::new();
+    let mut server = MockServer::new();
     for at in 0..150 {
-        world.step(&mut worker, ms(at));
+        server.step(&mut worker, ms(at));
     }
-    assert_eq!(world.sent.len(), 150);
-    world.silent = true;
-    world.step(&mut worker, ms(150));
+    assert_eq!(server.sent.len(), 150);
+    server.silent = true;
+    server.step(&mut worker, ms(150));
     worker.stop(ms(150));
     assert!(!worker.is_done(ms(1150)) && worker.is_done(ms(1151)));
     // Warm-up requests have numbers of their own, and are in no sum.
-    assert_eq!(numbers(&world.sent[99..103]), [99, 0, 1, 2]);
-    let (_, tally, _, _) = worker.finish(ms(1151));
-    assert_eq!(tally.ended(), 50);
-    assert_eq!(tally.bytes_in, 50 * OK.len() as u64);
+    assert_eq!(numbers(&server.sent[99..103]), [99, 0, 1, 2]);
+    let (_, stats, _, _) = worker.finish(ms(1151));
+    assert_eq!(stats.ended(), 50);
+    assert_eq!(stats.bytes_in, 50 * OK.len() as u64);
 }
-/// Servers close idle connections without a word, and some after every answer.
+/// Servers close idle connections without notice, and some after every response.
 #[test]
 fn idempotent_request_is_retried_after_a_close() {
     for (method, repeats) in [("GET", true), ("DELETE", true), ("POST", false)] {
@@ -430,39 +430,39 @@ fn idempotent_request_is_retried_after_a_close() {
             panic!("a request that is spelt out")
         };
         *of = method.to_string();
-        let (mut worker, mut world) = unanswered(&plan);
+        let (mut worker, mut server) = unanswered(&plan);
         worker.received(0, ms(1), OK);
-        world.step(&mut worker, ms(1));
-        assert_eq!(numbers(&world.sent), [0, 1]);
+        server.step(&mut worker, ms(1));
+        assert_eq!(numbers(&server.sent), [0, 1]);
         worker.ended(0, ms(2));
         // Late events of the old socket.
         worker.broken(0, ms(2), Failure::Closed);
         worker.received(0, ms(2), OK);
-        world.step(&mut worker, ms(2));
+        server.step(&mut worker, ms(2));
         let next = if repeats { 1 } else { 2 };
-        assert_eq!(numbers(&world.sent), [0, 1, next], "{method}");
-        // Once only: this connection has never answered.
+        assert_eq!(numbers(&server.sent), [0, 1, next], "{method}");
+        // There is no second retry, because this connection has had no response.
         worker.ended(0, ms(3));
-        world.silent = false;
-        world.step(&mut worker, ms(3));
+        server.silent = false;
+        server.step(&mut worker, ms(3));
         assert!(worker.is_done(ms(3)));
-        let (_, tally, _, _) = worker.finish(ms(4));
+        let (_, stats, _, _) = worker.finish(ms(4));
         let failed = if repeats { 1 } else { 2 };
-        assert_eq!((tally.ended(), tally.failed()), (3, failed), "{method}");
+        assert_eq!((stats.ended(), stats.failed()), (3, failed), "{method}");
     }
 }
 
 #[test]
-fn no_request_is_sent_again_once_its_answer_has_begun() {
+fn no_request_is_resent_once_its_response_has_begun() {
     let plan = Plan {
         connections: 1,
         ..plan()
     };
-    let (mut worker, mut world) = unanswered(&plan);
+    let (mut worker, mut server) = unanswered(&plan);
     worker.received(0, ms(1), OK);
-    world.step(&mut worker, ms(1));
+    server.step(&mut worker, ms(1));
     worker.received(0, ms(1), &OK[..10]);
     worker.ended(0, ms(2));
-    world.step(&mut worker, ms(2));
-    assert_eq!(numbers(&world.sent), [0, 1, 2]);
+    server.step(&mut worker, ms(2));
+    assert_eq!(numbers(&server.sent), [0, 1, 2]);
 }
