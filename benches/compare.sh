@@ -12,17 +12,32 @@ cd "$(dirname "$0")/.."
 usage() {
     cat >&2 <<'USAGE'
 usage: benches/compare.sh [flags]
-  -rounds 3         repetitions of each measurement
-  -seconds 3        length of one measurement
-  -only get64,put64 rows to run; all by default
-  -bin PATH         the kvstore to measure, which is also the load generator; built by default
-  -old PATH         a second kvstore, measured beside the first
-  -bare PATH        a build of benches/bare.rs; built by default
+  -only get64,put64  rows or groups of rows to run; all by default
+  -rounds 3          repetitions of each measurement
+  -seconds 3         length of one measurement
+  -bin PATH          the kvstore to measure, which is also the load generator; built by default
+  -old PATH          a second kvstore, measured beside the first
+  -bare PATH         a build of benches/bare.rs; built by default
+  -jobs 1000000      queue, newest: keys, of which all but one in a thousand are deleted
+  -wait 60           queue: seconds from the deletions to the later scans
+  -large-mb 2048     large: MiB of values that each store is given
+  -memtable-mb 64    large: MiB of the memtable of kvstore and RocksDB
+  -large-rounds 1    large: repetitions, in place of -rounds
+  -timeout 60        queue, newest, large, mixed: seconds after which a request has failed
+groups:
+  queue      queue1, queue3
+  newest     newest1, newest3
+  large      large4k, large32k, large64k, large1m
+  mixed      mixscan, mixbatch
+  hot        get64, put64, get16x
+  workloads  all of these
 USAGE
     exit 2
 }
 
 rounds=3 seconds=3 only= kvstore= old_kvstore= bare_server= status=0
+jobs=1000000 wait=60 large_mb=2048 memtable_mb=64 large_rounds=1 timeout=60
+arguments=$*
 while [ $# -gt 0 ]; do
     [ $# -ge 2 ] || usage
     case $1 in
@@ -32,10 +47,21 @@ while [ $# -gt 0 ]; do
         -bin) kvstore=$(realpath -e "$2") ;;
         -old) old_kvstore=$(realpath -e "$2") ;;
         -bare) bare_server=$(realpath -e "$2") ;;
+        -jobs | -wait | -large-mb | -memtable-mb | -large-rounds | -timeout)
+            [[ $2 =~ ^[1-9][0-9]*$ ]] || usage
+            name=${1#-}
+            printf -v "${name//-/_}" %s "$2" ;;
         *) usage ;;
     esac
     shift 2
 done
+[ "$jobs" -ge 100 ] || { echo "error: -jobs must be at least 100" >&2; exit 2; }
+only=${only/,workloads,/,queue,newest,large,mixed,hot,}
+only=${only/,queue,/,queue1,queue3,}
+only=${only/,newest,/,newest1,newest3,}
+only=${only/,large,/,large4k,large32k,large64k,large1m,}
+only=${only/,mixed,/,mixscan,mixbatch,}
+only=${only/,hot,/,get64,put64,get16x,}
 [ "$(nproc)" -ge 2 ] || { echo "error: needs a core for the server and one for the client" >&2; exit 1; }
 
 if [ -z "$kvstore" ]; then
@@ -427,7 +453,30 @@ backends() {
     stop "$epoll"
 }
 
+# The rows of benches/compare/main.py, which starts its own servers and prints its own tables.
+workloads() {
+    local row rows=()
+    for row in queue1 queue3 newest1 newest3 large4k large32k large64k large1m mixscan mixbatch; do
+        if wanted $row; then rows+=("$row"); fi
+        only=${only/,$row,/,}
+    done
+    [ ${#rows[@]} != 0 ] && have python3 || return 0
+    # In the background, so that a signal to this script reaches it through `end`.
+    python3 -B benches/compare/main.py -dir "$dir" -bin "$kvstore" -old "$old_kvstore" -rounds "$rounds" \
+        -seconds "$seconds" -jobs "$jobs" -wait "$wait" -timeout "$timeout" -large-mb "$large_mb" \
+        -large-rounds "$large_rounds" -memtable-mb "$memtable_mb" -rows "${rows[@]}" &
+    started+=($!)
+    wait $! || status=1
+}
+
 # --- The run. ---
+
+cpu=$(awk -F': ' '/model name/ { print $2; exit }' /proc/cpuinfo)
+printf '%s, %s cores, Linux %s, %s. `benches/compare.sh%s`\n\n' \
+    "$cpu" "$(nproc)" "$(uname -r)" "$(date -u +%Y-%m-%d)" "${arguments:+ $arguments}"
+workloads
+# Stop here if -only has named no other row.
+[ "$only" != , ] || exit "$status"
 
 start_kvstore
 # Eight digits are base64 too, so a key is a number as it is.
@@ -497,10 +546,5 @@ if wanted put3 || wanted get3 || wanted if3; then
     conditional if3 "${trio[*]}" 28181 2
 fi
 
-# --- The table. ---
-
-cpu=$(awk -F': ' '/model name/ { print $2; exit }' /proc/cpuinfo)
-printf '%s, %s cores, Linux %s, %s. `benches/compare.sh -rounds %s -seconds %s`\n\n' \
-    "$cpu" "$(nproc)" "$(uname -r)" "$(date -u +%Y-%m-%d)" "$rounds" "$seconds"
 awk -F'\t' -v redis="${redis_name:-redis}" -f benches/compare/table.awk "$results" || status=1
 exit "$status"

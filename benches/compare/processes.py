@@ -1,0 +1,84 @@
+"""Starts and stops the measured programs, and reads what they have used from /proc."""
+
+import contextlib
+import socket
+import subprocess
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+SERVER_CORE = ["taskset", "-c", "0"]
+CLIENT_CORE = ["taskset", "-c", "1"]
+START_TIMEOUT_S = 30
+IDLE_TIMEOUT_S = 600
+
+Process = subprocess.Popen[bytes]
+
+
+class Failed(Exception):
+    """A request has failed or a run is incomplete, so the measurement gives no figure."""
+
+
+def free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in listeners]
+
+
+@contextlib.contextmanager
+def running(command: Sequence[str], log: Path, env: Mapping[str, str] | None = None) -> Iterator[Process]:
+    """Runs a command in the directory of its log, and kills it at the end of the block."""
+    with log.open("wb") as output:
+        process = subprocess.Popen(command, stdout=output, stderr=output, cwd=log.parent, env=env)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def last_line(log: Path) -> str:
+    lines = log.read_text(errors="replace").strip().splitlines()
+    return lines[-1] if lines else "no output"
+
+
+def wait_until_listening(process: Process, port: int, log: Path) -> None:
+    deadline = time.monotonic() + START_TIMEOUT_S
+    while process.poll() is None and time.monotonic() < deadline:
+        with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+            return
+        time.sleep(0.05)
+    raise Failed(f"the server did not start: {last_line(log)}")
+
+
+def cpu_ticks(process: Process) -> int:
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(") ")[2].split()
+    return int(fields[11]) + int(fields[12])
+
+
+def bytes_written(process: Process) -> int:
+    """Returns the bytes that a process, and its children that have exited, have sent to the disk."""
+    fields = dict(line.split(": ") for line in Path(f"/proc/{process.pid}/io").read_text().splitlines())
+    return int(fields["write_bytes"])
+
+
+def wait_until_idle(processes: Sequence[Process], quiet_s: float = 0.2) -> None:
+    """Waits for a period of `quiet_s` in which the processes write nothing and use almost no CPU."""
+    deadline = time.monotonic() + IDLE_TIMEOUT_S
+    while time.monotonic() < deadline:
+        ticks, written = sum(map(cpu_ticks, processes)), sum(map(bytes_written, processes))
+        time.sleep(quiet_s)
+        if any(process.poll() is not None for process in processes):
+            raise Failed("the server has exited")
+        is_busy = sum(map(cpu_ticks, processes)) - ticks > max(1, 5 * quiet_s)
+        if not is_busy and sum(map(bytes_written, processes)) == written:
+            return
+    raise Failed(f"the server is still busy after {IDLE_TIMEOUT_S} s")
+
+
+def output_of(command: Sequence[str], exit_codes: Sequence[int] = (0,)) -> str:
+    """Runs a client to its end, and returns its standard output."""
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    if ended.returncode not in exit_codes:
+        raise Failed(f"the client exited with {ended.returncode}: {' '.join(ended.stderr.split())[:200]}")
+    return ended.stdout
