@@ -41,8 +41,8 @@ pub enum ThreadReport {
     Failed(io::Error),
 }
 
-/// Runs the plan from `start` on, and passes the threads' reports to `on_report`. Returns when all requests have ended, or
-/// soon after `stop` is raised.
+/// Runs the plan from `start` on, and passes the threads' reports to `on_report`. Returns when all requests have ended,
+/// or soon after `stop` is raised.
 pub fn run(
     plan: &Plan,
     clock: Clock,

@@ -424,8 +424,8 @@ impl<'a> RequestGenerator<'a> {
 }
 
 /// Validates a scan response, and returns the number of rows with benchmark keys. The rows must be in order, begin at
-/// or after the start key and respect the limit. Benchmark values must belong to their keys, and no key below `must_exist_below`
-/// may be missing. `cut` is true if the server has more rows.
+/// or after the start key and respect the limit. Benchmark values must belong to their keys, and no key below
+/// `must_exist_below` may be missing. `cut` is true if the server has more rows.
 fn check_rows(
     space: &KeySpace,
     request: RequestInfo,

@@ -1,5 +1,5 @@
-//! Pure. The workload `queue`. Each connection is both a producer and a consumer: it appends a job, scans for the oldest
-//! jobs, and deletes one. So the length of the queue stays constant, while tombstones accumulate in front of it.
+//! Pure. The workload `queue`. Each connection is both a producer and a consumer: it appends a job, scans for the
+//! oldest jobs, and deletes one. So the length of the queue stays constant, while tombstones accumulate in front of it.
 //!
 //! Of `n` connections, connection `i` appends and deletes only jobs whose number is `i` modulo `n`. Therefore no job is
 //! taken twice, although the threads share nothing. A connection whose scan shows only the jobs of others scans again.

@@ -8,8 +8,8 @@
 //!   plan          pace
 //! ```
 //!
-//! Time is an argument. The driver ([`crate::load::drive`]) owns the sockets, calls [`Worker::tick`] now and then, reports
-//! what happens to the connections, and does what these calls leave in `todo`.
+//! Time is an argument. The driver ([`crate::load::drive`]) owns the sockets, calls [`Worker::tick`] now and then,
+//! reports what happens to the connections, and does what these calls leave in `todo`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

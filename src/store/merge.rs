@@ -38,7 +38,8 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Starts a seek. A seek has the same three steps as in [`TableCursor`]: `start_seek`, `seek_in_memory` and `finish_seek`.
+    /// Starts a seek. A seek has the same three steps as in [`TableCursor`]: `start_seek`, `seek_in_memory` and
+    /// `finish_seek`.
     fn start_seek(&mut self, from: &[u8]) {
         match self {
             Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
@@ -327,8 +328,8 @@ pub(crate) struct LevelCursor {
 enum RemainingTables {
     /// An owned list. Each table is dropped once it has been read, so that its file can be unlinked.
     Owned(VecDeque<Rc<Table>>),
-    /// The tables of a snapshot from index `at` on that pass the [`TableFilter`] filter. Nothing is copied, however many
-    /// there are.
+    /// The tables of a snapshot from index `at` on that pass the [`TableFilter`] filter. Nothing is copied, however
+    /// many there are.
     Snapshot {
         levels: Rc<Levels>,
         level: usize,

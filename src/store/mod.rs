@@ -17,8 +17,8 @@
 //!   the node exits. After a failed append to the manifest, the whole state is written to a new manifest, and the node
 //!   exits only if that fails too.
 //!
-//! A good reading order is this file, `write`, `memtable`, `wal`, `levels`, `merge`, the flush and compaction code, `scan`, and
-//! then recovery and scrubbing. The file formats are in `format`.
+//! A good reading order is this file, `write`, `memtable`, `wal`, `levels`, `merge`, the flush and compaction code,
+//! `scan`, and then recovery and scrubbing. The file formats are in `format`.
 //!
 //! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
 //! overlap across threads.

@@ -25,13 +25,6 @@ use rules::*;
 use source::Source;
 use vocabulary::check_vocabulary;
 
-/// Violations that are being removed. A complaint that contains both strings of an entry is ignored.
-const TOLERATED: &[[&str; 2]] = &[
-    ["src/node/peer/", "files import each other"],
-    ["", "a comment line is wider"],
-    ["src/node/", "healing: say"],
-];
-
 /// Adds every `.rs` file below `folder` to `into`, in path order.
 fn read_sources(folder: &Path, name: &str, into: &mut Vec<Source>) {
     let mut entries: Vec<_> = std::fs::read_dir(folder)
@@ -108,10 +101,5 @@ fn the_repository_is_tidy() {
             complaints.extend(check_documents(&source.path, &source.text, exists));
         }
     }
-    complaints.retain(|it| {
-        !TOLERATED
-            .iter()
-            .any(|parts| parts.iter().all(|part| it.contains(part)))
-    });
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

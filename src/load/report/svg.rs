@@ -219,7 +219,8 @@ impl Chart {
         }
     }
 
-    /// The middle of each label below the x axis, from the last to the first. One that would touch the next is left out.
+    /// The middle of each label below the x axis, from the last to the first. One that would touch the next is left
+    /// out.
     fn x_labels(&self) -> Vec<(f64, &str)> {
         let mut free = WIDTH;
         let mut labels = Vec::new();

@@ -235,7 +235,7 @@ impl EventLoop<'_> {
                 net: &mut self.net,
                 shards: &mut self.coordinator.shards,
                 members,
-                healing: repair,
+                repair,
             },
         ))
     }
@@ -251,11 +251,7 @@ impl EventLoop<'_> {
         self.with_reconfig(|reconfig, parts| match kind {
             MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
             MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
-            MsgKind::Purge(message) => {
-                parts
-                    .healing
-                    .on_purge_message(parts.members, from, *message)
-            }
+            MsgKind::Purge(message) => parts.repair.on_purge_message(parts.members, from, *message),
             MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
             MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
             _ => {}

@@ -99,7 +99,7 @@ pub(crate) struct CoreParts<'a> {
     pub net: &'a mut Net,
     pub shards: &'a mut Shards,
     pub members: &'a mut Membership,
-    pub healing: &'a mut ReplicaRepair,
+    pub repair: &'a mut ReplicaRepair,
 }
 
 impl Reconfig {
@@ -295,7 +295,7 @@ impl Reconfig {
             let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
             self.min_epoch = epoch.number - u64::from(!is_replacement);
         }
-        parts.healing.add_hint_targets(parts.shards, parts.members);
+        parts.repair.add_hint_targets(parts.shards, parts.members);
 
         if let Some(streaming) = self.streaming.take() {
             streaming.stop();
@@ -386,7 +386,7 @@ impl Reconfig {
             .push((members.placement.number, Rc::downgrade(&members.placement)));
         members.switch_placement();
         set_clock_origin(parts.shards, members);
-        parts.healing.on_placement_change(members);
+        parts.repair.on_placement_change(members);
         true
     }
 

@@ -92,7 +92,8 @@ impl TableCursor {
         self.at = self.cached().map(BlockCursor::new);
     }
 
-    /// After `start_seek`, goes to the first key >= `key` if that needs no I/O. Returns false if `finish_seek` is needed.
+    /// After `start_seek`, goes to the first key >= `key` if that needs no I/O. Returns false if `finish_seek` is
+    /// needed.
     pub(in crate::store) fn seek_in_memory(&mut self, key: &[u8]) -> Result<bool, FileError> {
         let Some(at) = &mut self.at else {
             return Ok(false);
@@ -100,8 +101,8 @@ impl TableCursor {
         at.seek(key).map_err(|why| self.damaged(why))
     }
 
-    /// Finishes a seek that `seek_in_memory` could not. After an error, or if the future is dropped half-way, the cursor has no
-    /// current entry.
+    /// Finishes a seek that `seek_in_memory` could not. After an error, or if the future is dropped half-way, the
+    /// cursor has no current entry.
     pub(in crate::store) async fn finish_seek(&mut self, key: &[u8]) -> Result<(), FileError> {
         if self.at.is_none() {
             self.at = self.load().await?.map(BlockCursor::new);
