@@ -53,7 +53,7 @@ class Cluster:
         return content
 
     def bench(self, flags: str, path: str = "/", launcher: Sequence[str] = ()) -> Run:
-        """Runs `kvstore bench`. The run fails unless all of its requests were sent and have succeeded."""
+        """Runs `kvstore bench`. The run fails if a request has failed, or if more than 1 % were due but not sent."""
         command = [self.settings.bin, "bench", "-quiet", "-cpus", "1", "-o", "json", "-t", str(self.settings.timeout)]
         url = f"http://127.0.0.1:{self.port}{path}"
         report = json.loads(output_of([*launcher, *CLIENT_CORE, *command, *flags.split(), url], (0, EXIT_FAILED)))

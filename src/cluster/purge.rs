@@ -3,8 +3,8 @@
 //! A tombstone may be purged once every replica has it. The members establish that in three steps, each with one
 //! timestamp for the whole keyspace:
 //!
-//! 1. **Sent.** A node that completes an anti-entropy pass has sent every tombstone older than the start of that pass
-//!    to the other replicas ([`Pass`]).
+//! 1. **Sent.** A node that completes an anti-entropy pass has sent the other replicas every tombstone that was older
+//!    than the settle time when that pass began ([`Pass`]).
 //! 2. **Received.** When all members have completed a pass, every replica has every tombstone older than the earliest
 //!    of those passes. A node records this on its disk after one further pass of its own, because by then no old value
 //!    that it has read earlier is still in flight.

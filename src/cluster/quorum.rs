@@ -63,9 +63,9 @@ impl RequiredAcks {
     }
 }
 
-/// Returns W and R for the replication factor `copies`, given the values that were configured for the factor
-/// `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before, it
-/// still holds.
+/// Returns W and R for the replication factor `replication_factor`, given the values that were configured for the
+/// factor `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before,
+/// it still holds.
 #[must_use]
 pub fn scale_quorums(
     (write, read): (u16, u16),
@@ -96,7 +96,7 @@ pub struct QuorumGroup {
 }
 
 impl QuorumGroup {
-    /// Returns the group that consists of the first `places` targets.
+    /// Returns the group that consists of the first `len` targets.
     #[must_use]
     pub fn first(len: usize, replication_factor: u16) -> QuorumGroup {
         let mask = ((1u16 << len) - 1) as ReplicaMask;
@@ -134,7 +134,7 @@ impl Quorum {
         Quorum(groups.map(|group| (group, required.scaled(group.copies))))
     }
 
-    /// Returns the quorum of a stable epoch, whose replicas are the first `places` targets.
+    /// Returns the quorum of a stable epoch, whose replicas are the first `len` targets.
     #[must_use]
     pub fn stable(len: usize, required: RequiredAcks) -> Quorum {
         Quorum([(QuorumGroup::first(len, required.of), required.count); 2])

@@ -30,7 +30,7 @@ pub struct Rebalance<'a> {
 }
 
 impl<'a> Rebalance<'a> {
-    /// Compares the topology `before` with `now`, whose ring is `ring`. `old_id` is this node's name in the old
+    /// Compares the topology `before` with `now`, whose ring is `ring`. `old_name` is this node's name in the old
     /// topology.
     #[must_use]
     pub fn new(

@@ -198,7 +198,7 @@ impl Connection {
     }
 }
 
-/// Builds a request for the path `/kv/` followed by `rest`. `value` is called only for a put.
+/// Builds a request for the path `/kv/` followed by `suffix`. `value` is called only for a put.
 pub(super) fn plain_request(
     method: Method,
     suffix: &str,

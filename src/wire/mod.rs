@@ -46,7 +46,7 @@ pub use self::released::*;
 /// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]
 mod golden {
-    /// Returns the blocks of a file in order, each with its title.
+    /// Returns each titled block of bytes of a golden file, in order.
     pub(crate) fn blocks(file: &str) -> Vec<(&str, Vec<u8>)> {
         let mut blocks: Vec<(&str, Vec<u8>)> = Vec::new();
         for line in file.lines() {

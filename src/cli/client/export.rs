@@ -86,7 +86,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     for OfflineDir { dir, identity, .. } in &locked {
         let Some(identity) = identity else {
             let error = format!(
-                "{} has no intact file NODE: it is damaged, or an incomplete backup",
+                "{} has no intact file NODE: it is damaged, or a backup that is not whole",
                 dir.display()
             );
             return Err(StartError::new(error, CHECK_HINT));

@@ -145,7 +145,6 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
     })
 }
 
-/// Parses the arguments DIR and OUT, and checks that OUT is new.
 /// The command line of `kvstore salvage`.
 pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
@@ -166,6 +165,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
     }
 }
 
+/// Parses the arguments DIR and OUT, and checks that OUT is new.
 fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     let hint = "kvstore salvage -help";
     let line = syntax().parse(argv, hint)?;

@@ -132,7 +132,7 @@ impl FileGroup {
         }
     }
 
-    /// Calls `last_read` if the files have changed and are stable again, or if the last read failed. Returns the new
+    /// Calls `read` if the files have changed and are stable again, or if the last read failed. Returns the new
     /// content, or an error that differs from the previous one; otherwise `None`.
     fn poll<T>(
         &mut self,

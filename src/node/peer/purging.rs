@@ -4,8 +4,8 @@
 //! Core 0 does this work. It asks the other members for their status, which includes their [`PurgeReport`]. A higher
 //! watermark is neither reported nor used before it is on the disk.
 //!
-//! Tombstones are purged by age alone if each key has one replica, and while a member that is up cannot take part
-//! because it has no anti-entropy or runs an older version.
+//! Tombstones are purged by age alone if each key has one replica and the epoch is stable, and while a member that is
+//! up cannot take part because it has no anti-entropy or runs an older version.
 
 use std::time::Duration;
 

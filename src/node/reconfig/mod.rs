@@ -8,9 +8,10 @@
 //! 3. When all cores have finished the requests that they had accepted before the fence, core 0 tells them to stream
 //!    rows to their new replicas, or to clean up the slices that the node no longer replicates.
 //!
-//! The fence waits until all members with links to this node have announced the new epoch, so that no healthy member is
-//! ever refused. A node that starts is fenced at once. Rows are streamed only after the fence, so every request that
-//! this node accepts from then on also has a quorum in the new configuration.
+//! The fence waits until all members with links to this node have announced the new epoch, so that healthy members are
+//! not refused, but for at most `WATERMARK_TIMEOUT` plus `NETWORK_TIMEOUT`. A node that starts is fenced at once. Rows
+//! are streamed only after the fence, so every request that this node accepts from then on also has a quorum in the new
+//! configuration.
 //!
 //! `reconfig::epoch_state` holds the durable epoch state and the Paxos acceptor. `reconfig::proposer` proposes and
 //! completes changes, `reconfig::rpc` sends membership RPCs, and `reconfig::streaming` streams the rows. The rules are

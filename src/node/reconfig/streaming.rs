@@ -9,7 +9,7 @@
 //!
 //! Paxos promises are not streamed. A promise above its key's row may belong to a write that is still in flight and
 //! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
-//! stored a row above each such promise (`Coordinator::sweep_promises`).
+//! stored a row at or above each such promise (`Coordinator::sweep_promises`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! Runs a compaction that the picker has chosen: merges the inputs, writes disjoint output tables, and swaps them in.
 //!
 //! Of several rows with the same key, only the one with the highest version is written, regardless of its source. A
-//! tombstone is purged only if it is older than GC_GRACE, every replica has it (`Shared::limit_purging`), and no table
-//! or memtable outside the inputs may hold an older version of its key. An expired value first becomes a tombstone with
-//! the same version.
+//! tombstone is purged only if it is older than `Store::purge_before`, which combines `GC_GRACE`, the purge limit and a
+//! confirmed clock, and if no table or memtable outside the inputs may hold an older version of its key. An expired
+//! value first becomes a tombstone with the same version.
 //!
 //! If the disk has no space for the whole result beside the inputs, the result is installed incrementally:
 //!

@@ -81,7 +81,7 @@ impl<'a> WalScanner<'a> {
         Ok(log)
     }
 
-    /// Reads the next segment, and passes the writes and Paxos promises that are not in tables to `decode_group`.
+    /// Reads the next segment, and passes the writes and Paxos promises that are not in tables to `on_row`.
     /// Returns false if no segment is left.
     pub(super) async fn read_next(
         &mut self,

@@ -38,7 +38,7 @@ pub(super) struct TableSummary {
     pub(super) keys: Option<KeyRange>,
 }
 
-/// Reads a table, and adds any corruption to `found`. If there is a `writer`, the entries are added to it in order.
+/// Reads a table, and adds any corruption to `damages`. If there is a `writer`, the entries are added to it in order.
 pub(super) async fn read(
     rt: &Rt,
     tree: &ShardFiles,

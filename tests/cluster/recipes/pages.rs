@@ -73,6 +73,7 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/bench.md", 3, &[
         Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("ycsb-b", Procedure) },
         Recipe { edits: &[("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
+        Recipe { edits: &[("-z 10s", "-z 1s")], ..recipe("-workload queue", Procedure) },
         // Short runs on a busy machine differ by chance.
         Recipe { edits: &[("p99>+10%", "p99>+1000000%")], ..recipe("bench compare", Procedure) },
     ]),

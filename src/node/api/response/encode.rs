@@ -420,7 +420,7 @@ impl Encoder {
     }
 
     /// Writes the response to `GET /` for curl and load balancers, with a field that sends a browser on to the status
-    /// page. `word` is the node's state, and `endpoints` is true if the client may see the list of endpoints.
+    /// page. `state` is the node's state, and `endpoints` is true if the client may see the list of endpoints.
     fn root(&self, out: &mut Vec<u8>, options: ResponseOptions, state: &str, endpoints: bool) {
         let mut body = format!("kvstore {}: {state}\n", env!("CARGO_PKG_VERSION"));
         if endpoints {

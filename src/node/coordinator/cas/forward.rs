@@ -120,7 +120,7 @@ impl Coordinator {
         }
     }
 
-    /// The first replica at or after position `forwarded_by` that is up, with its position. `None` if there is none, or
+    /// The first replica at or after position `from` that is up, with its position. `None` if there is none, or
     /// if it is this node.
     fn find_proposer(&self, hash: KeyHash, from: usize) -> Option<(usize, NodeId)> {
         let members = &self.cluster.as_ref()?.members;
@@ -136,7 +136,7 @@ impl Coordinator {
         proposer.filter(|(_, node)| !self.is_me(*node))
     }
 
-    /// Sends the request to the first usable replica at or after position `forwarded_by`, or else queues it on this
+    /// Sends the request to the first usable replica at or after position `from`, or else queues it on this
     /// node.
     fn forward_cas(&mut self, reply_to: ReplyTo, cas: CasRequest, from: usize) {
         let hash = KeyHash::of(&cas.key);

@@ -274,7 +274,7 @@ impl Coordinator {
         self.begin_attempt(this_round, round, false)
     }
 
-    /// Starts a new attempt for all queued requests. If the last argument is true, a read cannot decide them, so the
+    /// Starts a new attempt for all queued requests. If `needs_paxos` is true, a read cannot decide them, so the
     /// attempt begins with Paxos prepare.
     fn begin_attempt(
         &mut self,
@@ -381,7 +381,8 @@ impl Coordinator {
         }
     }
 
-    /// Closes the promises of abandoned rounds, so that they do not accumulate.
+    /// Runs a round for each abandoned promise. This settles the write of a proposer that has died, and lets streaming
+    /// begin.
     pub(crate) fn sweep_promises(&mut self) {
         let now = self.now();
         let Some(members) = self.cluster.as_ref().map(|cluster| &cluster.members) else {

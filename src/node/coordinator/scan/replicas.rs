@@ -117,7 +117,7 @@ impl Coordinator {
         }
     }
 
-    /// Chooses all replicas of a scan again. `failed` names a replica that has just failed, and how. It is excluded,
+    /// Chooses all replicas of a scan again. `lost` names a replica that has just failed, and how. It is excluded,
     /// together with those that failed earlier in the same epoch.
     pub(super) fn replan_scan(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
         let (local_shards, epoch) = (self.shards.owners.shards(), self.epoch());

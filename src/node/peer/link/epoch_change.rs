@@ -116,7 +116,7 @@ impl Peers {
         self.state(node) != PeerState::Down || self.peers[node.index()].has_failed_handshake
     }
 
-    /// Announces on all open links that this core has no request of an epoch before `oldest_epoch` in flight.
+    /// Announces on all open links that this core has no request of an epoch before `oldest` in flight.
     pub(crate) fn announce_watermark(&mut self, oldest: u64) {
         self.oldest_epoch = oldest;
         for node in self.member_table.nodes() {

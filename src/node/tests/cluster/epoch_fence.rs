@@ -98,7 +98,7 @@ impl<'t> Link<'t> {
     }
 }
 
-/// Asserts that `promise` holds normally, and fails when `bug` is injected.
+/// Asserts that `guarantee` holds normally, and fails when `bug` is injected.
 fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
     for seed in 0..2 {
         injected_bugs::inject(None);

@@ -27,7 +27,7 @@ fn target(path: &str, key: &str, level: &str) -> String {
     target
 }
 
-/// Writes a key, or deletes it if there is no value, with W = `replication_factor`.
+/// Writes a key, or deletes it if there is no value, with W = `write_quorum`.
 pub(super) fn write(
     cluster: &TestCluster,
     node: u16,
