@@ -6,8 +6,8 @@
 //! 1. **Sent.** A node that completes an anti-entropy pass has sent the other replicas every tombstone that was older
 //!    than the settle time when that pass began ([`Pass`]).
 //! 2. **Received.** When all members have completed a pass, every replica has every tombstone older than the earliest
-//!    of those passes. A node records this on its disk after one further pass of its own, because by then no old value
-//!    that it has read earlier is still in flight.
+//!    start of those passes, minus the settle time. A node records this on its disk after one further pass of its own,
+//!    because by then no old value that it has read earlier is still in flight.
 //! 3. **Purgeable.** The smallest "received" timestamp of all members is the limit for purging. Before a node purges
 //!    tombstones below it that are older than `GC_GRACE`, it records on its disk how far it will go.
 //!

@@ -91,7 +91,8 @@ pub fn scale_quorums(
 pub struct QuorumGroup {
     /// The targets that belong to this configuration.
     pub places: ReplicaMask,
-    /// The configuration's replication factor. It exceeds the number of bits in the mask if a replica is lost.
+    /// The configuration's replication factor. It exceeds the number of replicas in `places` if the operator has
+    /// declared one of them lost.
     pub copies: u16,
 }
 

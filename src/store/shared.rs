@@ -180,7 +180,8 @@ impl Shared {
     }
 
     /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
-    /// purged, because a clock that is weeks ahead would purge tombstones that absent members still lack.
+    /// purged (unless `GC_GRACE` is `0s`), because a clock that is weeks ahead would purge tombstones that absent
+    /// members still lack.
     pub fn trust_clock(&self, is_trusted: bool) {
         self.clock_is_trusted.set(is_trusted);
     }
