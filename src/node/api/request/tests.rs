@@ -18,7 +18,7 @@ fn decode_to_text(text: &str) -> String {
         Next::Request { request, .. } => match decode(&request, &policy, true) {
             Ok(op) => format!("{op:?}")
                 .replace(
-                    ", expiry: None, condition: None, any_of: [], attempt: None",
+                    ", expiry: None, condition: None, any_of: [], idempotency_key: None",
                     "",
                 )
                 .replace(", tags: None", ""),
@@ -115,11 +115,11 @@ fn parameters_without_effect_are_refused() {
 fn ranges_and_limits() {
     assert_eq!(
         get("/scan"),
-        "Scan { from: None, to: None, rows_max: None, level: Default, shown: Object, reverse: false }"
+        "Scan { from: None, to: None, rows_max: None, level: Default, row_format: Object, reverse: false }"
     );
     assert_eq!(
         get("/scan?start=a&end=&limit=10"),
-        "Scan { from: Some([97]), to: None, rows_max: Some(10), level: Default, shown: Object, reverse: false }"
+        "Scan { from: Some([97]), to: None, rows_max: Some(10), level: Default, row_format: Object, reverse: false }"
     );
     for (query, from, to) in [
         ("prefix=b", &b"b"[..], &b"b\xff"[..]),
@@ -127,7 +127,7 @@ fn ranges_and_limits() {
         ("prefix=b&start=b1&end=b2", b"b1", b"b2"),
     ] {
         let want = format!(
-            "Scan {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default, shown: Object, reverse: false }}"
+            "Scan {{ from: Some({from:?}), to: Some({to:?}), rows_max: None, level: Default, row_format: Object, reverse: false }}"
         );
         assert_eq!(get(&format!("/scan?{query}")), want, "{query}");
     }
@@ -185,11 +185,11 @@ fn methods_and_paths() {
     );
     assert_eq!(
         with("DELETE", "/delete?key=a"),
-        "Delete { key: [97], terms: Terms { level: Default } }"
+        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
     );
     assert_eq!(
         with("POST", "/delete?key=a"),
-        "Delete { key: [97], terms: Terms { level: Default } }"
+        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
     );
     assert_eq!(
         with("GET", "/delete?key=a"),
@@ -224,7 +224,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     assert_eq!(
         with("PUT", "/kv/a/b+c%20d?w=2", "x"),
         format!(
-            "PutBytes {{ key: {:?}, value: [120], terms: Terms {{ level: Exactly(2) }} }}",
+            "PutBytes {{ key: {:?}, value: [120], write_options: WriteOptions {{ level: Exactly(2) }} }}",
             b"a/b+c d"
         )
     );
@@ -234,7 +234,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     );
     assert_eq!(
         with("DELETE", "/kv/a", ""),
-        "Delete { key: [97], terms: Terms { level: Default } }"
+        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
     );
     for (method, target, answer) in [
         ("PUT", "/kv/", "400 missing key: it must follow /kv/"),
@@ -259,7 +259,7 @@ fn bodies_are_validated_before_execution() {
     };
     assert_eq!(
         put(r#"{"key":"a","value":"b"}"#),
-        r#"Put(Item { key: "a", value: "b" }, Terms { level: Default })"#
+        r#"Put(Item { key: "a", value: "b" }, WriteOptions { level: Default })"#
     );
     assert_eq!(put("{}"), "400 key must be a non-empty string");
 }
