@@ -222,7 +222,7 @@ fn check_quorums(
         if quorum > replication_factor && source != Source::Default {
             return Err(StartError::new(
                 format!(
-                    "{name} ({source}): a quorum of {quorum} can never be reached: N is {replication_factor} with {members} member(s)"
+                    "{name} ({source}): {quorum} replicas can never be reached: N is {replication_factor} with {members} member(s)"
                 ),
                 format!(
                     "set {name} to at most {replication_factor}, or name more members with -peers"
