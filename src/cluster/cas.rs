@@ -210,7 +210,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         !self.active.is_empty()
     }
 
-    /// True if the last step has left any of its requests unanswered.
+    /// True if a client request that the current attempt has taken from the queue is still unanswered.
     #[must_use]
     pub fn has_active(&self) -> bool {
         !self.active.is_empty()

@@ -389,7 +389,8 @@ pub(crate) struct Contents {
     /// Every file id below this one is taken.
     pub(crate) next_file_id: u64,
     pub(crate) sealed_max: Version,
-    /// The Paxos promises that were open at the last flush. `None` if no row has ever had metadata.
+    /// The Paxos promises that no stored row had fulfilled at the last flush. `None` while the shard has the older
+    /// manifest format, which it keeps until a row has metadata.
     pub(crate) promises: Option<OpenPromises>,
 }
 
