@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use super::members::present;
 use super::summary::written;
 use super::timed_client::TimedClient;
 use super::{Node, Observations, Plan, describe_invalid};
@@ -48,7 +49,8 @@ struct Reader<'n> {
 
 /// Reads every written key from each node separately, until all replicas are equal or `timeout` has passed. The last
 /// reads of each key are added to the history only if all nodes answered until the end. Otherwise a replica may
-/// legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node.
+/// legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node. A silent node is no
+/// longer waited for once the other nodes show that it is not a member.
 pub fn settle(
     plan: &Plan,
     nodes: &[Node],
@@ -80,6 +82,10 @@ pub fn settle(
                 settled.silent.extend(silent);
                 last.extend(reads);
                 break;
+            }
+            if !silent.is_empty() {
+                let (_, members) = present(nodes, plan.authorization.as_deref());
+                readers.retain(|reader| members.iter().any(|it| it.address == reader.node.address));
             }
             http.sleep(POLL_INTERVAL)?;
         }
@@ -190,23 +196,35 @@ mod tests {
         }
     }
 
-    /// Gives the same response to every request on one connection.
-    fn serve(listener: &TcpListener, answer: &str) {
-        let (mut stream, _): (TcpStream, _) = listener.accept().unwrap();
+    const MISSING: &str = "HTTP/1.1 404 Not Found\r\nContent-Length: 10\r\n\r\nNot Found\n";
+    /// The status of a node that is the only member left.
+    const ONLY_MEMBER: &str = r#"{"epoch":2,"me":"h","members":[{"name":"h"}]}"#;
+
+    /// Answers `/cluster` with `ONLY_MEMBER`, and every other request with `answer`.
+    fn serve(mut stream: TcpStream, answer: &str) {
+        let length = ONLY_MEMBER.len();
+        let status = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{ONLY_MEMBER}");
         let mut received = Vec::new();
         let mut buffer = [0; 4096];
         while let Ok(read @ 1..) = stream.read(&mut buffer) {
             received.extend_from_slice(&buffer[..read]);
             if received.ends_with(b"\r\n\r\n") {
+                let is_status = received.starts_with(b"GET /cluster ");
+                let response = if is_status { &status } else { answer };
+                stream.write_all(response.as_bytes()).unwrap();
                 received.clear();
-                stream.write_all(answer.as_bytes()).unwrap();
             }
         }
     }
 
     /// Reads the replicas after one write that two of three nodes have acknowledged. The first node responds with
     /// `answer`.
-    fn settled(answer: &str, others_are_silent: bool, stop: &Stop) -> (Observations, Settled) {
+    fn settled(
+        answer: &str,
+        others_are_silent: bool,
+        stop: &Stop,
+        timeout: Duration,
+    ) -> (Observations, Settled) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let node = |address| Node {
@@ -234,22 +252,30 @@ mod tests {
             history: vec![write],
             ..Observations::default()
         };
-        let clock = Clock::start();
-        let settled = std::thread::scope(|scope| {
-            scope.spawn(|| serve(&listener, answer));
-            settle(
-                &plan(),
-                &nodes,
-                clock,
-                stop,
-                Duration::ZERO,
-                &mut observations,
-            )
+        let answer = answer.to_owned();
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let answer = answer.clone();
+                std::thread::spawn(move || serve(stream.unwrap(), &answer));
+            }
         });
+        let settled = settle(
+            &plan(),
+            &nodes,
+            Clock::start(),
+            stop,
+            timeout,
+            &mut observations,
+        );
         (observations, settled.unwrap())
     }
 
-    const MISSING: &str = "HTTP/1.1 404 Not Found\r\nContent-Length: 10\r\n\r\nNot Found\n";
+    /// If a member is down when the clients stop, a removed node cannot be told from that member until it is back.
+    #[test]
+    fn a_silent_node_that_turns_out_to_be_removed_is_not_waited_for() {
+        let (_, settled) = settled(MISSING, true, &Stop::default(), Duration::from_secs(30));
+        assert!(settled.is_complete(), "{settled:?}");
+    }
 
     #[test]
     fn a_stale_replica_is_a_violation_only_if_all_nodes_answered() {
@@ -260,7 +286,7 @@ mod tests {
             (true, Stop::default(), false),
             (false, stopped, false),
         ] {
-            let (observations, settled) = settled(MISSING, silent, &stop);
+            let (observations, settled) = settled(MISSING, silent, &stop, Duration::ZERO);
             assert_eq!(settled.is_complete(), is_broken);
             assert_eq!(
                 plan().check_history(&observations.history).is_err(),
@@ -273,7 +299,7 @@ mod tests {
     fn a_rejected_token_or_host_is_not_an_invalid_response() {
         for (status, wrong) in [(421, 0), (401, 0), (418, 1)] {
             let answer = format!("HTTP/1.1 {status} No\r\nContent-Length: 0\r\n\r\n");
-            let (observations, settled) = settled(&answer, false, &Stop::default());
+            let (observations, settled) = settled(&answer, false, &Stop::default(), Duration::ZERO);
             assert_eq!(observations.wrong.len(), wrong, "{status}");
             assert!(!settled.is_complete(), "{status}");
         }

@@ -62,10 +62,28 @@ struct VerifyOptions {
 }
 
 /// The membership of the cluster at the end of a run.
-#[derive(Clone, Copy)]
 struct Members {
     count: usize,
     have_changed: bool,
+    /// The indices of the nodes that are no longer members.
+    removed: BTreeSet<usize>,
+}
+
+impl Members {
+    /// Asks `nodes` for the membership. `first_count` and `first_epoch` describe the membership at the start of the run.
+    fn fetch(plan: &Plan, nodes: &[Node], first_count: usize, first_epoch: u64) -> Members {
+        let authorization = plan.authorization.as_deref();
+        let (epoch, present) = live::present(nodes, authorization);
+        let count = present
+            .iter()
+            .find_map(|node| live::members_of(node, authorization));
+        let is_removed = |at: &usize| present.iter().all(|it| it.address != nodes[*at].address);
+        Members {
+            count: count.unwrap_or(first_count),
+            have_changed: epoch != first_epoch,
+            removed: (0..nodes.len()).filter(is_removed).collect(),
+        }
+    }
 }
 
 /// Runs `kvstore verify` with the arguments that follow the subcommand.
@@ -100,15 +118,8 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         true => live::work_with_conditions(&plan, &nodes, clock, &stop),
         false => live::work(&plan, &nodes, clock, &stop),
     };
-    // The membership may have changed during the run.
-    let (last_epoch, nodes) = live::present(&nodes, plan.authorization.as_deref());
-    let members = nodes
-        .iter()
-        .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
-    let members = Members {
-        count: members.unwrap_or(first_count),
-        have_changed: last_epoch != epoch,
-    };
+    // The membership may change while the clients run, and again while the replicas converge.
+    let (_, nodes) = live::present(&nodes, plan.authorization.as_deref());
     let settled = live::settle(
         &plan,
         &nodes,
@@ -118,8 +129,10 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         &mut observations,
     );
     let settled = settled.map_err(local_error)?;
-    let code = report_results(&plan, &nodes, members, &observations, &settled, out);
-    let left = live::clear_up(&plan, &nodes, clock, &stop, &settled.silent, &observations);
+    let members = Members::fetch(&plan, &nodes, first_count, epoch);
+    let code = report_results(&plan, &nodes, &members, &observations, &settled, out);
+    let skipped = &settled.silent | &members.removed;
+    let left = live::clear_up(&plan, &nodes, clock, &stop, &skipped, &observations);
     let left = left.map_err(local_error)?;
     if left > 0 {
         let prefix = &plan.prefix;
@@ -354,7 +367,7 @@ fn plan(
 fn report_results(
     plan: &Plan,
     nodes: &[Node],
-    members: Members,
+    members: &Members,
     observations: &Observations,
     settled: &Settled,
     out: &mut dyn Write,
@@ -379,7 +392,7 @@ fn report_results(
         );
     }
     let is_consistent = report_violations(plan, observations, members.have_changed, out);
-    report_convergence(members.count, nodes, settled, out);
+    report_convergence(members, nodes, settled, out);
     if let Some(why) = &observations.refused {
         print_to(out, &format!("{}\n", escape(why)));
     }
@@ -457,11 +470,12 @@ fn check_linearizability(
 }
 
 /// Prints whether the replicas have converged, and which nodes could not be compared.
-fn report_convergence(members: usize, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
+fn report_convergence(members: &Members, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
     let took = show_duration(settled.took);
     // The same node may have been given twice.
-    let compared: BTreeSet<SocketAddr> = nodes.iter().map(|node| node.address).collect();
-    let compared = compared.len();
+    let remaining = (0..nodes.len()).filter(|at| !members.removed.contains(at));
+    let compared: BTreeSet<SocketAddr> = remaining.map(|at| nodes[at].address).collect();
+    let (compared, members) = (compared.len(), members.count);
     match settled.unequal {
         0 if settled.interrupted => print_to(
             out,
