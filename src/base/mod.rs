@@ -19,6 +19,7 @@ pub mod record;
 mod released;
 pub mod row_meta;
 pub mod rows;
+pub(crate) mod scan;
 pub(crate) mod slab;
 pub mod slices;
 pub mod text;

@@ -36,12 +36,14 @@ use std::ops::Bound;
 use std::ptr::NonNull;
 use std::rc::Rc;
 
+use super::boundary::SkipTarget;
 use super::format::block::StoredEntry;
 use super::format::edit::TableMeta;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
+use crate::base::scan::Direction;
 use crate::base::version::Version;
 
 /// The active memtable of a shard, or a frozen one on its way to level 0.
@@ -112,6 +114,17 @@ impl Memtable {
         self.map.range((from.map(KeyRef::probe), Bound::Unbounded))
     }
 
+    /// Returns the entries within the bound `to`, in descending key order.
+    fn slots_in_reverse(&self, to: Bound<&[u8]>) -> impl Iterator<Item = (&KeyRef, &Slot)> {
+        let bounds = (Bound::Unbounded, to.map(KeyRef::probe));
+        self.map.range(bounds).rev()
+    }
+
+    /// Returns the number of keys.
+    pub(crate) fn entries(&self) -> u64 {
+        self.map.len() as u64
+    }
+
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
     }
@@ -172,7 +185,11 @@ pub(crate) struct MemtableCursor {
     at: usize,
     /// The number of entries that are read ahead at once, which amortises the descent into the tree.
     refill: usize,
+    direction: Direction,
 }
+
+/// The maximum number of entries that one search for a live row examines.
+const SKIP_ENTRIES_MAX: usize = 16 << 10;
 
 impl MemtableCursor {
     /// Creates a cursor that reads `refill` entries ahead. It has no current entry before the first `seek`.
@@ -183,7 +200,48 @@ impl MemtableCursor {
             ahead: Vec::with_capacity(refill),
             at: 0,
             refill,
+            direction: Direction::Forward,
         }
+    }
+
+    /// Sets the direction, which is forward by default.
+    pub(super) fn with_direction(self, direction: Direction) -> MemtableCursor {
+        MemtableCursor { direction, ..self }
+    }
+
+    /// Goes to the first key >= `key` or, in reverse, to the last key < `key`.
+    pub(super) fn seek_boundary(&mut self, key: &[u8]) {
+        self.seek(match self.direction {
+            Direction::Forward => Bound::Included(key),
+            Direction::Reverse => Bound::Excluded(key),
+        });
+    }
+
+    /// Pulls `target` back so that the memtable has no live row between the current entry and the target. Returns the
+    /// number of entries examined. A plain tombstone is recognised in the tree, without touching the arena.
+    pub(super) fn limit_skip(&self, target: &mut SkipTarget) -> usize {
+        let table = self.table.borrow();
+        let Some((current, _)) = self.key().filter(|(key, _)| target.skips(key)) else {
+            return 0;
+        };
+        if table.tombstones == table.entries() {
+            return 0;
+        }
+        let mut examined = 0;
+        let stops = |(_, slot): &(&KeyRef, &Slot)| {
+            examined += 1;
+            examined >= SKIP_ENTRIES_MAX || slot.stored_entry().entry.is_live(target.now_ms)
+        };
+        let (current, boundary) = (KeyRef::probe(current), KeyRef::probe(&target.boundary));
+        let found = match self.direction {
+            Direction::Forward => table.map.range(current..boundary).find(stops),
+            Direction::Reverse => table.map.range(boundary..=current).rfind(stops),
+        };
+        if let Some((key, _)) = found {
+            // SAFETY: keys in the map are stored in the arena of `table`, which is borrowed.
+            target.stop_before(unsafe { key.bytes() });
+        }
+        examined
     }
 
     /// Goes to the first entry within the bound `from`.
@@ -192,9 +250,12 @@ impl MemtableCursor {
         self.at = 0;
         let table = self.table.borrow();
         self.arena = Rc::clone(&table.arena);
-        let slots = table.slots(from).take(self.refill);
-        self.ahead
-            .extend(slots.map(|(key, slot)| (key.span.get(), *slot)));
+        let copy = |(key, slot): (&KeyRef, &Slot)| (key.span.get(), *slot);
+        let (ahead, refill) = (&mut self.ahead, self.refill);
+        match self.direction {
+            Direction::Forward => ahead.extend(table.slots(from).take(refill).map(copy)),
+            Direction::Reverse => ahead.extend(table.slots_in_reverse(from).take(refill).map(copy)),
+        }
         (0..PREFETCH_DISTANCE).for_each(|at| self.prefetch(at));
     }
 

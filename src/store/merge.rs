@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! memtable cursors ─┐
-//! L0 table cursors ─┼─▶ Merge: smallest key first, of equal keys the greatest entry
+//! L0 table cursors ─┼─▶ Merge: smallest key first (or greatest, in reverse), of equal keys the greatest entry
 //! level cursors    ─┘
 //! ```
 //!
@@ -10,24 +10,23 @@
 //! write may lie above a newer one in the tree. The fan-in is small (the tables of level 0, plus one source per level),
 //! so the minimum is found by a linear search. A loser tree would cost more than it saves below about sixteen sources.
 
+mod level_cursor;
+mod skip;
+
+use std::borrow::BorrowMut;
 use std::cmp::Ordering;
-use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::ops::Bound;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::task::Poll;
 
+pub(crate) use self::level_cursor::{LevelCursor, TableFilter};
 use super::error::FileError;
 use super::format::block::StoredEntry;
-use super::format::edit::TableMeta;
-use super::levels::Levels;
 use super::memtable::{MemtableCursor, Prefix, compare_keys, prefix};
-use super::table::Table;
-use super::table::cache::Cache;
 use super::table::cursor::TableCursor;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
+use crate::base::scan::Direction;
 use crate::base::version::Version;
 
 /// One sorted input.
@@ -42,7 +41,7 @@ impl Source {
     /// `finish_seek`.
     fn start_seek(&mut self, from: &[u8]) {
         match self {
-            Source::Memtable(cursor) => cursor.seek(Bound::Included(from)),
+            Source::Memtable(cursor) => cursor.seek_boundary(from),
             Source::Table(cursor) => cursor.start_seek(from),
             Source::Level(cursor) => cursor.start_seek(from),
         }
@@ -115,6 +114,7 @@ impl Source {
 /// sources, because the entries are scattered in memory.
 #[derive(Clone, Copy)]
 struct Head {
+    /// In a reverse merge all bits are inverted, so that the smallest prefix always comes first.
     prefix: Prefix,
     key_len: usize,
     version: Version,
@@ -130,23 +130,41 @@ pub(crate) struct Merge {
     /// A lower bound on the key prefixes of all sources but the winner. It is a fast path: one level has most keys, and
     /// so wins many times in a row.
     others_min_prefix: Prefix,
+    direction: Direction,
 }
 
 impl Merge {
     /// Creates a merge that is positioned on the first key that is not less than `from`.
-    pub(crate) async fn seek(mut sources: Vec<Source>, from: &[u8]) -> Result<Merge, FileError> {
+    pub(crate) async fn seek(sources: Vec<Source>, from: &[u8]) -> Result<Merge, FileError> {
+        Merge::seek_in_direction(sources, from, Direction::Forward).await
+    }
+
+    /// Creates a merge of sources that move in `direction`, and positions it on the first key beyond the boundary
+    /// `from`.
+    pub(super) async fn seek_in_direction(
+        mut sources: Vec<Source>,
+        from: &[u8],
+        direction: Direction,
+    ) -> Result<Merge, FileError> {
         seek_all(&mut sources, from).await?;
         let mut merge = Merge {
             heads: vec![None; sources.len()],
             current: Vec::with_capacity(sources.len()),
             others_min_prefix: Prefix::default(),
             sources,
+            direction,
         };
-        for at in 0..merge.sources.len() {
-            merge.update_head(at);
-        }
-        merge.choose();
+        merge.update_all_heads();
         Ok(merge)
+    }
+
+    /// Finds the current key after a seek.
+    fn update_all_heads(&mut self) {
+        for at in 0..self.sources.len() {
+            self.update_head(at);
+        }
+        self.current.clear();
+        self.choose();
     }
 
     /// The winning entry of the current key; `None` at the end.
@@ -205,7 +223,7 @@ impl Merge {
         Ok(true)
     }
 
-    /// Goes to the next greater key.
+    /// Goes to the next key.
     pub(crate) async fn advance(&mut self) -> Result<(), FileError> {
         while !self.step()? {
             if let Some(at) = self.current.pop() {
@@ -219,8 +237,12 @@ impl Merge {
     /// Updates the head of source `at` after it has moved.
     #[inline]
     fn update_head(&mut self, at: usize) {
+        let inverted = match self.direction {
+            Direction::Forward => 0,
+            Direction::Reverse => u64::MAX,
+        };
         self.heads[at] = self.sources[at].key().map(|(key, version)| Head {
-            prefix: prefix(key),
+            prefix: prefix(key).map(|word| word ^ inverted),
             key_len: key.len(),
             version,
         });
@@ -240,7 +262,7 @@ impl Merge {
         }
     }
 
-    /// Finds the smallest key among the heads, every source that has it, and the winner among those.
+    /// Finds the first key among the heads, every source that has it, and the winner among those.
     fn choose(&mut self) {
         let mut best: Option<(usize, Head)> = None;
         self.others_min_prefix = [u64::MAX; 2];
@@ -255,9 +277,12 @@ impl Merge {
             };
             let (own, other) = (mine.prefix, best_head.prefix);
             self.others_min_prefix = self.others_min_prefix.min(own.max(other));
-            let by_key = compare_keys(own, mine.key_len, other, best_head.key_len, || {
+            let mut by_key = compare_keys(own, mine.key_len, other, best_head.key_len, || {
                 self.order_of_keys(at, winner)
             });
+            if self.direction == Direction::Reverse && own == other {
+                by_key = by_key.reverse();
+            }
             match by_key {
                 Ordering::Less => {
                     best = Some((at, mine));
@@ -285,12 +310,13 @@ impl Merge {
 type Seek<'a> = Pin<Box<dyn Future<Output = Result<(), FileError>> + 'a>>;
 
 /// Positions all sources, and waits for the first block of each at the same time.
-async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), FileError> {
+async fn seek_all(sources: &mut [impl BorrowMut<Source>], from: &[u8]) -> Result<(), FileError> {
     let mut waiting: Vec<Seek<'_>> = Vec::new();
-    sources
-        .iter_mut()
-        .for_each(|source| source.start_seek(from));
+    for source in sources.iter_mut() {
+        source.borrow_mut().start_seek(from);
+    }
     for source in sources {
+        let source: &mut Source = source.borrow_mut();
         if !source.seek_in_memory(from)? {
             waiting.push(Box::pin(source.finish_seek(from)));
         }
@@ -312,154 +338,4 @@ async fn seek_all(sources: &mut [Source], from: &[u8]) -> Result<(), FileError> 
         }
     })
     .await
-}
-
-/// A cursor over the disjoint tables of one level, which it reads one after the other.
-pub(crate) struct LevelCursor {
-    /// The tables after the open one.
-    next: RemainingTables,
-    open: Option<TableCursor>,
-    cache: Option<Rc<Cache>>,
-    /// The number of rows that will probably be read.
-    rows: usize,
-}
-
-/// The remaining tables of a level, in key order.
-enum RemainingTables {
-    /// An owned list. Each table is dropped once it has been read, so that its file can be unlinked.
-    Owned(VecDeque<Rc<Table>>),
-    /// The tables of a snapshot from index `at` on that pass the [`TableFilter`] filter. Nothing is copied, however
-    /// many there are.
-    Snapshot {
-        levels: Rc<Levels>,
-        level: usize,
-        at: usize,
-        filter: Rc<TableFilter>,
-    },
-}
-
-/// The filter that selects the tables of a scan.
-#[derive(Clone)]
-pub(crate) struct TableFilter {
-    /// The last key that the scan may reach.
-    pub(crate) to: Option<Box<[u8]>>,
-    /// The ids of the tables that the scan skips.
-    pub(crate) excluded: Vec<u64>,
-}
-
-impl TableFilter {
-    /// Returns true if `table` starts within the range, and is not excluded.
-    pub(crate) fn accepts(&self, table: &TableMeta) -> bool {
-        let starts = |to: &[u8]| &table.smallest[..] <= to;
-        self.to.as_deref().is_none_or(starts) && !self.excluded.contains(&table.id)
-    }
-}
-
-impl RemainingTables {
-    /// Leaves out the tables that end before `from`.
-    fn skip_before(&mut self, from: &[u8]) {
-        let ends_before = |table: &Rc<Table>| table.meta().largest.as_slice() < from;
-        match self {
-            RemainingTables::Owned(tables) => {
-                let passed = tables.partition_point(ends_before);
-                tables.drain(..passed);
-            }
-            RemainingTables::Snapshot {
-                levels, level, at, ..
-            } => *at = levels.ending_before(*level, from),
-        }
-    }
-
-    fn take(&mut self) -> Option<Rc<Table>> {
-        match self {
-            RemainingTables::Owned(tables) => tables.pop_front(),
-            RemainingTables::Snapshot {
-                levels,
-                level,
-                at,
-                filter,
-            } => loop {
-                let table = levels.level(*level).get(*at)?;
-                *at += 1;
-                if filter.accepts(table.meta()) {
-                    return Some(Rc::clone(table));
-                }
-            },
-        }
-    }
-}
-
-impl LevelCursor {
-    /// Creates a cursor for a compaction that replaces these tables of a level.
-    pub(crate) fn new(tables: Vec<Rc<Table>>) -> LevelCursor {
-        LevelCursor {
-            next: RemainingTables::Owned(tables.into()),
-            open: None,
-            cache: None,
-            rows: usize::MAX,
-        }
-    }
-
-    /// Creates a cursor for a scan of one level of a snapshot.
-    pub(crate) fn for_scan(
-        levels: &Rc<Levels>,
-        level: usize,
-        filter: &Rc<TableFilter>,
-        (rows, cache): (usize, Option<Rc<Cache>>),
-    ) -> LevelCursor {
-        let next = RemainingTables::Snapshot {
-            levels: Rc::clone(levels),
-            level,
-            at: 0,
-            filter: Rc::clone(filter),
-        };
-        LevelCursor {
-            next,
-            open: None,
-            cache,
-            rows,
-        }
-    }
-
-    fn start_seek(&mut self, from: &[u8]) {
-        self.next.skip_before(from);
-        self.open = self.next_cursor();
-        if let Some(cursor) = &mut self.open {
-            cursor.start_seek(from);
-        }
-    }
-
-    async fn finish_seek(&mut self, from: &[u8]) -> Result<(), FileError> {
-        if let Some(cursor) = &mut self.open {
-            cursor.finish_seek(from).await?;
-        }
-        self.skip_exhausted().await
-    }
-
-    async fn advance(&mut self) -> Result<(), FileError> {
-        if let Some(cursor) = &mut self.open {
-            cursor.advance().await?;
-        }
-        self.skip_exhausted().await
-    }
-
-    /// Moves on to the next table while the open one is exhausted.
-    async fn skip_exhausted(&mut self) -> Result<(), FileError> {
-        while self.open.as_ref().is_some_and(|it| it.key().is_none()) {
-            self.open = self.next_cursor();
-            if let Some(cursor) = &mut self.open {
-                cursor.seek(b"").await?;
-            }
-        }
-        Ok(())
-    }
-
-    fn next_cursor(&mut self) -> Option<TableCursor> {
-        let table = self.next.take()?;
-        Some(
-            table
-                .cursor(self.cache.clone())
-                .with_expected_rows(self.rows),
-        )
-    }
 }

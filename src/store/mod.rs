@@ -23,6 +23,7 @@
 //! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
 //! overlap across threads.
 
+mod boundary;
 mod checkpoint;
 pub(crate) mod compaction;
 pub mod completions;
@@ -39,7 +40,7 @@ mod paxos;
 mod read;
 pub mod recovery;
 mod released;
-mod scan;
+pub(crate) mod scan;
 pub mod shared;
 pub mod space;
 mod table;

@@ -1,4 +1,5 @@
-//! Range scans. A scan returns one page at a time, with the rows of all memtables and tables merged in key order.
+//! Range scans. A scan returns one page at a time, with the rows of all memtables and tables merged in ascending or
+//! descending key order.
 //!
 //! Each page reads one snapshot of the tree. The next page takes a new snapshot and continues strictly after the last
 //! key examined, so a scan holds nothing between pages. Each key appears at most once and in order, and a key that is
@@ -9,8 +10,10 @@
 //! tables. Another 19 to 28 % is saved by reading data in memory without awaiting, by prefetching a few rows ahead
 //! instead of all at once, and by comparing keys in the merge without touching values.
 
+use std::borrow::Cow;
 use std::rc::Rc;
 
+use super::boundary::{SkipTarget, start_of_keys};
 use super::error::FileError;
 use super::format::edit::LEVELS;
 use super::memtable::MemtableCursor;
@@ -19,7 +22,8 @@ use super::recovery::gaps;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{Page, ReadError, ScanRange, Store};
 use crate::base::hash::KeyHash;
-use crate::base::record::Row;
+use crate::base::record::{Entry, Row, State};
+use crate::base::scan::{Direction, ScanOptions};
 use crate::base::slices::Slice;
 
 /// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
@@ -30,13 +34,67 @@ const EXAMINED_MAX: usize = 4096;
 const REFILL_MIN: usize = 16;
 const REFILL_MAX: usize = 128;
 
+/// A scan tries to skip after this many consecutive keys without a live row. The distance doubles with each attempt
+/// that fails, up to `SKIP_AFTER_MAX`.
+const SKIP_AFTER_MIN: usize = 16;
+const SKIP_AFTER_MAX: usize = 512;
+/// An attempt to skip counts as this many examined entries.
+const SKIP_COST: usize = 32;
+/// While skipping, this many entries of a memtable count as one examined entry.
+const SKIPPED_PER_EXAMINED: usize = 8;
+
+/// A page, with what the released [`Page`] does not say about it.
+#[derive(Debug, Default)]
+pub(crate) struct ScanPage {
+    pub page: Page,
+    /// True if tombstones or expired values have been left out because of `ScanOptions::live_at_ms`.
+    pub omits_dead_rows: bool,
+}
+
+/// What one page reads.
+struct PageRequest<'a> {
+    range: &'a ScanRange,
+    options: ScanOptions,
+    /// The boundary at which the page starts.
+    start: Cow<'a, [u8]>,
+    rows_max: usize,
+    bytes_max: usize,
+}
+
+/// Counts consecutive keys without a live row, and says when to try to skip.
+struct DeadRun {
+    keys: usize,
+    skip_after: usize,
+}
+
+impl DeadRun {
+    const NONE: DeadRun = DeadRun {
+        keys: 0,
+        skip_after: SKIP_AFTER_MIN,
+    };
+
+    /// Counts one key, and returns true if an attempt is due.
+    fn extend(&mut self) -> bool {
+        self.keys += 1;
+        self.keys >= self.skip_after
+    }
+
+    fn on_attempt(&mut self, has_skipped: bool) {
+        self.keys = 0;
+        self.skip_after = match has_skipped {
+            true => 1,
+            false => (2 * self.skip_after).clamp(SKIP_AFTER_MIN, SKIP_AFTER_MAX),
+        };
+    }
+}
+
 impl TableFilter {
     /// Excludes a corrupt table, and ends the page before the first key that the corruption can affect.
     fn exclude(&mut self, damage: &CorruptRange) {
         self.excluded.push(damage.table);
         let before = predecessor_key(&damage.from);
-        if self.to.as_ref().is_none_or(|to| before < *to) {
-            self.to = Some(before);
+        if self.last.as_ref().is_none_or(|last| before < *last) {
+            self.last = Some(before);
         }
     }
 }
@@ -49,42 +107,51 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        let mut page = Page::default();
-        let mut bounds = TableFilter {
-            to: range.to.clone(),
+        let scanned = self.scan_page(range, ScanOptions::default(), rows_max, bytes_max);
+        Ok(scanned.await?.page)
+    }
+
+    /// Like [`Store::scan`], with further options.
+    pub(crate) async fn scan_page(
+        &self,
+        range: &ScanRange,
+        options: ScanOptions,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<ScanPage, ReadError> {
+        let request = PageRequest {
+            range,
+            options,
+            start: range.start(options.direction),
+            rows_max: rows_max.min(EXAMINED_MAX),
+            bytes_max,
+        };
+        let last = match options.direction {
+            Direction::Forward => &range.to,
+            Direction::Reverse => &range.from,
+        };
+        let mut bounds = Rc::new(TableFilter {
+            direction: options.direction,
+            last: self.last_before_gap(&request)?.or_else(|| last.clone()),
             excluded: Vec::new(),
-        };
-        let start = range.after.as_deref().map(successor_key);
-        let start = start.as_deref().max(range.from.as_deref());
-        let readable_end = match range.remains {
-            true => Ok(None),
-            false => self
-                .state
-                .borrow()
-                .gaps
-                .readable_end(start.unwrap_or_default(), range.to.as_deref()),
-        };
-        let before_gap =
-            readable_end.map_err(|upto| gaps::gap_error(self.options.shard, Some(upto)))?;
-        if before_gap.is_some() {
-            bounds.to = before_gap;
-        }
-        let mut bounds = Rc::new(bounds);
+        });
+        let mut scanned = ScanPage::default();
         loop {
-            let filled = self.fill_page(&mut page, range, &bounds, (rows_max, bytes_max));
-            let Err(error) = filled.await else {
-                if page.resume.is_none() {
+            let filled = self.fill_page(&mut scanned, &request, &bounds).await;
+            let page = &mut scanned.page;
+            let Err(error) = filled else {
+                if page.resume.is_none() && bounds.last != *last {
                     // If the page was cut short before corruption, the next page resumes there and reports it. The end
                     // of the requested range needs no resume key.
-                    page.resume = bounds.to.clone().filter(|to| Some(to) != range.to.as_ref());
+                    page.resume.clone_from(&bounds.last);
                 }
-                return Ok(page);
+                return Ok(scanned);
             };
             // A background scan returns the rows before the corruption, and meets it again at the start of a later
             // page.
             if let Some(last) = page.rows.last().filter(|_| range.apart) {
                 page.resume = Some(last.key.into());
-                return Ok(page);
+                return Ok(scanned);
             }
             let Some(damage) = self.corrupt_range(&error).filter(|_| range.apart) else {
                 return Err(self.on_read_error(error));
@@ -101,6 +168,29 @@ impl Store {
         }
     }
 
+    /// Returns the last key that a page can reach before a gap, or `None` if its range has no gap. Fails if the page
+    /// starts in a gap.
+    fn last_before_gap(&self, request: &PageRequest<'_>) -> Result<Option<Box<[u8]>>, ReadError> {
+        let (gaps, range) = (&self.state.borrow().gaps, request.range);
+        let last = match request.options.direction {
+            _ if range.remains => Ok(None),
+            Direction::Forward => gaps
+                .readable_end(&request.start, range.to.as_deref())
+                .map_err(Some),
+            Direction::Reverse => {
+                let from = range.from.as_deref().unwrap_or_default();
+                let ahead = gaps
+                    .iter()
+                    .filter(|gap| *gap.smallest < *request.start && *gap.largest >= *from);
+                match ahead.map(|gap| successor_key(&gap.largest)).max() {
+                    Some(above) if *above >= *request.start => Err(None),
+                    above => Ok(above.map(Vec::into_boxed_slice)),
+                }
+            }
+        };
+        last.map_err(|upto| gaps::gap_error(self.options.shard, upto))
+    }
+
     /// Returns the key range that is affected by the corrupt block that `error` names.
     fn corrupt_range(&self, error: &FileError) -> Option<CorruptRange> {
         let state = self.state.borrow();
@@ -108,43 +198,51 @@ impl Store {
         tables.find_map(|(_, table)| table.corrupt_range(error))
     }
 
-    /// Fills `page` from a merge of the current memtables and tables.
+    /// Fills a page from a merge of the current memtables and tables.
     async fn fill_page(
         &self,
-        page: &mut Page,
-        range: &ScanRange,
+        scanned: &mut ScanPage,
+        request: &PageRequest<'_>,
         bounds: &Rc<TableFilter>,
-        (rows_max, bytes_max): (usize, usize),
     ) -> Result<(), FileError> {
-        let rows_max = rows_max.min(EXAMINED_MAX);
-        let after = range.after.as_deref();
-        let above = after.map(successor_key);
-        let from = above.as_deref().max(range.from.as_deref());
-        let from = from.unwrap_or_default();
+        let (page, options) = (&mut scanned.page, request.options);
+        let sources = self.scan_sources(request, bounds);
         let mut merge =
-            Merge::seek(self.scan_sources(rows_max, range.apart, from, bounds), from).await?;
-        let mut examined = 0;
-        while let Some((key, stored)) = merge.head() {
-            if bounds.to.as_deref().is_some_and(|to| key > to) {
-                break;
+            Merge::seek_in_direction(sources, &request.start, options.direction).await?;
+        let (mut examined, mut dead_run) = (0, DeadRun::NONE);
+        while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
+            let entry = stored.entry;
+            let is_wanted = match options.live_at_ms {
+                Some(now_ms) => entry.is_live(now_ms),
+                None => entry.value().is_some() || request.range.dead,
+            };
+            if is_wanted {
+                dead_run = DeadRun::NONE;
+                request.add_row(page, Row { key, entry });
+            } else {
+                scanned.omits_dead_rows = options.live_at_ms.is_some();
             }
-            if after.is_none_or(|after| key > after) {
-                let value = stored.entry.value();
-                if (value.is_some() || range.dead) && range.in_slices(key) {
-                    if page.rows.is_empty() {
-                        // The rows of a range are mostly similar, so the first one predicts the size of the page.
-                        let row = key.len() + value.unwrap_or_default().len();
-                        let bytes = row.saturating_mul(rows_max).min(bytes_max);
-                        page.rows.reserve(rows_max, bytes + bytes / 8);
-                    }
-                    let entry = stored.entry;
-                    page.rows.push(Row { key, entry });
+            examined += 1;
+            let is_full =
+                page.rows.len() >= request.rows_max || page.rows.byte_len() >= request.bytes_max;
+            if is_full || examined >= EXAMINED_MAX {
+                page.resume = Some(key.into());
+                return Ok(());
+            }
+            if let Some(now_ms) = options
+                .live_at_ms
+                .filter(|_| !is_wanted && dead_run.extend())
+            {
+                let end = SkipTarget::beyond(options.direction, bounds.last.as_deref(), now_ms);
+                let mut target = end.clone();
+                examined += SKIP_COST + merge.limit_skip(&mut target) / SKIPPED_PER_EXAMINED;
+                if target == end {
+                    break;
                 }
-                examined += 1;
-                let full = page.rows.len() >= rows_max || page.rows.byte_len() >= bytes_max;
-                if full || examined >= EXAMINED_MAX {
-                    page.resume = Some(key.into());
-                    return Ok(());
+                dead_run.on_attempt(target.skips(key));
+                if target.skips(key) {
+                    merge.skip_to(&target).await?;
+                    continue;
                 }
             }
             if !merge.step()? {
@@ -156,20 +254,19 @@ impl Store {
     }
 
     /// Returns the cursors that a page merges, newest first.
-    fn scan_sources(
-        &self,
-        rows_max: usize,
-        is_background: bool,
-        from: &[u8],
-        bounds: &Rc<TableFilter>,
-    ) -> Vec<Source> {
+    fn scan_sources(&self, request: &PageRequest<'_>, bounds: &Rc<TableFilter>) -> Vec<Source> {
+        let (rows_max, direction) = (request.rows_max, bounds.direction);
         // A table outside the range would be read needlessly, and would fail the page if it is corrupt.
         let overlaps = |table: &&Rc<Table>| {
             let meta = table.meta();
-            &meta.largest[..] >= from && bounds.accepts(meta)
+            let is_ahead = match direction {
+                Direction::Forward => *meta.largest >= *request.start,
+                Direction::Reverse => *meta.smallest < *request.start,
+            };
+            is_ahead && bounds.accepts(meta)
         };
         let state = self.state.borrow();
-        let cache = (!is_background).then(|| Rc::clone(self.shared.cache()));
+        let cache = (!request.range.apart).then(|| Rc::clone(self.shared.cache()));
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
         let tables = (0..LEVELS).map(|level| match level {
@@ -179,14 +276,13 @@ impl Store {
         let count = state.memtables().count() + tables.sum::<usize>();
         let refill = (rows_max / count + 1).clamp(REFILL_MIN, REFILL_MAX);
         let mut sources = Vec::with_capacity(count);
-        sources.extend(
-            state
-                .memtables()
-                .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill))),
-        );
+        sources.extend(state.memtables().map(|memtable| {
+            Source::Memtable(MemtableCursor::new(memtable, refill).with_direction(direction))
+        }));
         sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {
             let rows = state.levels.expected_rows(rows_max, table.meta().entries);
-            Source::Table(table.cursor(cache.clone()).with_expected_rows(rows))
+            let cursor = table.cursor(cache.clone()).with_direction(direction);
+            Source::Table(cursor.with_expected_rows(rows))
         }));
         for level in 1..LEVELS {
             if !state.levels.level(level).is_empty() {
@@ -202,7 +298,60 @@ impl Store {
     }
 }
 
+impl PageRequest<'_> {
+    /// Adds a row to the page if it lies in one of the requested slices.
+    #[inline]
+    fn add_row(&self, page: &mut Page, mut row: Row<'_>) {
+        if !self.range.in_slices(row.key) {
+            return;
+        }
+        if self.options.keys_only {
+            row.entry = without_value(row.entry);
+        }
+        if page.rows.is_empty() {
+            // The rows of a range are mostly similar, so the first one predicts the size of the page.
+            let row_bytes = row.key.len() + row.entry.value().unwrap_or_default().len();
+            let bytes = row_bytes.saturating_mul(self.rows_max).min(self.bytes_max);
+            page.rows.reserve(self.rows_max, bytes + bytes / 8);
+        }
+        page.rows.push(row);
+    }
+}
+
+/// Returns the entry with its metadata, but with an empty value in place of the client's.
+fn without_value(entry: Entry<'_>) -> Entry<'_> {
+    let (
+        State::Live {
+            value: stored,
+            text,
+        },
+        State::Live { value, .. },
+    ) = (entry.state, entry.split_meta().1)
+    else {
+        return entry;
+    };
+    let value = &stored[..stored.len() - value.len()];
+    let state = State::Live { value, text };
+    Entry { state, ..entry }
+}
+
 impl ScanRange {
+    /// Returns the boundary at which a page starts.
+    fn start(&self, direction: Direction) -> Cow<'_, [u8]> {
+        let after = self.after.as_deref();
+        let start = match direction {
+            Direction::Forward => {
+                let above = after.map(|after| Cow::Owned(successor_key(after)));
+                above.max(self.from.as_deref().map(Cow::Borrowed))
+            }
+            Direction::Reverse => {
+                let above = self.to.as_deref().map(|to| [to, &[0]].concat().into());
+                above.into_iter().chain(after.map(Cow::Borrowed)).min()
+            }
+        };
+        start.unwrap_or(Cow::Borrowed(start_of_keys(direction)))
+    }
+
     /// Whether `key` lies in one of the requested slices.
     fn in_slices(&self, key: &[u8]) -> bool {
         self.slices

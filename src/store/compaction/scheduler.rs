@@ -118,7 +118,7 @@ impl Scheduler {
 
     /// Freezes a memtable that is not filling up if flushing its tombstones would free much space. That space is held
     /// either by the values that they hide in tables, or by the WAL, which still contains the values that they have
-    /// replaced in memory.
+    /// replaced in memory. A mass deletion is always flushed, because scans skip tombstones faster in a table.
     pub(crate) fn freeze_for_tombstones(&self, store: &Store) {
         let is_due = {
             let state = store.state.borrow();
@@ -127,7 +127,8 @@ impl Scheduler {
             let mut idle_detector = self.idle_detector.borrow_mut();
             let is_due = idle_detector.poll(store.rt.now(), written, has_tombstones);
             let is_urgent = has_tombstones && store.admission.space_state() == DiskSpace::Full;
-            (is_due || is_urgent) && is_flush_worthwhile(store, &state, &active)
+            idle_detector.poll_mass_deletion(store.rt.now(), active.tombstones(), active.entries())
+                || (is_due || is_urgent) && is_flush_worthwhile(store, &state, &active)
         };
         if is_due {
             store.freeze();

@@ -1,5 +1,6 @@
-//! Pure. Decides when a memtable that is not full should be flushed for its tombstones, which free no space while they
-//! are in memory. It also detects whether a shard is idle, so that its WAL and reserve may shrink.
+//! Pure. Decides when a memtable that is not full should be flushed for its tombstones, which free no space and slow
+//! down scans while they are in memory. It also detects whether a shard is idle, so that its WAL and reserve may
+//! shrink.
 
 use std::time::Duration;
 
@@ -12,6 +13,10 @@ const AFTER_LAST_WRITE: Duration = Duration::from_secs(20);
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// If writes never pause, tombstones may be flushed after this long.
 const AFTER_FIRST_TOMBSTONE: Duration = Duration::from_secs(600);
+/// A memtable with this many tombstones slows down the scans that pass them, if they are at least half of its entries.
+const MASS_DELETION_TOMBSTONES: u64 = 16 << 10;
+/// A mass deletion is flushed after this long, even if writes never pause.
+const AFTER_MASS_DELETION: Duration = Duration::from_secs(20);
 
 /// The write activity of a shard, as observed by periodic polls.
 #[derive(Debug, Default)]
@@ -22,6 +27,8 @@ pub(crate) struct IdleDetector {
     since: Instant,
     /// When tombstones were first seen in the active memtable.
     tombstones_since: Option<Instant>,
+    /// When a mass deletion was first seen in the active memtable.
+    mass_deletion_since: Option<Instant>,
 }
 
 impl IdleDetector {
@@ -40,6 +47,22 @@ impl IdleDetector {
         now - self.since >= AFTER_LAST_WRITE || now - tombstones_since >= AFTER_FIRST_TOMBSTONE
     }
 
+    /// Records a poll, and returns true if the active memtable, which has these numbers of tombstones and entries,
+    /// should be flushed so that scans can skip its tombstones.
+    pub(crate) fn poll_mass_deletion(
+        &mut self,
+        now: Instant,
+        tombstones: u64,
+        entries: u64,
+    ) -> bool {
+        let since = self.mass_deletion_since.take();
+        if tombstones >= MASS_DELETION_TOMBSTONES.max(entries / 2) {
+            self.mass_deletion_since = since.or(Some(now));
+        }
+        self.mass_deletion_since
+            .is_some_and(|since| now - since >= AFTER_MASS_DELETION)
+    }
+
     /// Whether the shard had no writes between the last two calls of [`IdleDetector::poll`].
     pub(crate) fn is_idle(&self, now: Instant) -> bool {
         now - self.since >= IDLE_AFTER
@@ -47,6 +70,7 @@ impl IdleDetector {
 
     /// Records that a new memtable has become the active one.
     pub(crate) fn on_new_memtable(&mut self) {
+        self.mass_deletion_since = None;
         self.tombstones_since = None;
     }
 }

@@ -22,6 +22,8 @@
 //! The checksum has already been verified (`format/table.rs`), but every length is checked again, so that a buggy
 //! writer cannot cause an out-of-bounds read.
 
+pub(crate) mod reverse;
+
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -290,7 +292,7 @@ pub struct BlockCursor {
 }
 
 /// The cursor's current entry. It is decoded once, because a merge inspects it many times.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct CurrentEntry {
     version: Version,
     /// The value's position in the payload, or `None` for a tombstone.
@@ -311,6 +313,10 @@ impl BlockCursor {
             current: None,
             next: PROLOGUE_BYTES,
         }
+    }
+
+    pub(crate) fn block(&self) -> &Rc<Block> {
+        &self.block
     }
 
     /// Moves the cursor to just before the first entry of another block.

@@ -34,6 +34,8 @@ pub struct SparseIndex {
     separator_ends: Vec<u32>,
     /// The concatenated separators, without `prefix`.
     slab: Vec<u8>,
+    /// One bit for each block, which is set if the block holds only tombstones. Trailing zero words are omitted.
+    tombstone_blocks: Vec<u64>,
     entries: u64,
     tombstones: u64,
 }
@@ -53,6 +55,7 @@ impl SparseIndex {
             separator_heads: Vec::with_capacity(blocks - 1),
             separator_ends: Vec::with_capacity(blocks - 1),
             slab: Vec::new(),
+            tombstone_blocks: Vec::new(),
             entries: 0,
             tombstones: 0,
         };
@@ -79,6 +82,7 @@ impl SparseIndex {
             return Err(Corrupt("the index does not cover the blocks"));
         }
         index.slab.shrink_to_fit();
+        index.tombstone_blocks.shrink_to_fit();
         Ok(index)
     }
 
@@ -90,6 +94,11 @@ impl SparseIndex {
             && bytes <= data_end.saturating_sub(start);
         if !fits || tombstones > entries || entries > bytes {
             return Err(Corrupt("the index describes an impossible block"));
+        }
+        if tombstones == entries {
+            let number = self.blocks();
+            self.tombstone_blocks.resize(number / 64 + 1, 0);
+            self.tombstone_blocks[number / 64] |= 1 << (number % 64);
         }
         self.offsets.push(start + bytes);
         self.entries += entries;
@@ -125,6 +134,14 @@ impl SparseIndex {
         low // the number of separators that are at most `key`
     }
 
+    /// Returns the number of the last block that may contain a key less than `key`, or 0 if there is none.
+    pub(crate) fn find_below(&self, key: &[u8]) -> usize {
+        let number = self.find(key);
+        let starts_at_key =
+            number > 0 && key.strip_prefix(&*self.prefix) == Some(self.separator(number - 1));
+        number - usize::from(starts_at_key)
+    }
+
     /// Returns the location of block `number`, or `None` beyond the last block.
     #[must_use]
     pub fn handle(&self, number: usize) -> Option<BlockHandle> {
@@ -148,8 +165,18 @@ impl SparseIndex {
 
     /// Returns the offsets of all blocks.
     pub fn offsets(&self) -> impl Iterator<Item = u64> {
-        let blocks = self.offsets.len() - 1;
-        self.offsets.iter().copied().take(blocks)
+        self.offsets.iter().copied().take(self.blocks())
+    }
+
+    /// Returns the number of blocks.
+    pub(crate) fn blocks(&self) -> usize {
+        self.offsets.len() - 1
+    }
+
+    /// Returns true if every entry of block `number` is a tombstone.
+    pub(crate) fn has_only_tombstones(&self, number: usize) -> bool {
+        let word = self.tombstone_blocks.get(number / 64);
+        word.is_some_and(|word| word >> (number % 64) & 1 == 1)
     }
 
     /// Returns the number of entries and the number of tombstones in all blocks.
@@ -161,7 +188,8 @@ impl SparseIndex {
     /// Returns the memory that the index occupies, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let arrays = 8 * (self.offsets.capacity() + self.separator_heads.capacity());
+        let words = self.offsets.capacity() + self.separator_heads.capacity();
+        let arrays = 8 * (words + self.tombstone_blocks.capacity());
         (arrays + 4 * self.separator_ends.capacity() + self.slab.capacity() + self.prefix.len())
             as u64
     }

@@ -1,9 +1,9 @@
-//! A cursor that reads a table in key order, with read-ahead.
+//! A cursor that reads a table in ascending or descending key order, with read-ahead.
 //!
 //! The first read covers only the expected rows, because many scans are short. Later reads fetch whole blocks: 32 KiB
 //! at first, doubling with every read up to 256 KiB. A scan that has come that far will probably continue, so from then
-//! on the next read is in flight while the previous one is consumed. `advance_in_block` never waits, so a merge steps
-//! through most entries without suspending:
+//! on a forward cursor has the next read in flight while the previous one is consumed. `advance_in_block` never waits,
+//! so a merge steps through most entries without suspending:
 //!
 //! ```text
 //! while let Some(head) = cursor.head() { ...; if !cursor.advance_in_block()? { cursor.advance().await?; } }
@@ -15,18 +15,23 @@ use std::rc::Rc;
 
 use super::Table;
 use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
+use crate::base::scan::Direction;
 use crate::base::version::Version;
+use crate::store::boundary::{ABOVE_ALL_KEYS, SkipTarget};
 use crate::store::compaction::in_flight::InFlight;
 use crate::store::error::FileError;
 use crate::store::format::Corrupt;
+use crate::store::format::block::reverse::PrecedingEntries;
 use crate::store::format::block::{Block, BlockCursor, StoredEntry};
 use crate::store::format::table::BlockHandle;
 
-/// Reads one table in key order. It has no current entry before the first `seek` or at the end.
+/// Reads one table in the order of its direction. It has no current entry before the first `seek` or at the end.
 pub(crate) struct TableCursor {
     table: Rc<Table>,
     cache: Option<Rc<Cache>>,
     at: Option<BlockCursor>,
+    /// Present if the cursor moves in reverse.
+    preceding: Option<PrecedingEntries>,
     /// The number of the current block.
     number: usize,
     /// Size of the first read.
@@ -60,6 +65,7 @@ impl TableCursor {
             table,
             cache,
             at: None,
+            preceding: None,
             number: 0,
             first_bytes: 0,
             ahead: ReadAhead {
@@ -69,6 +75,12 @@ impl TableCursor {
             },
             next: None,
         }
+    }
+
+    /// Sets the direction, which is forward by default.
+    pub(in crate::store) fn with_direction(mut self, direction: Direction) -> TableCursor {
+        self.preceding = (direction == Direction::Reverse).then(PrecedingEntries::default);
+        self
     }
 
     /// Sizes the first read for about this many rows, wherever in the first block they start. A second read would cost
@@ -88,17 +100,23 @@ impl TableCursor {
     pub(in crate::store) fn start_seek(&mut self, key: &[u8]) {
         self.ahead.next_bytes = self.first_bytes;
         self.next = None;
-        self.number = self.table.index().find(key);
+        self.number = match self.preceding {
+            None => self.table.index().find(key),
+            Some(_) => self.table.index().find_below(key),
+        };
         self.at = self.cached().map(BlockCursor::new);
     }
 
-    /// After `start_seek`, goes to the first key >= `key` if that needs no I/O. Returns false if `finish_seek` is
-    /// needed.
+    /// After `start_seek`, completes the seek if that needs no I/O. Returns false if `finish_seek` is needed.
     pub(in crate::store) fn seek_in_memory(&mut self, key: &[u8]) -> Result<bool, FileError> {
         let Some(at) = &mut self.at else {
             return Ok(false);
         };
-        at.seek(key).map_err(|why| self.damaged(why))
+        let found = match &mut self.preceding {
+            None => at.seek(key),
+            Some(preceding) => preceding.seek_below(at, key),
+        };
+        found.map_err(|why| self.damaged(why))
     }
 
     /// Finishes a seek that `seek_in_memory` could not. After an error, or if the future is dropped half-way, the
@@ -110,11 +128,11 @@ impl TableCursor {
                 return Ok(());
             }
         }
-        // Every key of this block is smaller than `key`, and the next block starts above it.
-        self.advance().await
+        // All keys of this block lie before the boundary, and all keys of the next block beyond it.
+        self.enter_next_block().await
     }
 
-    /// Goes to the first key >= `key`.
+    /// Goes to the first key >= `key` or, in reverse, to the last key < `key`.
     pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<(), FileError> {
         self.start_seek(key);
         match self.seek_in_memory(key)? {
@@ -128,17 +146,25 @@ impl TableCursor {
         if self.at.is_none() || self.advance_in_block()? {
             return Ok(());
         }
-        let Some(mut at) = self.at.take() else {
+        self.enter_next_block().await
+    }
+
+    async fn enter_next_block(&mut self) -> Result<(), FileError> {
+        let Some((mut at, number)) = self.at.take().zip(self.block_after(self.number)) else {
             return Ok(());
         };
-        self.number += 1;
+        self.number = number;
         let block = match self.cached() {
             None => self.load().await?,
             cached => cached,
         };
         if let Some(block) = block {
             at.enter(block);
-            if !at.step().map_err(|why| self.damaged(why))? {
+            let entered = match &mut self.preceding {
+                None => at.step(),
+                Some(preceding) => preceding.seek_below(&mut at, &ABOVE_ALL_KEYS),
+            };
+            if !entered.map_err(|why| self.damaged(why))? {
                 return Err(self.damaged(Corrupt("an empty block")));
             }
             self.at = Some(at);
@@ -153,7 +179,31 @@ impl TableCursor {
         let Some(at) = &mut self.at else {
             return Ok(false);
         };
-        at.step().map_err(|why| self.damaged(why))
+        let moved = match &mut self.preceding {
+            None => at.step(),
+            Some(preceding) => preceding.step_back(at),
+        };
+        moved.map_err(|why| self.damaged(why))
+    }
+
+    /// Pulls `target` back so that the table has no live row between the current entry and the target.
+    pub(in crate::store) fn limit_skip(&self, target: &mut SkipTarget) {
+        let Some((at, (key, _))) = self.at.as_ref().zip(self.key()) else {
+            return;
+        };
+        self.table.learn_expiry(self.number, at.block());
+        match self.table.may_be_live(self.number, target.now_ms) {
+            true => target.stop_before(key),
+            false => self.table.limit_skip(Some(self.number), target),
+        }
+    }
+
+    /// Returns the number of the block that the cursor reads after block `number`. It may lie beyond the last block.
+    fn block_after(&self, number: usize) -> Option<usize> {
+        match self.preceding {
+            None => Some(number + 1),
+            Some(_) => number.checked_sub(1),
+        }
     }
 
     /// The current key and entry. `None` at the end.
@@ -198,18 +248,18 @@ impl TableCursor {
     /// Reads `first`, which is block `self.number`, and as many whole blocks after it as fit the window.
     async fn read_ahead(&mut self, first: BlockHandle) -> Result<(), FileError> {
         let in_flight = self.next.take().filter(|next| next.start == first.offset);
-        let bytes = match in_flight {
-            Some(next) => next.bytes.join().await?,
+        let (start, bytes) = match in_flight {
+            Some(next) => (next.start, next.bytes.join().await?),
             None => {
-                let len = self.window(self.number, first);
-                self.table.read(first.offset, len).await?
+                let (start, len) = self.window(self.number, first);
+                (start, self.table.read(start, len).await?)
             }
         };
-        let end = first.offset + bytes.len() as u64;
-        let is_long = self.ahead.next_bytes >= AHEAD_BYTES_MAX;
+        let end = start + bytes.len() as u64;
+        let is_long = self.ahead.next_bytes >= AHEAD_BYTES_MAX && self.preceding.is_none();
         let next_bytes = (self.ahead.next_bytes * 2).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX);
         self.ahead = ReadAhead {
-            start: first.offset,
+            start,
             bytes,
             next_bytes,
         };
@@ -232,23 +282,23 @@ impl TableCursor {
         }
         let next = index.handle(number);
         if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
-            let bytes = self.table.begin_read(start, self.window(number, block));
+            let bytes = self.table.begin_read(start, self.window(number, block).1);
             self.next = Some(PendingRead { start, bytes });
         }
     }
 
-    /// The length of block `number` and of as many whole ones after it as fit the window.
-    fn window(&self, number: usize, first: BlockHandle) -> usize {
-        let mut len = u64::from(first.bytes);
-        for number in number + 1.. {
-            match self.table.index().handle(number) {
-                Some(block) if len + u64::from(block.bytes) <= self.ahead.next_bytes => {
-                    len += u64::from(block.bytes);
-                }
-                _ => break,
-            }
+    /// Returns the offset and the length of block `number` together with as many of the following blocks as fit the
+    /// window.
+    fn window(&self, mut number: usize, first: BlockHandle) -> (u64, usize) {
+        let (mut start, mut len) = (first.offset, u64::from(first.bytes));
+        while let Some(next) = self.block_after(number)
+            && let Some(block) = self.table.index().handle(next)
+            && len + u64::from(block.bytes) <= self.ahead.next_bytes
+        {
+            (number, start) = (next, start.min(block.offset));
+            len += u64::from(block.bytes);
         }
-        len as usize
+        (start, len as usize)
     }
 
     fn damaged(&self, why: Corrupt) -> FileError {

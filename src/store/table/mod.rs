@@ -13,6 +13,7 @@
 
 pub(super) mod cache;
 pub(super) mod cursor;
+mod liveness;
 pub(super) mod writer;
 
 use std::cell::Cell;
@@ -21,6 +22,7 @@ use std::rc::Rc;
 
 use self::cache::{BlockId, Cache};
 use self::cursor::TableCursor;
+use self::liveness::BlockExpiries;
 use super::compaction::in_flight::InFlight;
 use super::error::FileError;
 use super::format::block::Block;
@@ -68,6 +70,7 @@ pub(crate) struct Table {
     meta: TableMeta,
     index: SparseIndex,
     filter: Filter,
+    expiries: BlockExpiries,
     /// True if a read of this table has failed, so that it must be scrubbed.
     suspect: Cell<bool>,
     /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
@@ -137,6 +140,7 @@ impl Table {
             rt: rt.clone(),
             file,
             shard,
+            expiries: BlockExpiries::new(&meta, &index),
             meta,
             index,
             filter,
@@ -214,7 +218,7 @@ impl Table {
 
     /// Bytes pinned in memory while the table is open.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.index.memory_bytes() + self.filter.memory_bytes()
+        self.index.memory_bytes() + self.filter.memory_bytes() + self.expiries.memory_bytes()
     }
 
     pub(super) fn index(&self) -> &SparseIndex {

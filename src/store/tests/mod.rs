@@ -26,6 +26,7 @@ mod disk_footprint;
 mod full_disk;
 mod offline_salvage;
 mod row_meta;
+mod scans;
 mod table_boundaries;
 mod write_throttling;
 

@@ -1,0 +1,302 @@
+//! Tests of scans in both directions, and of how they skip tombstones and expired values.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::record::{OwnedEntry, Row, State};
+use crate::base::row_meta::RowMeta;
+use crate::base::scan::{Direction, ScanOptions};
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::store::options::Options;
+use crate::store::{ReadError, ScanRange};
+
+const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
+/// Values expire from this time on. The simulated clock never reaches it, so compactions keep them.
+const EXPIRY_MS: u64 = 1 << 42;
+
+/// The newest entry of each key.
+type Model = BTreeMap<Vec<u8>, OwnedEntry>;
+
+/// The rows of a whole scan, and the number of its pages.
+type Scanned = (Vec<(Vec<u8>, OwnedEntry)>, usize);
+
+fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> OwnedEntry {
+    let version = Version {
+        hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence,
+        origin: 0,
+    };
+    let meta = RowMeta {
+        ends_ms: ends_ms.filter(|_| value.is_some()),
+        ..RowMeta::default()
+    };
+    meta.wrap(version, value.map_or(State::Deleted, State::text))
+}
+
+/// Options with which no tombstone is purged, as in a cluster that has a member down.
+fn without_purging() -> Options {
+    Options {
+        gc_grace: Duration::from_secs(1 << 32),
+        ..options()
+    }
+}
+
+fn live_rows(direction: Direction) -> ScanOptions {
+    ScanOptions {
+        direction,
+        live_at_ms: Some(EXPIRY_MS),
+        keys_only: false,
+    }
+}
+
+impl TestShard {
+    async fn write_entries(&mut self, rows: &[(Vec<u8>, OwnedEntry)]) {
+        let rows = rows.iter().map(|(key, entry)| Row {
+            key,
+            entry: entry.as_entry(),
+        });
+        let rows: Vec<Row<'_>> = rows.collect();
+        while self.store.write(&rows, 0).is_err() {
+            self.store.flush().await;
+        }
+        self.in_flight += 1;
+        self.wait_for_writes(0).await;
+    }
+
+    /// Writes the same entry to a run of numbered keys.
+    async fn write_run(&mut self, numbers: std::ops::Range<u32>, entry: OwnedEntry) {
+        let rows = numbers.map(|n| (format!("job:{n:06}").into_bytes(), entry.clone()));
+        for rows in rows.collect::<Vec<_>>().chunks(500) {
+            self.write_entries(rows).await;
+        }
+    }
+
+    async fn scan_all(
+        &self,
+        mut range: ScanRange,
+        options: ScanOptions,
+        rows_max: usize,
+    ) -> Result<Scanned, ReadError> {
+        let (mut rows, mut pages) = (Vec::new(), 0);
+        loop {
+            let scanned = self.store.scan_page(&range, options, rows_max, 1 << 20);
+            let page = scanned.await?.page;
+            rows.extend(
+                page.rows
+                    .iter()
+                    .map(|it| (it.key.to_vec(), it.entry.to_owned())),
+            );
+            pages += 1;
+            range.after = page.resume;
+            if range.after.is_none() {
+                return Ok((rows, pages));
+            }
+        }
+    }
+}
+
+/// Returns key number `n`. The keys are short, or differ only beyond the inline prefix, and some are prefixes of
+/// others.
+fn key(seed: u64, n: usize) -> Vec<u8> {
+    let prefix = ["", "a/prefix/of/more/than/16/bytes/"][seed as usize % 2];
+    format!("{prefix}{:03}{}", n / 3, ["", "\0", "x"][n % 3]).into_bytes()
+}
+
+/// Scans a random range with random options, and compares the rows with the model.
+async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed: u64) {
+    let mut bound = || rng.bool().then(|| key(seed, rng.usize(..620)).into());
+    let range = ScanRange {
+        from: bound(),
+        to: bound(),
+        dead: true,
+        ..ScanRange::default()
+    };
+    let options = ScanOptions {
+        direction: DIRECTIONS[rng.usize(..2)],
+        live_at_ms: (rng.u8(..4) > 0).then(|| EXPIRY_MS + rng.u64(..4)),
+        keys_only: rng.u8(..4) == 0,
+    };
+    let mut within = model.clone();
+    within.retain(|key, _| {
+        range.from.as_ref().is_none_or(|from| **key >= **from)
+            && range.to.as_ref().is_none_or(|to| **key <= **to)
+    });
+    let mut want = Vec::new();
+    for (key, entry) in &within {
+        let entry = entry.as_entry();
+        let (meta, mut state) = entry.split_meta();
+        if options.keys_only && state != State::Deleted {
+            state = State::text("");
+        }
+        if options.live_at_ms.is_none_or(|now| entry.is_live(now)) {
+            want.push((key.clone(), meta.wrap(entry.version, state)));
+        }
+    }
+    if options.direction == Direction::Reverse {
+        want.reverse();
+    }
+    let context = format!("SEED={seed} {range:?} {options:?}");
+    let whole = shard.store.scan_page(&range, options, 1000, 1 << 20).await;
+    let whole = whole.expect("readable");
+    if whole.page.resume.is_none() {
+        assert_eq!(
+            whole.omits_dead_rows,
+            want.len() < within.len(),
+            "{context}"
+        );
+    }
+    let scanned = shard.scan_all(range, options, rng.usize(1..100)).await;
+    assert_eq!(scanned.expect("readable").0, want, "{context}");
+}
+
+#[test]
+fn scans_in_both_directions_match_a_model() {
+    for seed in 0..16 {
+        let (world, mut rng) = (world(seed), Rng::with_seed(seed));
+        let rt = world.boot(1, 1).remove(0);
+        let options = Options {
+            memtable_bytes: [2 << 10, 8 << 10, 64 << 10][rng.usize(..3)],
+            keys_per_block_max: [1, 4, 40][rng.usize(..3)],
+            ..without_purging()
+        };
+        world.run(&rt, async {
+            let mut shard = TestShard::open(&rt, options, 0).await;
+            let mut model = Model::new();
+            for round in 0..30 {
+                // Some runs arrive after newer ones, so that their rows are late.
+                let sequence = 100 * (round + rng.u64(..8)) + round;
+                let value = (rng.u8(..5) < 2).then(|| format!("value {round}"));
+                let ends_ms = rng.bool().then(|| EXPIRY_MS + rng.u64(..4));
+                let entry = entry(&rt, sequence, value.as_deref(), ends_ms);
+                let run = (rng.usize(..600)..600).step_by([1, 1, 1, 50][rng.usize(..4)]);
+                let run = run.take(rng.usize(1..300));
+                let rows: Vec<_> = run.map(|n| (key(seed, n), entry.clone())).collect();
+                shard.write_entries(&rows).await;
+                for (key, entry) in rows {
+                    let known = model.entry(key).or_insert_with(|| entry.clone());
+                    if entry.version > known.version {
+                        *known = entry;
+                    }
+                }
+                for _ in 0..3 {
+                    check_random_scan(&shard, &model, &mut rng, seed).await;
+                }
+            }
+            shard.store.close().await;
+        });
+    }
+}
+
+#[test]
+fn half_a_minute_after_a_mass_deletion_a_scan_skips_it_although_writes_continue() {
+    const KEYS: u32 = 20_000;
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    let options = Options {
+        memtable_bytes: 4 << 20,
+        wal_segment_bytes: 4 << 20,
+        keys_per_block_max: 128,
+        l0_files_max: 4,
+        ..without_purging()
+    };
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options, 0).await;
+        shard
+            .write_run(0..KEYS, entry(&rt, 1, Some("v"), None))
+            .await;
+        shard.store.flush().await;
+        shard
+            .write_run(1..KEYS - 1, entry(&rt, 2, None, None))
+            .await;
+        for second in 0..35 {
+            shard
+                .write_run(0..1, entry(&rt, 3 + second, Some("v"), None))
+                .await;
+            rt.sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(shard.store.stats().tombstones, u64::from(KEYS) - 2);
+        for direction in DIRECTIONS {
+            let before = world.disk(1).ops();
+            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 10);
+            let (rows, pages) = scanned.await.expect("readable");
+            assert_eq!((rows.len(), pages), (2, 1), "{direction:?}");
+            assert!(world.disk(1).ops() - before <= 4, "{direction:?}");
+        }
+        shard.store.close().await;
+    });
+}
+
+#[test]
+fn expired_values_are_read_once_and_then_skipped() {
+    let world = world(2);
+    let rt = world.boot(1, 1).remove(0);
+    let options = Options {
+        memtable_bytes: 4 << 20,
+        wal_segment_bytes: 4 << 20,
+        keys_per_block_max: 16,
+        ..without_purging()
+    };
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options, 0).await;
+        let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
+        shard.write_run(0..6000, expiring).await;
+        shard.store.flush().await;
+        let scan = async |options| {
+            let scanned = shard.scan_all(ScanRange::default(), options, 4000).await;
+            let (rows, pages) = scanned.expect("readable");
+            (rows.len(), pages)
+        };
+        assert!(matches!(
+            scan(live_rows(Direction::Forward)).await,
+            (0, 2..)
+        ));
+        assert_eq!(scan(live_rows(Direction::Forward)).await, (0, 1));
+        assert_eq!(scan(live_rows(Direction::Reverse)).await, (0, 1));
+        let before_expiry = ScanOptions {
+            live_at_ms: Some(EXPIRY_MS - 1),
+            ..ScanOptions::default()
+        };
+        assert_eq!(scan(before_expiry).await.0, 6000);
+        shard.store.close().await;
+    });
+}
+
+#[test]
+fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
+    let world = world(3);
+    let rt = world.boot(1, 1).remove(0);
+    let options = Options {
+        memtable_bytes: 1 << 20,
+        ..without_purging()
+    };
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options, 0).await;
+        shard
+            .write_run(0..100, entry(&rt, 1, Some("v"), None))
+            .await;
+        shard.store.flush().await;
+        let files = world.disk(1).files();
+        let is_table = |path: &std::path::Path| path.extension().is_some_and(|it| it == "sst");
+        let (table, _) = files.iter().find(|(path, _)| is_table(path)).unwrap();
+        assert!(world.disk(1).flip(table, 800, 1));
+        for direction in DIRECTIONS {
+            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 1000);
+            assert!(scanned.await.is_err(), "{direction:?}");
+        }
+        rt.sleep(LONG_WAIT).await;
+        assert_eq!(shard.store.stats().gaps, 1);
+        let mut readable = 0;
+        for direction in DIRECTIONS {
+            let (mut range, options) = (ScanRange::default(), live_rows(direction));
+            while let Ok(scanned) = shard.store.scan_page(&range, options, 7, 1 << 20).await {
+                readable += scanned.page.rows.len();
+                range.after = Some(scanned.page.resume.expect("the range is incomplete"));
+            }
+        }
+        assert_eq!(readable, 96, "only the four rows of the block are lost");
+        shard.store.close().await;
+    });
+}
