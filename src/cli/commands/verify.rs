@@ -70,7 +70,7 @@ struct Members {
 }
 
 impl Members {
-    /// Asks `nodes` for the membership. `first_count` and `first_epoch` describe the membership at the start of the run.
+    /// Asks `nodes` for the membership. `first_count` and `first_epoch` describe it at the start of the run.
     fn fetch(plan: &Plan, nodes: &[Node], first_count: usize, first_epoch: u64) -> Members {
         let authorization = plan.authorization.as_deref();
         let (epoch, present) = live::present(nodes, authorization);
