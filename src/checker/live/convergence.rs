@@ -47,10 +47,9 @@ struct Reader<'n> {
     client: Client,
 }
 
-/// Reads every written key from each node separately, until all replicas are equal or `timeout` has passed. The last
-/// reads of each key are added to the history only if all nodes answered until the end. Otherwise a replica may
-/// legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node. A silent node is no
-/// longer waited for once the other nodes show that it is not a member.
+/// Reads every written key from each member among `nodes` separately, until all replicas are equal or `timeout` has
+/// passed. The last reads of each key are added to the history only if all members answered until the end. Otherwise a
+/// replica may legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node.
 pub fn settle(
     plan: &Plan,
     nodes: &[Node],
@@ -59,6 +58,18 @@ pub fn settle(
     timeout: Duration,
     observations: &mut Observations,
 ) -> io::Result<Settled> {
+    settle_members(plan, nodes, clock, stop, timeout, observations).map(|(settled, _)| settled)
+}
+
+/// Like [`settle`], and also returns the indices of the nodes that were skipped because they are not members.
+pub(crate) fn settle_members(
+    plan: &Plan,
+    nodes: &[Node],
+    clock: Clock,
+    stop: &Stop,
+    timeout: Duration,
+    observations: &mut Observations,
+) -> io::Result<(Settled, BTreeSet<usize>)> {
     let mut http = TimedClient::new(plan, clock)?;
     let mut settled = Settled::default();
     let start = clock.now();
@@ -68,6 +79,7 @@ pub fn settle(
         Reader { at, node, client }
     };
     let mut readers: Vec<Reader<'_>> = nodes.iter().enumerate().map(reader).collect();
+    let mut non_members = remove_non_members(&mut readers, plan, nodes);
     let mut last = Vec::new();
     for key in written(&observations.history) {
         loop {
@@ -83,9 +95,9 @@ pub fn settle(
                 last.extend(reads);
                 break;
             }
+            // While a member is down, a removed node cannot be told from that member, so the question is repeated.
             if !silent.is_empty() {
-                let (_, members) = present(nodes, plan.authorization.as_deref());
-                readers.retain(|reader| members.iter().any(|it| it.address == reader.node.address));
+                non_members.extend(remove_non_members(&mut readers, plan, nodes));
             }
             http.sleep(POLL_INTERVAL)?;
         }
@@ -94,7 +106,22 @@ pub fn settle(
         observations.history.extend(last);
     }
     settled.took = clock.now() - start;
-    Ok(settled)
+    Ok((settled, non_members))
+}
+
+/// Removes the readers of the nodes that are known not to be members, and returns the indices of those nodes.
+fn remove_non_members(
+    readers: &mut Vec<Reader<'_>>,
+    plan: &Plan,
+    nodes: &[Node],
+) -> BTreeSet<usize> {
+    let (_, members) = present(nodes, plan.authorization.as_deref());
+    let is_absent =
+        |reader: &mut Reader<'_>| members.iter().all(|it| it.address != reader.node.address);
+    readers
+        .extract_if(.., is_absent)
+        .map(|reader| reader.at)
+        .collect()
 }
 
 /// Reads a key from each node separately. Returns the records, and the nodes that did not answer.
@@ -178,6 +205,7 @@ pub fn clear_up(
 mod tests {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
     use super::*;
     use crate::checker::history::{Outcome, RecordedOp};
@@ -197,20 +225,30 @@ mod tests {
     }
 
     const MISSING: &str = "HTTP/1.1 404 Not Found\r\nContent-Length: 10\r\n\r\nNot Found\n";
-    /// The status of a node that is the only member left.
-    const ONLY_MEMBER: &str = r#"{"epoch":2,"me":"h","members":[{"name":"h"}]}"#;
 
-    /// Answers `/cluster` with `ONLY_MEMBER`, and every other request with `answer`.
-    fn serve(mut stream: TcpStream, answer: &str) {
-        let length = ONLY_MEMBER.len();
-        let status = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{ONLY_MEMBER}");
+    /// Answers every read with `answer`. `/cluster` lists a second member until `has_read` is set by the first read.
+    fn serve(mut stream: TcpStream, answer: &str, has_read: &AtomicBool) {
         let mut received = Vec::new();
         let mut buffer = [0; 4096];
         while let Ok(read @ 1..) = stream.read(&mut buffer) {
             received.extend_from_slice(&buffer[..read]);
             if received.ends_with(b"\r\n\r\n") {
-                let is_status = received.starts_with(b"GET /cluster ");
-                let response = if is_status { &status } else { answer };
+                let response = if received.starts_with(b"GET /cluster ") {
+                    let other = if has_read.load(SeqCst) {
+                        ""
+                    } else {
+                        r#",{"name":"g"}"#
+                    };
+                    let body =
+                        format!(r#"{{"epoch":2,"me":"h","members":[{{"name":"h"}}{other}]}}"#);
+                    format!(
+                        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
+                        body.len()
+                    )
+                } else {
+                    has_read.store(true, SeqCst);
+                    answer.to_owned()
+                };
                 stream.write_all(response.as_bytes()).unwrap();
                 received.clear();
             }
@@ -252,25 +290,29 @@ mod tests {
             history: vec![write],
             ..Observations::default()
         };
-        let answer = answer.to_owned();
-        std::thread::spawn(move || {
-            for stream in listener.incoming() {
-                let answer = answer.clone();
-                std::thread::spawn(move || serve(stream.unwrap(), &answer));
-            }
+        let (has_read, is_done) = (AtomicBool::new(false), AtomicBool::new(false));
+        let settled = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for stream in listener.incoming().take_while(|_| !is_done.load(SeqCst)) {
+                    scope.spawn(|| serve(stream.unwrap(), answer, &has_read));
+                }
+            });
+            let settled = settle(
+                &plan(),
+                &nodes,
+                Clock::start(),
+                stop,
+                timeout,
+                &mut observations,
+            );
+            // One more connection wakes the accepting thread, which then ends.
+            is_done.store(true, SeqCst);
+            TcpStream::connect(address).unwrap();
+            settled
         });
-        let settled = settle(
-            &plan(),
-            &nodes,
-            Clock::start(),
-            stop,
-            timeout,
-            &mut observations,
-        );
         (observations, settled.unwrap())
     }
 
-    /// If a member is down when the clients stop, a removed node cannot be told from that member until it is back.
     #[test]
     fn a_silent_node_that_turns_out_to_be_removed_is_not_waited_for() {
         let (_, settled) = settled(MISSING, true, &Stop::default(), Duration::from_secs(30));

@@ -17,6 +17,7 @@ use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
+pub(crate) use self::convergence::settle_members;
 pub use self::convergence::{Settled, clear_up, settle};
 pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
 pub use self::plan::Plan;

@@ -65,25 +65,8 @@ struct VerifyOptions {
 struct Members {
     count: usize,
     have_changed: bool,
-    /// The indices of the nodes that are no longer members.
-    removed: BTreeSet<usize>,
-}
-
-impl Members {
-    /// Asks `nodes` for the membership. `first_count` and `first_epoch` describe it at the start of the run.
-    fn fetch(plan: &Plan, nodes: &[Node], first_count: usize, first_epoch: u64) -> Members {
-        let authorization = plan.authorization.as_deref();
-        let (epoch, present) = live::present(nodes, authorization);
-        let count = present
-            .iter()
-            .find_map(|node| live::members_of(node, authorization));
-        let is_removed = |at: &usize| present.iter().all(|it| it.address != nodes[*at].address);
-        Members {
-            count: count.unwrap_or(first_count),
-            have_changed: epoch != first_epoch,
-            removed: (0..nodes.len()).filter(is_removed).collect(),
-        }
-    }
+    /// The indices of the nodes that were not compared because they are not members.
+    absent: BTreeSet<usize>,
 }
 
 /// Runs `kvstore verify` with the arguments that follow the subcommand.
@@ -118,9 +101,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         true => live::work_with_conditions(&plan, &nodes, clock, &stop),
         false => live::work(&plan, &nodes, clock, &stop),
     };
-    // The membership may change while the clients run, and again while the replicas converge.
-    let (_, nodes) = live::present(&nodes, plan.authorization.as_deref());
-    let settled = live::settle(
+    let settled = live::settle_members(
         &plan,
         &nodes,
         clock,
@@ -128,10 +109,19 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         options.settle,
         &mut observations,
     );
-    let settled = settled.map_err(local_error)?;
-    let members = Members::fetch(&plan, &nodes, first_count, epoch);
+    let (settled, absent) = settled.map_err(local_error)?;
+    // The membership may have changed during the run.
+    let (last_epoch, present) = live::present(&nodes, plan.authorization.as_deref());
+    let count = present
+        .iter()
+        .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
+    let members = Members {
+        count: count.unwrap_or(first_count),
+        have_changed: last_epoch != epoch,
+        absent,
+    };
     let code = report_results(&plan, &nodes, &members, &observations, &settled, out);
-    let skipped = &settled.silent | &members.removed;
+    let skipped = &settled.silent | &members.absent;
     let left = live::clear_up(&plan, &nodes, clock, &stop, &skipped, &observations);
     let left = left.map_err(local_error)?;
     if left > 0 {
@@ -473,7 +463,7 @@ fn check_linearizability(
 fn report_convergence(members: &Members, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
     let took = show_duration(settled.took);
     // The same node may have been given twice.
-    let remaining = (0..nodes.len()).filter(|at| !members.removed.contains(at));
+    let remaining = (0..nodes.len()).filter(|at| !members.absent.contains(at));
     let compared: BTreeSet<SocketAddr> = remaining.map(|at| nodes[at].address).collect();
     let (compared, members) = (compared.len(), members.count);
     match settled.unequal {
