@@ -58,11 +58,15 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
     {
         get(cluster.node(0), &format!("/get?key=k{key}&r=3"));
     }
-    let scans: Vec<_> = cluster
-        .running()
-        .map(|node| get(node, "/scan?r=1"))
-        .collect();
-    assert!(scans.windows(2).all(|pair| pair[0] == pair[1]), "{scans:?}");
+    // A read answers before it repairs, and a key may expire between two scans.
+    wait_until("the replicas are equal", || {
+        let scans: Vec<_> = cluster
+            .running()
+            .map(|node| get(node, "/scan?r=1"))
+            .collect();
+        let are_equal = scans.windows(2).all(|pair| pair[0] == pair[1]);
+        are_equal.then_some(()).ok_or(format!("{scans:?}"))
+    });
 }
 
 /// Kills one node and starts it again, then pauses another one for a while.

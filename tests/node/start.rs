@@ -332,6 +332,12 @@ fn a_port_in_use_is_reported_with_its_process() {
 /// A process that was just killed may hold its port a little longer.
 #[test]
 fn a_port_that_is_soon_free_is_waited_for() {
+    // On a busy machine, the port may be free before the node first tries it.
+    assert!((0..10).any(|_| reports_waiting_for_its_port()));
+}
+
+/// Starts a node on a port that is held for half a second. Returns whether its log says that it waited, and for whom.
+fn reports_waiting_for_its_port() -> bool {
     let dir = scratch();
     let former = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = former.local_addr().expect("it has an address").port();
@@ -344,8 +350,7 @@ fn a_port_that_is_soon_free_is_waited_for() {
     assert!(node.stop().success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
     let reported = format!("INFO port {port} is in use by pid {} (", std::process::id());
-    assert!(log.contains(&reported), "{log}");
-    assert!(log.contains("): waited until it was free\n"), "{log}");
+    log.contains(&reported) && log.contains("): waited until it was free\n")
 }
 
 #[test]

@@ -154,9 +154,11 @@ fn two_signals_at_once_are_one_request() {
 #[test]
 fn a_second_signal_forces_an_immediate_exit() {
     let dir = scratch();
-    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let mut node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let _waits = send_incomplete_put(&node);
     node.signal("INT");
+    assert!(node.has_printed("INFO stopping: "), "{}", node.printed());
+    // The node ignores further signals for a second after the first.
     std::thread::sleep(Duration::from_millis(1100));
     node.signal("INT");
     let printed = node.cwd.join("printed");

@@ -108,8 +108,8 @@ is_free() { ! (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
 choose_ports() {
     local first=$port
-    # Below the ports that the kernel gives to outgoing connections.
-    [ "$first" != 0 ] || first=$((20000 + RANDOM % 12000))
+    # Below the ports that the kernel gives to outgoing connections. A script may use up to five in a row.
+    [ "$first" != 0 ] || first=$((20000 + RANDOM % 2400 * 5))
     ports=([1]="$first" [2]="$((first + 1))" [3]="$((first + 2))")
 }
 

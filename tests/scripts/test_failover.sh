@@ -51,9 +51,10 @@ done
 check_that "hints wait for node 3" [ "$(($(metric 1 hints_kept) + $(metric 2 hints_kept)))" -ge "$((half + keys + 1))" ]
 
 say "Impossible requests are refused at once and change nothing"
-began=$(now_ms)
-answer=$(http -X POST "$(url 1)/put?w=3" -H "Accept: application/json" -d '{"key":"key:refused","value":"x"}' -w '%{http_code}')
-took=$(($(now_ms) - began))
+answer=$(http -X POST "$(url 1)/put?w=3" -H "Accept: application/json" -d '{"key":"key:refused","value":"x"}' -w '%{http_code} %{time_total}')
+seconds=${answer##* } answer=${answer% *}
+# curl prints the seconds with six decimals.
+took=$((10#${seconds//[.,]/} / 1000))
 check "PUT with w=3: 503" 503 "${answer: -3}"
 check_that "it says not_applied" grep -q '"outcome":"not_applied"' <<<"$answer"
 check_that "it took $took ms, less than 500" [ "$took" -lt 500 ]
