@@ -28,7 +28,8 @@ use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
 use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
 
-/// The maximum number of rows of one preempted write that are resolved concurrently.
+/// When Paxos promises have preempted a plain write, the proposer confirms or rewrites each of its rows. This is the
+/// maximum number of rows of one write that the proposer works on at a time.
 const CONCURRENT_RESOLUTIONS_MAX: usize = 64;
 
 /// A compare-and-set request that was forwarded to another member.
