@@ -33,4 +33,12 @@ impl Direction {
             Direction::Reverse => other.cmp(one),
         }
     }
+
+    /// Like [`Direction::order`], for the last keys that two scans have examined. `None` is the start of a scan.
+    pub(crate) fn order_positions(self, one: Option<&[u8]>, other: Option<&[u8]>) -> Ordering {
+        match one.zip(other) {
+            Some((one, other)) => self.order(one, other),
+            None => one.is_some().cmp(&other.is_some()),
+        }
+    }
 }

@@ -44,6 +44,8 @@ pub struct Client {
     pub rng: fastrand::Rng,
     /// The highest version of each key that this client has received.
     newest: BTreeMap<u16, Version>,
+    /// True if about half of the scans run in reverse. Released nodes refuse some of those.
+    scans_both_ways: bool,
 }
 
 impl Client {
@@ -54,6 +56,15 @@ impl Client {
             config,
             rng: fastrand::Rng::with_seed(seed.wrapping_mul(37) ^ u64::from(id)),
             newest: BTreeMap::new(),
+            scans_both_ways: false,
+        }
+    }
+
+    /// Makes about half of the scans run in reverse.
+    pub(crate) fn with_reverse_scans(self) -> Client {
+        Client {
+            scans_both_ways: true,
+            ..self
         }
     }
 
@@ -89,7 +100,9 @@ impl Client {
             }
         } else if is_drawn(odds.scan) {
             let mut bounds = [(); 2].map(|()| self.rng.u16(keys.clone()));
-            bounds.sort_unstable();
+            if !self.scans_both_ways {
+                bounds.sort_unstable();
+            }
             Operation::Scan(Rows {
                 from: bounds[0],
                 to: bounds[1],

@@ -1,9 +1,21 @@
 //! Pure. Parses the body of a scan response: a JSON object with one member for each row, in key order.
 
+use crate::base::scan::Direction;
+
 /// Returns the key and value of each row. Fails if the body is not such an object, or the rows are out of order.
 pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
+    listed_in_direction(body, Direction::Forward)
+}
+
+/// Like [`listed`], for a scan in either direction.
+pub(super) fn listed_in_direction(
+    body: &[u8],
+    direction: Direction,
+) -> Result<Vec<(String, String)>, String> {
     let Members(rows) = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    match rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+    let order =
+        |pair: &[(String, String)]| direction.order(pair[0].0.as_bytes(), pair[1].0.as_bytes());
+    match rows.windows(2).find(|pair| order(pair).is_ge()) {
         None => Ok(rows),
         Some(pair) => Err(format!("{} comes after {}", pair[1].0, pair[0].0)),
     }
@@ -47,6 +59,8 @@ mod tests {
         let rows = vec![row("a", "2"), row("b", "1")];
         assert_eq!(listed(br#"{"a":"2","b":"1"}"#), Ok(rows));
         assert_eq!(listed(b"{}\n"), Ok(Vec::new()));
+        let in_reverse = |body: &[u8]| listed_in_direction(body, Direction::Reverse).is_ok();
+        assert!(in_reverse(br#"{"b":"1","a":"2"}"#) && !in_reverse(br#"{"a":"2","b":"1"}"#));
         for wrong in [
             r#"{"b":"1","a":"2"}"#,
             r#"{"a":"1","a":"1"}"#,

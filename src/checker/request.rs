@@ -38,7 +38,8 @@ pub enum Operation {
     Scan(Rows),
 }
 
-/// The range of a scan, as key numbers, including both ends. Key names sort like their numbers.
+/// The range of a scan, as key numbers, including both ends. Key names sort like their numbers. If `from` is
+/// greater than `to`, the scan runs in reverse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rows {
     pub from: u16,
@@ -120,8 +121,11 @@ impl ClientRequest {
                     .with("X-KV-After", after.as_deref())
             }
             Operation::Scan(Rows { from, to, rows_max }) => {
-                let start = named("/scan?start=".to_owned(), *from);
-                let mut target = named(start + "&end=", *to);
+                let start = named("/scan?start=".to_owned(), *from.min(to));
+                let mut target = named(start + "&end=", *from.max(to));
+                if from > to {
+                    target.push_str("&reverse=true");
+                }
                 if let Some(rows_max) = rows_max {
                     target.push_str(&format!("&limit={rows_max}"));
                 }

@@ -6,9 +6,10 @@ use std::io::ErrorKind;
 use super::encoding::Encoding;
 pub use super::encoding::{value_in, value_text};
 use super::history::{Outcome, ReadKind, ReadResult, RecordedOp};
-use super::listing::listed;
+use super::listing::listed_in_direction;
 use super::request::Operation;
 pub use super::request::Rows;
+use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::http::client::Answer;
 use crate::remote::connection::{ClientError, Response};
@@ -142,9 +143,15 @@ pub fn rows_in(
 ) -> Result<Vec<(u16, Option<u64>)>, String> {
     let Rows { from, to, rows_max } = range;
     let mut found = BTreeMap::new();
-    for (name, text) in &listed(body)? {
-        let key = (from..=to).find(|key| key_name(*key) == *name);
+    let direction = match from > to {
+        true => Direction::Reverse,
+        false => Direction::Forward,
+    };
+    let mut last = None;
+    for (name, text) in &listed_in_direction(body, direction)? {
+        let key = (from.min(to)..=from.max(to)).find(|key| key_name(*key) == *name);
         let key = key.ok_or_else(|| format!("{name} was not asked for"))?;
+        last = Some(key);
         found.insert(key, value_in(text.as_bytes(), value_bytes_max)?);
     }
     let full = rows_max.is_some_and(|rows_max| found.len() >= rows_max);
@@ -152,11 +159,8 @@ pub fn rows_in(
         return Err("more rows than asked for".to_owned());
     }
     // A full page says nothing about keys after its last row.
-    let end = match (full, found.last_key_value()) {
-        (true, Some((last, _))) => *last,
-        _ => to,
-    };
-    Ok((from..=end)
+    let end = last.filter(|_| full).unwrap_or(to);
+    Ok((from.min(end)..=from.max(end))
         .map(|key| (key, found.get(&key).copied()))
         .collect())
 }

@@ -24,12 +24,14 @@
 //! A stream whose source has failed is abandoned. The rows that it has returned still count, and new streams that
 //! continue after its last key replace it.
 //!
-//! The merge does not know the bounds or the limit of the scan, and does not report which replicas were stale.
+//! The merge does not know the bounds or the limit of the scan, and does not report which replicas were stale. In a
+//! reverse scan the order of keys is inverted, so that "smallest" and "after" refer to descending keys.
 
 use std::cmp::Ordering;
 
 use crate::base::record::Row;
 use crate::base::rows::Rows;
+use crate::base::scan::Direction;
 
 #[doc(hidden)]
 pub use crate::cluster::released::in_merge::*;
@@ -59,12 +61,19 @@ pub struct Merge {
     /// The number of streams, rounded up to a power of two.
     width: usize,
     /// The streams that need a page, until the driver takes them.
-    stream: Vec<usize>,
+    needing_page: Vec<usize>,
     /// The streams whose current page is used up. The page is dropped only at the next step, because the last emitted
     /// row may borrow from it.
     spent: Vec<usize>,
     /// The memory of all buffered pages.
     held_bytes: usize,
+    direction: Direction,
+    /// The row that the last step has emitted.
+    emitted: RowRef,
+    /// The number of keys whose newest row was a tombstone.
+    deleted_keys: u64,
+    /// The number of rows that had another version than a row of the same key in another stream.
+    disagreements: u64,
 }
 
 /// The buffered rows of one source.
@@ -94,7 +103,7 @@ enum Phase {
     Ended,
 }
 
-/// The position of a stream in the merge. The order of the variants and fields is the order of the merge.
+/// The position of a stream in the merge. The order of the variants and fields is that of a forward merge.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Position<'a> {
     /// The stream has returned no page yet, so the merge waits for it.
@@ -113,7 +122,7 @@ enum KeyState {
 }
 
 /// The location of a row that has been taken from its stream. It is valid until the next step.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct RowRef {
     stream: usize,
     /// The index of the row in the stream's current page.
@@ -124,16 +133,25 @@ impl Merge {
     /// Returns a merge of the streams 0 to `streams` - 1, each of which needs its first page.
     #[must_use]
     pub fn new(streams: usize) -> Merge {
-        let mut merge = Merge {
+        let mut merge = Merge::in_direction(Direction::Forward);
+        merge.extend(streams, None);
+        merge
+    }
+
+    /// Returns a merge without streams. [`Merge::extend`] must be called before anything else.
+    pub(crate) fn in_direction(direction: Direction) -> Merge {
+        Merge {
             streams: Vec::new(),
             tree: Vec::new(),
             width: 0,
-            stream: Vec::with_capacity(streams),
+            needing_page: Vec::new(),
             spent: Vec::new(),
             held_bytes: 0,
-        };
-        merge.extend(streams, None);
-        merge
+            direction,
+            emitted: RowRef::default(),
+            deleted_keys: 0,
+            disagreements: 0,
+        }
     }
 
     /// Adds streams that start after the key `after`, each of which needs its first page.
@@ -156,7 +174,7 @@ impl Merge {
 
     /// Ends a stream after the rows that it has already returned. A page that is still in flight must not be added.
     pub fn abandon(&mut self, at: usize) {
-        self.stream.retain(|stream| *stream != at);
+        self.needing_page.retain(|stream| *stream != at);
         self.streams[at].phase = Phase::Ended;
         self.replay(at);
     }
@@ -175,7 +193,7 @@ impl Merge {
 
     /// Takes the next page request: the index of the stream, and the key after which the page starts.
     pub fn next_page_request(&mut self) -> Option<(usize, Option<Box<[u8]>>)> {
-        let at = self.stream.pop()?;
+        let at = self.needing_page.pop()?;
         let stream = &mut self.streams[at];
         stream.phase = Phase::Requested;
         Some((at, stream.upto.clone()))
@@ -190,7 +208,9 @@ impl Merge {
     ) -> Result<(), InvalidPage> {
         self.drop_spent_pages();
         let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
-        if stream.phase != Phase::Requested || !stream.is_valid_page(&rows, resume.as_deref()) {
+        if stream.phase != Phase::Requested
+            || !stream.is_valid_page(&rows, resume.as_deref(), self.direction)
+        {
             return Err(InvalidPage);
         }
         let moves = stream.rows_left() == 0;
@@ -228,9 +248,40 @@ impl Merge {
             }
             let winner = self.take_key(first);
             if self.row(winner).entry.value().is_some() {
+                self.emitted = winner;
                 return Next::Row(self.row(winner));
             }
+            self.deleted_keys += 1;
         }
+    }
+
+    /// Returns the row that [`Merge::next`] has just returned.
+    pub(super) fn last_row(&self) -> Row<'_> {
+        self.row(self.emitted)
+    }
+
+    /// Returns true if a stream had a row for `key`, the key that [`Merge::next`] has just returned.
+    pub(super) fn has_returned(&self, at: usize, key: &[u8]) -> bool {
+        let stream = &self.streams[at];
+        let taken = stream.at.checked_sub(1).and_then(|at| stream.page.get(at));
+        taken.is_some_and(|row| row.key == key)
+    }
+
+    /// Returns the key at which the merge stands, or `None` if it is done or waits for the first page of a stream. All
+    /// keys before that one have been emitted or left out.
+    pub(crate) fn current_key(&self) -> Option<&[u8]> {
+        match self.streams[self.top()?].position() {
+            Position::At(key, _) => Some(key),
+            Position::NotStarted | Position::Ended => None,
+        }
+    }
+
+    pub(super) fn deleted_keys(&self) -> u64 {
+        self.deleted_keys
+    }
+
+    pub(super) fn disagreements(&self) -> u64 {
+        self.disagreements
     }
 
     /// Returns the memory of all buffered pages.
@@ -256,6 +307,8 @@ impl Merge {
             && row.key == best.key
         {
             let newer = row.entry.order(&best.entry) == Ordering::Greater;
+            let differs = row.entry.version != best.entry.version;
+            self.disagreements += u64::from(differs);
             let row = self.take_row(at);
             if newer {
                 winner = row;
@@ -300,7 +353,7 @@ impl Merge {
         let stream = &mut self.streams[at];
         if stream.rows_left() <= 1 && stream.phase == Phase::Buffered {
             stream.phase = Phase::NeedsPage;
-            self.stream.push(at);
+            self.needing_page.push(at);
         }
     }
 
@@ -333,8 +386,25 @@ impl Merge {
     fn smaller(&self, node: usize) -> usize {
         let (left, right) = (self.winner(2 * node), self.winner(2 * node + 1));
         match (self.streams.get(left), self.streams.get(right)) {
-            (Some(mine), Some(theirs)) if theirs.position() < mine.position() => right,
+            (Some(mine), Some(theirs))
+                if theirs.position().precedes(&mine.position(), self.direction) =>
+            {
+                right
+            }
             _ => left,
+        }
+    }
+}
+
+impl Position<'_> {
+    #[inline]
+    fn precedes(&self, other: &Position<'_>, direction: Direction) -> bool {
+        match (self, other) {
+            (Position::At(key, state), Position::At(other_key, other_state)) => {
+                let by_key = direction.order(key, other_key);
+                by_key.then(state.cmp(other_state)).is_lt()
+            }
+            _ => self < other,
         }
     }
 }
@@ -374,17 +444,17 @@ impl Stream {
     /// True if the page is a valid continuation of this stream. The page comes from another node, so it must be
     /// checked: unordered rows would be emitted out of order, and a `resume` that does not advance would be requested
     /// forever.
-    fn is_valid_page(&self, rows: &Rows, resume: Option<&[u8]>) -> bool {
+    fn is_valid_page(&self, rows: &Rows, resume: Option<&[u8]>, direction: Direction) -> bool {
         let mut last = self.upto.as_deref();
         for row in rows.iter() {
-            if last.is_some_and(|last| row.key <= last) {
+            if last.is_some_and(|last| direction.order(row.key, last).is_le()) {
                 return false;
             }
             last = Some(row.key);
         }
         match (resume, last) {
-            (Some(resume), Some(last)) if rows.is_empty() => resume > last,
-            (Some(resume), Some(last)) => resume >= last,
+            (Some(resume), Some(last)) if rows.is_empty() => direction.order(resume, last).is_gt(),
+            (Some(resume), Some(last)) => direction.order(resume, last).is_ge(),
             _ => true,
         }
     }

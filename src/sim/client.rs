@@ -44,7 +44,7 @@ impl Client {
             rt: rt.clone(),
             id,
             encoding: config.wording.clone(),
-            workload: client::Client::new(id, plan.seed, config),
+            workload: client::Client::new(id, plan.seed, config).with_reverse_scans(),
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             connection: Connection::new(rt),

@@ -22,6 +22,7 @@
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
 use super::codec::Malformed;
+use super::extension::Extension;
 use super::message::{Message, RefusalReason};
 use super::proof::Mac;
 use crate::base::codec::{Cursor, Short};
@@ -82,13 +83,23 @@ pub enum FrameError {
 /// If the body is longer than `FRAME_BODY_BYTES_MAX`. Callers that collect rows for a message must stay below that
 /// limit.
 pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
+    put_extended(out, id, message, Extension::None);
+}
+
+/// Like [`put`], for a message with an extension.
+pub(crate) fn put_extended(
+    out: &mut Vec<u8>,
+    id: u64,
+    message: &Message<'_>,
+    extension: Extension,
+) {
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
-    out.extend_from_slice(&[VERSION, message.kind()]);
+    out.extend_from_slice(&[VERSION, extension.kind(message)]);
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&id.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    message.put_body(out);
+    extension.put_body(out, message);
     let (head, body) = out[start..].split_at_mut(FRAME_HEAD_BYTES);
     assert!(
         body.len() <= FRAME_BODY_BYTES_MAX,
@@ -103,19 +114,37 @@ pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
 /// Decodes the frame at the start of `bytes`, and returns it with its length. Returns `None` while the frame is
 /// incomplete.
 pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_within(bytes, FRAME_BODY_BYTES_MAX)
+    next_plain(bytes, FRAME_BODY_BYTES_MAX)
+}
+
+/// A frame with its extension and its length.
+pub(crate) type ExtendedFrame<'a> = (Frame<'a>, Extension, usize);
+
+/// Like [`next`], but also decodes extended messages, which `next` returns as unknown.
+pub(crate) fn next_extended(bytes: &[u8]) -> Result<Option<ExtendedFrame<'_>>, FrameError> {
+    next_within(bytes, FRAME_BODY_BYTES_MAX, Extension::read)
 }
 
 /// Like [`next`], for an initiator that has not authenticated yet. A frame that is longer than a proof is rejected by
 /// its header, so that an unauthenticated peer cannot make this node buffer a long frame.
 pub fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_within(bytes, size_of::<Mac>())
+    next_plain(bytes, size_of::<Mac>())
 }
 
-fn next_within(
+fn next_plain(
     bytes: &[u8],
     body_bytes_max: usize,
 ) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+    let read = |kind, body| Ok((Message::read(kind, body)?, Extension::None));
+    let next = next_within(bytes, body_bytes_max, read)?;
+    Ok(next.map(|(frame, _, count)| (frame, count)))
+}
+
+fn next_within<'a>(
+    bytes: &'a [u8],
+    body_bytes_max: usize,
+    read: impl FnOnce(u8, &'a [u8]) -> Result<(Message<'a>, Extension), Malformed>,
+) -> Result<Option<ExtendedFrame<'a>>, FrameError> {
     let mut cursor = Cursor::new(bytes);
     let Ok(head) = FrameHeader::read(&mut cursor) else {
         return Ok(None);
@@ -138,13 +167,13 @@ fn next_within(
     if crc(covered, body) != head.crc {
         return Err(FrameError::Checksum);
     }
-    let message =
-        Message::read(head.kind, body).map_err(|Malformed| FrameError::Body { kind: head.kind })?;
+    let (message, extension) =
+        read(head.kind, body).map_err(|Malformed| FrameError::Body { kind: head.kind })?;
     let frame = Frame {
         id: head.id,
         message,
     };
-    Ok(Some((frame, FRAME_HEAD_BYTES + body_bytes)))
+    Ok(Some((frame, extension, FRAME_HEAD_BYTES + body_bytes)))
 }
 
 /// Passes the received input to `take`: the bytes that earlier calls left in `buffered`, followed by `bytes`. `take`

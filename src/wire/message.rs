@@ -9,6 +9,7 @@
 //!           [from] [after] [to] [slices 512]  85 Digest   version, sum u32
 //! 05 Proof  mac 32                            86 Page     flags u8, [resume], rows
 //! 06 Compare                                  87 Same, 88 Heads: see `anti_entropy`
+//! 07 ScanWith                                 89 LivePage: see `extension`
 //! 10 to 14                                    90 to 92: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -172,7 +173,7 @@ const REPLY_BIT: u8 = 0x80;
 const PING: u8 = 0x01;
 const WRITE: u8 = 0x02;
 const READ: u8 = 0x03;
-const SCAN: u8 = 0x04;
+pub(super) const SCAN: u8 = 0x04;
 const PROOF: u8 = 0x05;
 const COMPARE: u8 = 0x06;
 const PONG: u8 = REPLY_BIT | 0x01;
@@ -180,7 +181,7 @@ const WRITTEN: u8 = REPLY_BIT | 0x02;
 const REFUSED: u8 = REPLY_BIT | 0x03;
 const GOT: u8 = REPLY_BIT | 0x04;
 const DIGEST: u8 = REPLY_BIT | 0x05;
-const PAGE: u8 = REPLY_BIT | 0x06;
+pub(super) const PAGE: u8 = REPLY_BIT | 0x06;
 const SAME: u8 = REPLY_BIT | 0x07;
 const HEADS: u8 = REPLY_BIT | 0x08;
 

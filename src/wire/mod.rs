@@ -32,6 +32,7 @@
 pub mod anti_entropy;
 mod codec;
 pub mod epochs;
+pub(crate) mod extension;
 pub mod frame;
 pub mod hello;
 pub mod message;

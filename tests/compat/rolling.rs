@@ -209,6 +209,62 @@ fn a_released_cluster_is_upgraded_node_by_node_and_back() {
 }
 
 #[test]
+fn scans_in_both_directions_work_beside_released_members() {
+    for commit in RELEASED {
+        match released(commit) {
+            Ok(program) => scan_during_upgrade(&program),
+            Err(why) => println!("skipped: {why}"),
+        }
+    }
+}
+
+/// Upgrades one member and then another. Each misses some deletions while it is down.
+fn scan_during_upgrade(program: &Path) {
+    let mut mixed = MixedCluster::start(program);
+    let mut live: Vec<String> = (0..1000).map(|n| format!("job:{n:04}")).collect();
+    let post = |node: &Node, target: &str, body: &str| {
+        let answer = node.connect().post(target, body.as_bytes());
+        assert_eq!(answer.expect("an answer").status, 200, "{target}");
+    };
+    let item = |key| serde_json::json!({"key": key, "value": "v"});
+    let batch = serde_json::json!({"items": live.iter().map(item).collect::<Vec<_>>()});
+    post(&mixed.nodes[0], "/batch?w=3", &batch.to_string());
+    for upgraded in 1..=2 {
+        assert_eq!(mixed.nodes.remove(upgraded - 1).stop().code(), Some(0));
+        for key in live.drain(live.len() - 42..live.len() - 2) {
+            post(&mixed.nodes[0], &format!("/delete?key={key}"), "");
+        }
+        let node = mixed.member(upgraded - 1, None);
+        mixed.nodes.insert(upgraded - 1, node);
+        mixed.wait_until_healthy();
+        let descending: Vec<String> = live.iter().rev().cloned().collect();
+        let queries = [
+            ("", &live[..]),
+            ("&reverse=true&limit=3", &descending[..3]),
+            ("&reverse=true", &descending[..]),
+            (
+                "&reverse=true&prefix=job:00",
+                &descending[live.len() - 100..],
+            ),
+        ];
+        for (at, node) in mixed.nodes.iter().enumerate() {
+            // Not every released coordinator scans in reverse.
+            for (query, keys) in &queries[..if at < upgraded { 4 } else { 1 }] {
+                let rows: Vec<String> = keys.iter().map(|key| format!("{key:?}:\"v\"")).collect();
+                let wanted = (200, format!("{{{}}}\n", rows.join(",")));
+                for r in [2, 3] {
+                    let found = get(node, &format!("/scan?r={r}{query}"));
+                    assert_eq!(
+                        found, wanted,
+                        "{upgraded} upgraded, node {at}, r={r}{query}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded() {
     for commit in RELEASED {
         let program = match released(commit) {

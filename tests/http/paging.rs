@@ -53,6 +53,14 @@ fn a_client_pages_with_the_cursor_and_the_same_other_parameters() {
 }
 
 #[test]
+fn a_client_reads_a_whole_range_in_reverse_without_a_limit() {
+    let page = scan(&filled(), "prefix=q&reverse=true", 200);
+    let keys: Vec<String> = serde_json::from_slice(&page.body).unwrap();
+    assert!(keys.iter().eq(KEYS[1..7].iter().rev()), "{keys:?}");
+    assert_eq!(page.field("X-KV-Cursor"), None);
+}
+
+#[test]
 fn a_damaged_cursor_is_refused_instead_of_skipping_rows() {
     let server = filled();
     let page = scan(&server, "limit=2", 200);

@@ -134,7 +134,10 @@ impl Coordinator {
             }
             (ReplyTo::Request(ticket), reply) => self.on_local_reply(ticket, reply),
             (ReplyTo::ScanPage { scan, source }, Reply::Page(page)) => {
-                self.on_local_page(scan, source, page)
+                self.on_local_page(scan, source, page, false)
+            }
+            (ReplyTo::ScanPage { scan, source }, Reply::LivePage(page)) => {
+                self.on_local_page(scan, source, Ok(page), true)
             }
             (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
                 self.on_local_repair(ticket, outcome)

@@ -11,7 +11,6 @@ use super::EventLoop;
 use crate::node::coordinator::ClusterState;
 use crate::node::reconfig::{CoreParts, Reconfig};
 use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext};
-use crate::node::replica::requests;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
@@ -121,9 +120,7 @@ impl EventLoop<'_> {
         let mut touched: Vec<Token> = Vec::new();
         for (request_id, digest, reply) in replies.drain(..) {
             if let Some(link) = self.inbound_links.get_mut(&request_id.token) {
-                requests::with_message(&reply, digest, |message| {
-                    link.reply(request_id.id, message)
-                });
+                link.deliver(request_id.id, &reply, digest);
                 touched.push(request_id.token);
             }
         }

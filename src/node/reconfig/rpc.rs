@@ -22,7 +22,7 @@ use crate::rt::net::{Net, Token};
 use crate::wire::epochs::{EpochMessage, put_rpc};
 use crate::wire::frame;
 use crate::wire::hello::{
-    HelloResponse, PROTOCOL_VERSION_CURRENT, protocol_version, put_protocol_version,
+    HelloResponse, PROTOCOL_VERSION_EPOCHS, protocol_version, put_protocol_version,
 };
 use crate::wire::message::Message;
 
@@ -212,7 +212,7 @@ impl OpenRpc {
             status => return Err(describe_refusal(status, head.body)),
         }
         let pairs = fields::pairs(head.fields());
-        if protocol_version(pairs.iter().copied()) < PROTOCOL_VERSION_CURRENT {
+        if protocol_version(pairs.iter().copied()) < PROTOCOL_VERSION_EPOCHS {
             return Err(EARLIER_VERSION.to_owned());
         }
         let answer = HelloResponse::read(pairs)

@@ -9,15 +9,17 @@
 
 use std::io;
 
+use super::requests::with_message;
 use crate::base::limits::PEER_UNSENT_BYTES_MAX;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
-use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck};
+use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::EpochMessage;
+use crate::wire::extension::Extension;
 use crate::wire::frame;
 use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
@@ -87,14 +89,19 @@ pub(super) struct ReplyWriter<'a> {
 impl ReplyWriter<'_> {
     /// Appends the reply. A peer that would misread row metadata gets a refusal instead of a message that has any.
     pub(super) fn send(&mut self, message: &Message<'_>) {
+        self.send_extended(message, Extension::None);
+    }
+
+    fn send_extended(&mut self, message: &Message<'_>, extension: Extension) {
         let refused = Message::Refused {
             why: RefusalReason::Unreadable,
         };
         let is_misread = self.is_legacy && message.has_row_meta();
-        frame::put(
+        frame::put_extended(
             self.out,
             self.request_id.id,
             if is_misread { &refused } else { message },
+            extension,
         );
     }
 }
@@ -172,7 +179,21 @@ impl InboundLink {
         self.flush(context.net)
     }
 
-    /// Appends a reply that had to wait. `InboundLink::flush` sends it.
+    /// Appends a reply that had to wait. `InboundLink::flush` sends it. If `digest` is true, the peer wants only the
+    /// digest of an entry.
+    pub(crate) fn deliver(&mut self, id: u64, reply: &Reply, digest: bool) {
+        let extension = match reply {
+            Reply::LivePage(_) => Extension::OmitsDeadRows,
+            _ => Extension::None,
+        };
+        if self.state == LinkState::Serving {
+            with_message(reply, digest, |message| {
+                self.reply_writer(id).send_extended(message, extension)
+            });
+        }
+    }
+
+    /// Appends a reply. `InboundLink::flush` sends it.
     pub(crate) fn reply(&mut self, id: u64, message: &Message<'_>) {
         if self.state == LinkState::Serving {
             self.reply_writer(id).send(message);
@@ -246,15 +267,16 @@ impl InboundLink {
         let mut used = 0;
         loop {
             let next = match self.is_authenticated {
-                true => frame::next(&bytes[used..]),
-                false => frame::next_unauthenticated(&bytes[used..]),
+                true => frame::next_extended(&bytes[used..]),
+                false => frame::next_unauthenticated(&bytes[used..])
+                    .map(|next| next.map(|(frame, count)| (frame, Extension::None, count))),
             };
-            let Some((frame, count)) = next.map_err(broken)? else {
+            let Some((frame, extension, count)) = next.map_err(broken)? else {
                 return Ok(used);
             };
             used += count;
             self.last_frame_at = context.shards.rt.now();
-            self.serve(context, frame.id, frame.message)?;
+            self.serve(context, frame.id, frame.message, extension)?;
         }
     }
 
@@ -263,6 +285,7 @@ impl InboundLink {
         context: &mut LinkContext<'_>,
         id: u64,
         message: Message<'_>,
+        extension: Extension,
     ) -> Result<(), LinkClosed> {
         if let Message::Proof { mac } = &message {
             let secret = context
@@ -282,7 +305,7 @@ impl InboundLink {
                 "it sent a response instead of a request".to_owned(),
             ));
         }
-        if let Err(why) = self.execute(context, id, message) {
+        if let Err(why) = self.execute(context, id, message, extension) {
             self.reply(id, &Message::Refused { why });
         }
         Ok(())
@@ -305,6 +328,7 @@ impl InboundLink {
         context: &mut LinkContext<'_>,
         id: u64,
         message: Message<'_>,
+        extension: Extension,
     ) -> Result<(), RefusalReason> {
         match message {
             Message::Epochs(EpochMessage::Mark { oldest, newest }) => {
@@ -312,13 +336,8 @@ impl InboundLink {
                 return Ok(());
             }
             Message::Epochs(EpochMessage::Ask(rpc)) if self.peer.is_rpc => {
-                context.epoch_rpcs.push((
-                    PeerRequestId {
-                        token: self.token,
-                        id,
-                    },
-                    rpc.into(),
-                ));
+                let request_id = self.reply_writer(id).request_id;
+                context.epoch_rpcs.push((request_id, rpc.into()));
                 return Ok(());
             }
             Message::Proof { .. } => return Ok(()),
@@ -357,7 +376,7 @@ impl InboundLink {
             Message::Read { key, digest_only } => {
                 context.read(writer, key, digest_only, PromiseCheck::Ignore)
             }
-            Message::Scan(scan) => context.scan(writer.request_id, scan),
+            Message::Scan(scan) => context.scan(writer.request_id, scan, extension),
             Message::Compare(compare) => context.compare(writer.request_id, compare),
             Message::Observe(WatchMessage::Follow(follow)) => {
                 context.follow(writer.request_id, follow)

@@ -13,6 +13,7 @@ use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
 };
 use crate::base::record::{OwnedEntry, Row};
+use crate::base::scan::ScanOptions;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::majority;
 use crate::node::shards::keep_newest_per_key;
@@ -24,6 +25,7 @@ use crate::node::shared::mesh::{
 use crate::store::{Lookup, ScanRange};
 use crate::wire::anti_entropy::Compare;
 use crate::wire::epochs::EpochMessage;
+use crate::wire::extension::Extension;
 use crate::wire::message::{Message, RefusalReason, Scan};
 use crate::wire::paxos::PaxosMessage;
 use crate::wire::watch::WatchMessage;
@@ -186,25 +188,36 @@ impl LinkContext<'_> {
         &mut self,
         request_id: PeerRequestId,
         scan: Scan<'_>,
+        extension: Extension,
     ) -> Result<(), RefusalReason> {
         self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
         if self.members.is_incomplete_in_any(slices) {
             return Err(RefusalReason::Partial);
         }
+        let mut options = match extension {
+            Extension::ScanOptions(options) => options,
+            _ => ScanOptions::default(),
+        };
+        let strips_tombstones = injected_bugs::is_active(Bug::GravesStripped);
+        options.live_at_ms.take_if(|_| strips_tombstones);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {
             from: owned(scan.from),
             after: owned(scan.after),
             to: owned(scan.to),
-            dead: !injected_bugs::is_active(Bug::GravesStripped),
+            dead: !strips_tombstones,
             slices: scan.slices,
             apart: false,
             remains: scan.rows_max == Scan::REMAINS,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
-        self.shards
-            .scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
+        self.shards.scan_with_options(
+            scan.shard,
+            (range, options),
+            rows_max,
+            ReplyTo::Peer(request_id),
+        );
         Ok(())
     }
 
@@ -285,7 +298,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
                 send(&Message::Got { entry });
             }
         }
-        Reply::Page(Ok(page)) => {
+        Reply::Page(Ok(page)) | Reply::LivePage(page) => {
             send(&Message::Page {
                 rows: page.rows.iter().collect(),
                 resume: page.resume.as_deref(),

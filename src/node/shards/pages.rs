@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use super::Shards;
 use crate::base::limits::SCAN_PAGE_BYTES;
+use crate::base::scan::ScanOptions;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
 use crate::store::{Page, ScanRange};
@@ -20,6 +21,7 @@ pub(super) struct Pages {
 struct PageRequest {
     shard: u16,
     range: ScanRange,
+    options: ScanOptions,
     rows_max: usize,
     reply_to: ReplyTo,
     generation: Rc<()>,
@@ -35,11 +37,23 @@ impl Shards {
         rows_max: usize,
         reply_to: ReplyTo,
     ) {
+        self.scan_with_options(shard, (range, ScanOptions::default()), rows_max, reply_to);
+    }
+
+    /// Like [`Shards::scan`], with options. The reply is `Reply::LivePage` if dead rows have been left out.
+    pub(crate) fn scan_with_options(
+        &mut self,
+        shard: u16,
+        (range, options): (ScanRange, ScanOptions),
+        rows_max: usize,
+        reply_to: ReplyTo,
+    ) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
             let request = LocalRequest::Scan {
                 shard,
                 range,
+                options,
                 rows_max,
             };
             return self.send_request(core, reply_to, CoreRequest::Local(request));
@@ -47,6 +61,7 @@ impl Shards {
         self.pages.queued.push_back(PageRequest {
             shard,
             range,
+            options,
             rows_max,
             reply_to,
             generation: Rc::clone(&self.generation),
@@ -77,14 +92,22 @@ impl Shards {
             reading.update(|count| count + 1);
             self.rt.start(async move {
                 let _held = request.generation;
-                let page = match request.rows_max {
+                let (range, options) = (&request.range, request.options);
+                let reply = match request.rows_max {
                     // A request for no rows only checks that the whole shard is readable.
-                    0 => store.check_intact(),
-                    rows_max => store.scan(&request.range, rows_max, SCAN_PAGE_BYTES).await,
+                    0 => store.check_intact().map(|page| Reply::Page(Ok(page))),
+                    rows_max => {
+                        let scanned = store.scan_page(range, options, rows_max, SCAN_PAGE_BYTES);
+                        scanned.await.map(|scanned| match scanned.omits_dead_rows {
+                            true => Reply::LivePage(scanned.page),
+                            false => Reply::Page(Ok(scanned.page)),
+                        })
+                    }
                 };
-                let page = page.map_err(|error| logger.unreadable(&error));
+                let reply =
+                    reply.unwrap_or_else(|error| Reply::Page(Err(logger.unreadable(&error))));
                 reading.update(|count| count - 1);
-                mailbox.push((reply_to, Reply::Page(page)));
+                mailbox.push((reply_to, reply));
             });
         }
     }

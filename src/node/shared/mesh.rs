@@ -21,6 +21,7 @@ use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow};
+use crate::base::scan::ScanOptions;
 use crate::base::version::Version;
 use crate::cluster::change;
 use crate::cluster::quorum::RequiredAcks;
@@ -130,6 +131,7 @@ pub(crate) enum LocalRequest {
     Scan {
         shard: u16,
         range: ScanRange,
+        options: ScanOptions,
         rows_max: usize,
     },
     /// Compare a key range with a peer's, for anti-entropy.
@@ -199,6 +201,8 @@ pub(crate) enum Reply {
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
     Page(Result<Page, Failure>),
+    /// A page from which tombstones or expired values have been omitted.
+    LivePage(Page),
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Snapshot(Box<Snapshot>),

@@ -4,7 +4,6 @@ pub(super) mod backup;
 pub(super) mod metrics;
 pub(super) mod mget;
 pub(super) mod openapi;
-mod reverse_scan;
 pub(super) mod scan;
 pub(super) mod scan_cursor;
 pub(super) mod watch;

@@ -5,8 +5,8 @@
 
 use std::borrow::Cow;
 
-use super::reverse_scan::{PROBE, ReverseScan};
 use super::scan_cursor;
+use crate::base::scan::Direction;
 use crate::cluster::quorum::RequiredAcks;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
@@ -17,26 +17,19 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::scan::ScanChunk;
+use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 
 /// The state of the response to a scan.
 pub(crate) struct ScanResponse {
-    /// The ticket of the scan in the coordinator, or of the current probe of a reverse scan.
+    /// The ticket of the scan in the coordinator.
     pub ticket: u64,
     /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
     kind: ContentType,
-    /// Set for a reverse scan.
-    probing: Option<Box<Probing>>,
-}
-
-/// A reverse scan, with what is needed to start its next probe.
-struct Probing {
-    reverse: ReverseScan,
-    request_id: RequestId,
-    needed: RequiredAcks,
+    direction: Direction,
 }
 
 /// The state of a streamed response after a call such as [`ScanResponse::write_ready`].
@@ -58,7 +51,7 @@ impl ScanResponse {
             ticket,
             kind: format.kind(),
             stream: None,
-            probing: None,
+            direction: Direction::Forward,
         }
     }
 
@@ -70,20 +63,23 @@ impl ScanResponse {
         rows_max: Option<u64>,
         (format, reverse): (RowFormat, bool),
     ) -> Result<ScanResponse, Failure> {
-        let Some(rows_max) = rows_max.filter(|_| reverse) else {
-            let ticket =
-                coordinator.start_scan(request_id, bounds, rows_max, needed, format.writer())?;
-            return Ok(ScanResponse::new(ticket, format));
+        let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
+        let direction = match reverse {
+            true => Direction::Reverse,
+            false => Direction::Forward,
         };
-        let reverse = ReverseScan::new(bounds.each_ref().map(Option::as_deref), rows_max, format);
-        let probing = Probing {
-            reverse,
-            request_id,
-            needed,
+        let query = ScanQuery {
+            from,
+            to,
+            direction,
+            rows_max,
+            writer: format.writer(),
         };
-        let mut response = ScanResponse::new(probing.start(coordinator)?, format);
-        response.probing = Some(Box::new(probing));
-        Ok(response)
+        let ticket = coordinator.start_scan(request_id, query, needed)?;
+        Ok(ScanResponse {
+            direction,
+            ..ScanResponse::new(ticket, format)
+        })
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
@@ -94,9 +90,6 @@ impl ScanResponse {
         options: ResponseOptions,
         bytes_max: usize,
     ) -> StreamProgress {
-        if let Some(probing) = &mut self.probing {
-            return probing.write_ready(context, &mut self.ticket, options, self.kind);
-        }
         let (out, date) = (&mut *context.out, &context.encoder.date);
         let progress = loop {
             match context.coordinator.next_scan_chunk(self.ticket) {
@@ -114,16 +107,14 @@ impl ScanResponse {
                         return StreamProgress::OutputFull;
                     }
                 }
-                ScanChunk::Last { rows, after } => {
+                ScanChunk::Last { rows, next } => {
                     match self.stream {
                         Some(stream) => {
                             stream.piece(out, rows);
                             stream.end(out);
                         }
                         None => {
-                            // Appending a zero byte gives the smallest key that is greater than `key`.
-                            let next = after.map(|key| [key, b"\0"].concat());
-                            let next = next.as_deref().map(|key| (key, false));
+                            let next = next.map(|key| (key, self.direction == Direction::Reverse));
                             put_unchunked(out, date, (options, self.kind), rows, next);
                         }
                     }
@@ -141,54 +132,6 @@ impl ScanResponse {
         };
         context.coordinator.end_scan(self.ticket);
         progress
-    }
-}
-
-impl Probing {
-    /// Starts the next probe, and returns its ticket.
-    fn start(&self, coordinator: &mut Coordinator) -> Result<u64, Failure> {
-        let (bounds, rows_max) = self.reverse.probe();
-        let bounds = bounds.map(|bound| (!bound.is_empty()).then_some(bound.into()));
-        coordinator.start_scan(self.request_id, bounds, Some(rows_max), self.needed, &PROBE)
-    }
-
-    /// Like [`ScanResponse::write_ready`], for a reverse scan. `ticket` identifies the current probe, and is updated
-    /// when the next one starts.
-    fn write_ready(
-        &mut self,
-        context: &mut Context<'_>,
-        ticket: &mut u64,
-        options: ResponseOptions,
-        kind: ContentType,
-    ) -> StreamProgress {
-        loop {
-            let is_complete = match context.coordinator.next_scan_chunk(*ticket) {
-                ScanChunk::Waiting => return StreamProgress::Waiting,
-                ScanChunk::Last { rows, after } => Ok(self.reverse.on_probe(rows, after)),
-                ScanChunk::Failed(failure) => Err(failure),
-                ScanChunk::Part(_) => unreachable!("a scan with a limit is one piece"),
-            };
-            context.coordinator.end_scan(*ticket);
-            if is_complete == Ok(true) {
-                let (body, next) = (&self.reverse.body, self.reverse.next.as_deref());
-                let next = next.map(|key| (key, true));
-                put_unchunked(
-                    context.out,
-                    &context.encoder.date,
-                    (options, kind),
-                    body,
-                    next,
-                );
-                return StreamProgress::Done;
-            }
-            match is_complete.and_then(|_| self.start(context.coordinator)) {
-                Ok(next) => *ticket = next,
-                Err(failure) => {
-                    context.encoder.error(context.out, options, &failure.into());
-                    return StreamProgress::Done;
-                }
-            }
-        }
     }
 }
 

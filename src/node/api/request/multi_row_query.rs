@@ -64,9 +64,6 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
                 "count cannot be combined with keys, reverse or format=ndjson",
             ));
         }
-        _ if reverse && rows_max.is_none() => {
-            return Err(ApiError::BadParameter("reverse needs a limit"));
-        }
         row_format => row_format,
     };
     Ok(Op::Scan {

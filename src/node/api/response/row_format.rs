@@ -36,6 +36,7 @@ impl RowFormat {
                 row: put_member,
                 end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"{}\n" } else { b"}\n" }),
                 growth: GROWTH,
+                needs_values: true,
             },
             RowFormat::Keys => &RowWriter {
                 row: |out, row, first| {
@@ -44,21 +45,25 @@ impl RowFormat {
                 },
                 end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"[]\n" } else { b"]\n" }),
                 growth: GROWTH,
+                needs_values: false,
             },
             RowFormat::Lines => &RowWriter {
                 row: |out, row, _| put_line(out, row, true),
                 end: put_last_line,
                 growth: GROWTH,
+                needs_values: true,
             },
             RowFormat::KeyLines => &RowWriter {
                 row: |out, row, _| put_line(out, row, false),
                 end: put_last_line,
                 growth: GROWTH,
+                needs_values: false,
             },
             RowFormat::Count => &RowWriter {
                 row: |_, _, _| {},
                 end: |out, rows, _| out.extend(format!("{{\"count\":{rows}}}\n").bytes()),
                 growth: 0,
+                needs_values: false,
             },
         }
     }

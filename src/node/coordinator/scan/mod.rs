@@ -7,15 +7,14 @@
 //! consumed. A client that does not read stops the scan, with at most two pages per source in memory.
 //!
 //! A scan with a limit is always returned in one piece. It ends at the limit or at about `SCAN_BUFFER_BYTES`, whichever
-//! comes first, and names the key after which the rest begins.
+//! comes first, and names the key at which the rest begins.
 
 pub(crate) mod merge;
 mod replicas;
 
-use std::borrow::Cow;
 use std::cell::Cell;
 
-use self::merge::{RowWriter, ScanMerge, ScanProgress};
+use self::merge::{PageRequest, ScanMerge, ScanProgress, ScanQuery};
 use self::replicas::ScanReplicas;
 use super::{Coordinator, Pending};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
@@ -25,15 +24,14 @@ use crate::cluster::quorum::RequiredAcks;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
-use crate::node::sources::{ScanSource, page_request};
-use crate::store::{Page, ScanRange};
+use crate::node::sources::page_request;
+use crate::store::Page;
+use crate::store::scan::ScanPage;
 use crate::wire::message::RefusalReason;
 
 /// A scan in progress for one client.
 pub(super) struct PendingScan {
     pub(super) request_id: RequestId,
-    /// True if the client has set a limit on the number of rows.
-    limited: bool,
     pub(super) scan: ScanMerge,
     /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
     /// more are written.
@@ -55,10 +53,10 @@ pub(crate) enum ScanChunk<'a> {
     Waiting,
     /// Rows, with more to follow.
     Part(&'a [u8]),
-    /// The last rows, or all of them. `after` is set if a limit ended the response, and more rows may follow that key.
+    /// The last rows, or all of them. `next` is set if a limit ended the response, and the scan continues at that key.
     Last {
         rows: &'a [u8],
-        after: Option<&'a [u8]>,
+        next: Option<&'a [u8]>,
     },
     /// The scan has failed, and the rest of the response will not come.
     Failed(Failure),
@@ -69,9 +67,23 @@ impl PendingScan {
     fn has_output(&self) -> bool {
         self.failure.is_some()
             || match self.progress {
-                ScanProgress::Done { .. } | ScanProgress::Full => true,
-                ScanProgress::Blocked => self.is_streaming && !self.body.is_empty(),
+                ScanProgress::Done | ScanProgress::Full => true,
+                ScanProgress::Blocked | ScanProgress::Disputed => {
+                    self.is_streaming && !self.body.is_empty()
+                }
             }
+    }
+
+    /// Adds a page of a source. An invalid page counts as a failure of that source.
+    fn add(&mut self, source: usize, page: Page, omits_dead_rows: bool) -> Result<(), Failure> {
+        let added = self.scan.add(
+            source,
+            ScanPage {
+                page,
+                omits_dead_rows,
+            },
+        );
+        added.map_err(|InvalidPage| Failure::Lost)
     }
 
     /// Updates this scan's share of `sum`, the bytes that all scans hold.
@@ -87,21 +99,17 @@ impl Coordinator {
     pub(crate) fn start_scan(
         &mut self,
         request_id: RequestId,
-        [from, to]: [Option<Cow<'_, [u8]>>; 2],
-        rows_max: Option<u64>,
+        query: ScanQuery,
         needed: RequiredAcks,
-        writer: &'static RowWriter,
     ) -> Result<u64, Failure> {
         if self.scans >= SCANS_PER_CORE_MAX {
             return Err(Failure::Busy);
         }
-        let owned = |end: Cow<'_, [u8]>| end.into_owned().into_boxed_slice();
         let sources = self.choose_scan_sources(needed)?;
-        let mut scan = ScanMerge::new(from.map(owned), to.map(owned), rows_max, sources, writer);
-        scan.now_ms = self.shards.now_ms();
+        let replicas = ScanReplicas::new(needed, self.epoch(), query.direction);
+        let scan = ScanMerge::new(query, sources, self.shards.now_ms());
         let ticket = self.pending.insert(Pending::Scan(Box::new(PendingScan {
             request_id,
-            limited: rows_max.is_some(),
             scan,
             body: Vec::new(),
             taken: false,
@@ -109,7 +117,7 @@ impl Coordinator {
             is_streaming: false,
             failure: None,
             accounted_bytes: 0,
-            replicas: ScanReplicas::new(needed, self.epoch()),
+            replicas,
         })));
         self.scans += 1;
         self.advance_scan(ticket, SCAN_BUFFER_BYTES);
@@ -138,8 +146,8 @@ impl Coordinator {
         let before = pending.accounted_bytes;
         let bytes = &self.shards.memory.scans;
         pending.update_memory(bytes);
-        let writes = pending.body.len() < bytes_max
-            && !matches!(pending.progress, ScanProgress::Done { .. });
+        let writes = (pending.body.len() < bytes_max || pending.scan.is_limited())
+            && pending.progress != ScanProgress::Done;
         let more = match writes {
             true => pending.scan.write_bytes_max(bytes_max),
             false => 0,
@@ -158,57 +166,56 @@ impl Coordinator {
             pending.progress = pending.scan.write(&mut pending.body, bytes_max);
             pending.update_memory(bytes);
         }
+        if pending.progress == ScanProgress::Disputed {
+            pending.progress = ScanProgress::Blocked;
+            self.resolve_scan_dispute(ticket);
+        }
         // A page request that fails replaces its source, which can make further pages necessary.
-        while let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket)
-            && pending.failure.is_none()
-            && let Some((at, range, rows_max)) = pending.scan.next_page_request()
-        {
-            if let Some(source) = pending.scan.source(at).cloned() {
-                self.request_page(ticket, at, &source, range, rows_max);
-            }
+        while let Some(request) = self.next_page_request(ticket) {
+            self.request_page(ticket, request);
         }
     }
 
-    fn request_page(
-        &mut self,
-        ticket: u64,
-        at: usize,
-        source: &ScanSource,
-        range: ScanRange,
-        rows_max: usize,
-    ) {
-        let shard = source.shard;
+    /// Returns the next page that a scan needs, unless the scan has failed.
+    fn next_page_request(&mut self, ticket: u64) -> Option<PageRequest> {
+        let peers = self.cluster.as_ref().map(|cluster| &cluster.members.peers);
+        let supports_options = |node| peers.is_some_and(|peers| peers.supports_scan_options(node));
+        match self.pending.get_mut(ticket)? {
+            Pending::Scan(pending) if pending.failure.is_none() => {
+                pending.scan.next_page_request(supports_options)
+            }
+            _ => None,
+        }
+    }
+
+    fn request_page(&mut self, ticket: u64, request: PageRequest) {
+        let source = &request.source;
         if let Some(node) = source.node {
             // The member was resharded while the client did not read, so its shard numbers now mean other keys.
             let members = self.cluster.as_ref().map(|cluster| &cluster.members);
             if members.is_some_and(|members| members.peers.shards(node) != source.shards) {
                 return self.replan_scan(ticket, None);
             }
-            return self.request_peer_page(ticket, at, (node, shard), &range, rows_max);
+            return self.request_peer_page(ticket, node, &request);
         }
         let reply_to = ReplyTo::ScanPage {
             scan: ticket,
-            source: at,
+            source: request.id,
         };
-        self.shards.scan(shard, range, rows_max, reply_to);
+        let range = (request.range, request.options.unwrap_or_default());
+        self.shards
+            .scan_with_options(source.shard, range, request.rows_max, reply_to);
     }
 
-    fn request_peer_page(
-        &mut self,
-        ticket: u64,
-        at: usize,
-        (node, shard): (NodeId, u16),
-        range: &ScanRange,
-        rows_max: usize,
-    ) {
-        let now = self.now();
-        let message = page_request(shard, range, rows_max);
+    fn request_peer_page(&mut self, ticket: u64, node: NodeId, request: &PageRequest) {
+        let (now, at) = (self.now(), request.id);
+        let message = page_request(request.source.shard, &request.range, request.rows_max);
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        let request = (ticket, RequestKind::Page(at));
+        let (options, request) = (request.options, (ticket, RequestKind::Page(at)));
         let members = &mut cluster.members;
-        let sent = members.peers.send(node, None, request, &message);
+        let sent = members.peers.send_scan(node, request, &message, options);
         let deadline = now + members.config.timeout;
         if sent.is_err() {
             return self.replace_scan_replica(ticket, node, Failure::Lost);
@@ -235,8 +242,10 @@ impl Coordinator {
         }
         let added = match (response, &mut self.cluster) {
             (PeerResponse::Page { rows, resume }, _) => {
-                let added = pending.scan.add(at, rows, resume);
-                added.map_err(|InvalidPage| Failure::Lost)
+                pending.add(at, Page { rows, resume }, false)
+            }
+            (PeerResponse::LivePage { rows, resume }, _) => {
+                pending.add(at, Page { rows, resume }, true)
             }
             (
                 PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial),
@@ -268,17 +277,20 @@ impl Coordinator {
     }
 
     /// Handles a page from a local shard. If the shard is corrupt, other replicas continue in its place.
-    pub(super) fn on_local_page(&mut self, ticket: u64, at: usize, page: Result<Page, Failure>) {
+    pub(super) fn on_local_page(
+        &mut self,
+        ticket: u64,
+        at: usize,
+        page: Result<Page, Failure>,
+        omits_dead_rows: bool,
+    ) {
         let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
         if pending.scan.has_ended(at) {
             return;
         }
-        let added = page.and_then(|page| {
-            let added = pending.scan.add(at, page.rows, page.resume);
-            added.map_err(|InvalidPage| Failure::Lost)
-        });
+        let added = page.and_then(|page| pending.add(at, page, omits_dead_rows));
         match (added, &mut self.cluster) {
             (Ok(()), _) => {}
             (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {
@@ -319,17 +331,13 @@ impl Coordinator {
         if let Some(failure) = pending.failure {
             return ScanChunk::Failed(failure);
         }
-        if pending.progress == ScanProgress::Full && pending.limited {
-            pending.scan.truncate();
-            pending.progress = pending.scan.write(&mut pending.body, usize::MAX);
-        }
         if !pending.has_output() {
             return ScanChunk::Waiting;
         }
-        if let ScanProgress::Done { truncated: cut } = pending.progress {
+        if pending.progress == ScanProgress::Done {
             return ScanChunk::Last {
                 rows: &pending.body,
-                after: cut.then(|| pending.scan.last_key()),
+                next: pending.scan.next_key(),
             };
         }
         (pending.taken, pending.is_streaming) = (true, true);

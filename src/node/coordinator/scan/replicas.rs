@@ -7,11 +7,12 @@
 //! A member that failed after some key is not asked again from that key. It may be asked once the scan has moved
 //! further, because it may have been restarted and its replacement may be the next to stop.
 //!
-//! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, and also
-//! when one fails during a joint epoch.
+//! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, when
+//! one fails during a joint epoch, and after a dispute about a key.
 
 use super::merge::ScanSources;
 use crate::base::member::NodeId;
+use crate::base::scan::Direction;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::quorum::RequiredAcks;
@@ -25,9 +26,13 @@ pub(in crate::node::coordinator) struct ScanReplicas {
     needed: RequiredAcks,
     /// The epoch in which the replicas were chosen.
     epoch: u64,
+    direction: Direction,
     outstanding: Vec<PageRequest>,
     /// The members that have failed, each with the key after which it could not continue.
     failed: Vec<(NodeId, Option<Box<[u8]>>)>,
+    /// The members that failed before the last dispute. A dispute chooses them only if it cannot do without them,
+    /// because a member that hangs would otherwise cost a timeout for each dispute.
+    failed_before_dispute: Vec<NodeId>,
 }
 
 /// A page request to a peer that has not been answered.
@@ -38,12 +43,14 @@ struct PageRequest {
 }
 
 impl ScanReplicas {
-    pub(super) fn new(needed: RequiredAcks, epoch: u64) -> ScanReplicas {
+    pub(super) fn new(needed: RequiredAcks, epoch: u64, direction: Direction) -> ScanReplicas {
         ScanReplicas {
             needed,
             epoch,
+            direction,
             outstanding: Vec::new(),
             failed: Vec::new(),
+            failed_before_dispute: Vec::new(),
         }
     }
 
@@ -89,10 +96,22 @@ impl ScanReplicas {
         self.failed.push((node, after));
     }
 
+    /// Forgets the requests and the positions of failures, because the scan starts again at a disputed key.
+    fn on_dispute(&mut self) {
+        self.outstanding.clear();
+        for (node, _) in self.failed.drain(..) {
+            if !self.failed_before_dispute.contains(&node) {
+                self.failed_before_dispute.push(node);
+            }
+        }
+    }
+
     /// True if this peer has already failed at or after this position.
     fn has_failed(&self, node: NodeId, after: Option<&[u8]>) -> bool {
-        let mut lost = self.failed.iter();
-        lost.any(|(lost, from)| *lost == node && after <= from.as_deref())
+        self.failed.iter().any(|(lost, from)| {
+            let order = self.direction.order_positions(after, from.as_deref());
+            *lost == node && order.is_le()
+        })
     }
 }
 
@@ -145,6 +164,28 @@ impl Coordinator {
                 pending
                     .failure
                     .get_or_insert(lost.map_or(failure, |(_, failure)| failure));
+                self.writable.push(pending.request_id.token);
+            }
+        }
+    }
+
+    /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones.
+    pub(super) fn resolve_scan_dispute(&mut self, ticket: u64) {
+        let local_shards = self.shards.owners.shards();
+        let (Some(Pending::Scan(pending)), Some(cluster)) =
+            (self.pending.get_mut(ticket), &mut self.cluster)
+        else {
+            return; // A standalone node has one source for each key, and so no disputes.
+        };
+        let (replicas, members) = (&mut pending.replicas, &mut cluster.members);
+        replicas.on_dispute();
+        let has_failed = |node| replicas.failed_before_dispute.contains(&node);
+        let sources = choose_sources(members, local_shards, replicas.needed, has_failed)
+            .or_else(|_| choose_sources(members, local_shards, replicas.needed, |_| false));
+        match sources {
+            Ok(sources) => pending.scan.resolve_dispute(sources),
+            Err(failure) => {
+                pending.failure.get_or_insert(failure);
                 self.writable.push(pending.request_id.token);
             }
         }
@@ -209,7 +250,7 @@ fn choose_sources(
             needed: gap.needed as u16,
         })?;
     Ok(ScanSources {
-        source_count: sources_of_plan(members, local_shards, &plan),
+        sources: sources_of_plan(members, local_shards, &plan),
         replicas_per_key: needed.scaled(members.replication_factor())
             + u16::from(members.placement.next.is_some()),
     })

@@ -15,7 +15,7 @@ use crate::node::peer::membership::member_table::Role;
 use crate::rt::net::Net;
 use crate::wire::epochs::EpochMessage;
 use crate::wire::frame;
-use crate::wire::hello::PROTOCOL_VERSION_CURRENT;
+use crate::wire::hello::PROTOCOL_VERSION_EPOCHS;
 use crate::wire::message::Message;
 
 impl Peers {
@@ -47,7 +47,9 @@ impl Peers {
                 joiners.push(node);
             }
             if epoch.number > 0 {
-                self.peers[node.index()].protocol_version = Some(PROTOCOL_VERSION_CURRENT);
+                // Every member of such an epoch supports epochs, but only its handshake says what else it supports.
+                let version = &mut self.peers[node.index()].protocol_version;
+                *version = (*version).max(Some(PROTOCOL_VERSION_EPOCHS));
             }
         }
         self.clocks

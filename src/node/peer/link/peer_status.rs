@@ -9,9 +9,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::cluster::PeerState;
 use crate::wire::epochs::Generation;
-use crate::wire::hello::{
-    PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_WATCH,
-};
+use crate::wire::hello::{PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_WATCH};
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
@@ -59,7 +57,7 @@ impl Peers {
 
     /// True if the protocol version that the member last reported supports membership changes.
     pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_CURRENT)
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_EPOCHS)
     }
 
     /// Returns the last error of a link to the member. It is empty once a link is open.

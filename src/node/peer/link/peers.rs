@@ -45,6 +45,7 @@ use crate::node::shared::logging::Logger;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::EpochMessage;
+use crate::wire::extension::Extension;
 use crate::wire::frame;
 use crate::wire::message::{Message, RefusalReason};
 
@@ -189,15 +190,16 @@ impl Peers {
         }
         let core = self.peers[node.index()].core_for(hash);
         let core = core.ok_or(NotSent::Down)? as u16;
-        self.send_on(LinkId { node, core }, request, message)
+        self.send_on(LinkId { node, core }, request, message, Extension::None)
     }
 
     /// Queues a request on the given link. See [`Peers::send`].
-    fn send_on(
+    pub(super) fn send_on(
         &mut self,
         link_id: LinkId,
         (ticket, kind): (u64, RequestKind),
         message: &Message<'_>,
+        extension: Extension,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[link_id.node.index()];
         let link = &mut peer.links[usize::from(link_id.core)];
@@ -222,7 +224,7 @@ impl Peers {
             self.to_flush.push(token);
         }
         let before = link.out.len();
-        frame::put(link.out.tail(), id, message);
+        frame::put_extended(link.out.tail(), id, message, extension);
         let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
         peer.in_flight_bytes += bytes;
         if let Some(request) = self.requests.get_mut(id) {
@@ -404,7 +406,8 @@ impl Peers {
     pub(super) fn ping(&mut self, link_id: LinkId) {
         let request = (self.rt.now().0, RequestKind::Ping);
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(link_id, request, &Message::Ping).ok();
+        self.send_on(link_id, request, &Message::Ping, Extension::None)
+            .ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -461,7 +464,7 @@ impl Peers {
         let now = self.rt.now();
         let token = self.link(link_id).state.token();
         let mut used = 0;
-        while let Some((frame, count)) = frame::next(&bytes[used..])? {
+        while let Some((frame, extension, count)) = frame::next_extended(&bytes[used..])? {
             used += count;
             if frame == frame::GOAWAY
                 && let LinkState::Open {
@@ -493,7 +496,7 @@ impl Peers {
                     ticket: request.ticket,
                     node: link_id.node,
                     kind: request.kind,
-                    response: PeerResponse::from_message(frame.message),
+                    response: PeerResponse::from_message(frame.message, extension),
                 });
             } else if let Message::Pong {
                 wall_ms,

@@ -16,6 +16,7 @@ use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
+use crate::wire::extension::Extension;
 use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
 use crate::wire::proof::Mac;
@@ -178,6 +179,11 @@ pub(crate) enum PeerResponse {
         rows: Rows,
         resume: Option<Box<[u8]>>,
     },
+    /// A page from which the peer has omitted tombstones or expired values.
+    LivePage {
+        rows: Rows,
+        resume: Option<Box<[u8]>>,
+    },
     /// The range that anti-entropy has compared is equal on both replicas.
     Same,
     /// The compared range differs. These are the peer's key hashes and versions in it.
@@ -279,16 +285,19 @@ impl LinkState {
 }
 
 impl PeerResponse {
-    pub(super) fn from_message(message: Message<'_>) -> PeerResponse {
+    pub(super) fn from_message(message: Message<'_>, extension: Extension) -> PeerResponse {
         match message {
             Message::Written => PeerResponse::Written,
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page { rows, resume } => PeerResponse::Page {
-                rows: rows.into_iter().collect(),
-                resume: resume.map(Box::from),
-            },
+            Message::Page { rows, resume } => {
+                let (rows, resume) = (rows.into_iter().collect(), resume.map(Box::from));
+                match extension {
+                    Extension::OmitsDeadRows => PeerResponse::LivePage { rows, resume },
+                    _ => PeerResponse::Page { rows, resume },
+                }
+            }
             Message::Same => PeerResponse::Same,
             Message::Observe(WatchMessage::Followed(it)) => {
                 PeerResponse::Changes(Box::new(it.into_owned()))

@@ -25,6 +25,7 @@ mod rebalance;
 mod repair;
 mod replication;
 mod rollback;
+mod scans;
 mod shard_rebuild;
 mod shutdown;
 mod startup;

@@ -262,10 +262,11 @@ fn fill(cluster: &TestCluster, rows: usize) {
     }
 }
 
-/// Sends a scan of all rows, without reading the response.
+/// Sends a scan of all rows, without reading the response. With odd seeds, the scan runs in reverse.
 async fn begin_scan(cluster: &TestCluster) -> Client {
     let mut client = Client::connect(&cluster.client, address(A), cluster.world.seed());
-    client.send(get("/scan").as_bytes()).await;
+    let target = format!("/scan?reverse={}", cluster.world.seed() % 2 == 1);
+    client.send(get(&target).as_bytes()).await;
     client
 }
 

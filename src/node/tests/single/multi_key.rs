@@ -39,7 +39,7 @@ fn batches_can_delete_and_reads_return_rows_in_every_format() {
         (get("/scan?count=1&limit=2"), r#"200 {"count":2}"#),
         (get("/scan?reverse=1&limit=1"), r#"200 {"c":"3"}"#),
         (get("/scan?reverse=1&limit=1&start=b&end=a"), "200 {}"),
-        (get("/scan?reverse=1"), "400 reverse needs a limit"),
+        (get("/scan?reverse=1&keys"), r#"200 ["c","b","a"]"#),
         (
             get("/scan?keys=a,b"),
             "400 keys, count and reverse are true or false",

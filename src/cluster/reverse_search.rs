@@ -1,4 +1,4 @@
-//! Pure. A reverse scan, which is built from short forward scans called probes.
+//! Pure. Reads one shard of an older member in reverse, by means of short forward scans called probes.
 //!
 //! ```text
 //!  from ─────────────────────────────────────────── to
@@ -7,33 +7,24 @@
 //!                      ├─ rows ─┤                       likewise, and the rows are output in reverse
 //! ```
 //!
-//! Tables, the merge and the messages between nodes support only forward scans. Searching the key space for the end of
-//! the range needs nothing more, so it works with members of any version. It takes a few dozen probes, however long the
-//! range is.
+//! Members before protocol version 5 scan only forwards. Searching the key space for the end of the range takes a few
+//! dozen probes, however long the range is.
 
-use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_ROWS};
-use crate::base::record::Row;
-use crate::node::api::response::row_format::RowFormat;
-use crate::node::coordinator::scan::merge::RowWriter;
-use crate::store::format::record;
-use crate::store::format::record::Ops;
+use super::merge::InvalidPage;
+use crate::base::rows::Rows;
 
 /// The minimum row limit of a probe, even if the client wants fewer rows. Smaller probes would make the search take
 /// more steps.
-const PROBE_ROWS_MIN: u64 = 32;
+pub(crate) const PROBE_ROWS_MIN: usize = 32;
 
-/// The row writer of a probe. It uses the WAL's record encoding, so that the rows can be decoded again.
-pub(super) const PROBE: RowWriter = RowWriter {
-    row: |out, row, _| record::encode(&[row], out),
-    end: |_, _, _| {},
-    growth: 2,
-};
+/// Rows in descending order, and the key below which the next page starts, or `None` if no page follows.
+pub(crate) type ReversePage = (Rows, Option<Box<[u8]>>);
 
-/// The state of one reverse scan, with the response body so far.
-pub(in crate::node::api) struct ReverseScan {
+/// The state of the search in one shard.
+pub(crate) struct ReverseSearch {
     /// The lower bound of the next probe.
     from: Vec<u8>,
-    /// The upper bound of the next probe. All rows above it are already in the response.
+    /// The upper bound of the next probe. All rows above it have already been returned.
     to: Vec<u8>,
     /// True if the row at `to` itself has already been handled.
     is_to_done: bool,
@@ -41,12 +32,6 @@ pub(in crate::node::api) struct ReverseScan {
     truncated: Vec<TruncatedProbe>,
     /// The number of consecutive probes that found nothing.
     misses: u32,
-    format: RowFormat,
-    rows: u64,
-    rows_max: u64,
-    pub body: Vec<u8>,
-    /// The first key that did not fit into the response, at which the next page begins.
-    pub next: Option<Vec<u8>>,
 }
 
 /// A probe whose range had more rows than fit into one page.
@@ -58,57 +43,53 @@ struct TruncatedProbe {
     common_prefix_len: usize,
 }
 
-impl ReverseScan {
-    pub(super) fn new(
-        [from, to]: [Option<&[u8]>; 2],
-        rows_max: u64,
-        format: RowFormat,
-    ) -> ReverseScan {
-        ReverseScan {
+impl ReverseSearch {
+    /// Starts a search between two inclusive bounds, and below the key `after` if there is one.
+    pub(crate) fn new([from, to]: [Option<&[u8]>; 2], after: Option<&[u8]>) -> ReverseSearch {
+        ReverseSearch {
             from: from.unwrap_or_default().to_vec(),
-            // This bound is above every key, because keys are UTF-8, in which the byte 0xff never occurs.
-            to: to.unwrap_or(b"\xff").to_vec(),
-            is_to_done: false,
+            // The default is above every key, because keys are UTF-8, in which the byte 0xff never occurs.
+            to: after.or(to).unwrap_or(b"\xff").to_vec(),
+            is_to_done: after.is_some(),
             truncated: Vec::new(),
             misses: 0,
-            format,
-            rows: 0,
-            rows_max,
-            body: Vec::new(),
-            next: None,
         }
     }
 
-    /// Returns the inclusive bounds and the row limit of the next probe.
-    pub(super) fn probe(&self) -> ([&[u8]; 2], u64) {
-        let rows_max = self.rows_max.clamp(PROBE_ROWS_MIN, SCAN_PAGE_ROWS as u64);
-        ([&self.from, &self.to], rows_max)
+    /// Returns the inclusive bounds of the next probe.
+    pub(crate) fn probe(&self) -> [&[u8]; 2] {
+        [&self.from, &self.to]
     }
 
-    /// Processes the rows of the current probe. `after` is set if more rows may follow that key. Returns true if the
-    /// response is complete.
-    pub(super) fn on_probe(&mut self, rows: &[u8], after: Option<&[u8]>) -> bool {
-        let mut rows = Ops::new(rows).map(|row| row.expect("the rows were encoded by PROBE"));
-        if let Some(last) = after.filter(|last| !self.is_last_key(last)) {
+    /// Processes the page that the current probe has returned. Returns `None` if another probe is needed first.
+    pub(crate) fn on_probe(
+        &mut self,
+        rows: &Rows,
+        resume: Option<&[u8]>,
+    ) -> Result<Option<ReversePage>, InvalidPage> {
+        if resume.is_some_and(|last| *last < *self.from) {
+            return Err(InvalidPage);
+        }
+        let mut found = Rows::default();
+        if let Some(last) = resume.filter(|last| !self.is_last_key(last)) {
             self.truncated.push(TruncatedProbe {
                 from: std::mem::take(&mut self.from),
                 last: last.to_vec(),
                 common_prefix_len: rows
-                    .next()
+                    .get(0)
                     .map_or(0, |first| common_prefix_len(first.key, last)),
             });
             self.misses = 0;
         } else {
-            let rows: Vec<_> = rows
+            let descending = rows.iter().rev();
+            found = descending
                 .filter(|row| !self.is_to_done || row.key != self.to)
                 .collect();
-            self.misses = if rows.is_empty() { self.misses + 1 } else { 0 };
-            self.put(&rows);
+            self.misses = if found.is_empty() { self.misses + 1 } else { 0 };
             (self.to, self.is_to_done) = (std::mem::take(&mut self.from), true);
         }
-        let Some(below) = self.truncated.pop().filter(|_| self.next.is_none()) else {
-            (self.format.writer().end)(&mut self.body, self.rows, self.next.is_some());
-            return true;
+        let Some(below) = self.truncated.pop() else {
+            return Ok(Some((found, None)));
         };
         if self.is_last_key(&below.last) {
             self.from = below.from;
@@ -116,19 +97,7 @@ impl ReverseScan {
             self.from = self.next_lower_bound(&below);
             self.truncated.push(below);
         }
-        false
-    }
-
-    /// Appends `rows` to the body in reverse order, until the row limit or the size limit is reached.
-    fn put(&mut self, rows: &[Row<'_>]) {
-        for row in rows.iter().rev() {
-            if self.rows == self.rows_max || self.body.len() >= SCAN_BUFFER_BYTES {
-                self.next = Some(row.key.to_vec());
-                return;
-            }
-            (self.format.writer().row)(&mut self.body, *row, self.rows == 0);
-            self.rows += 1;
-        }
+        Ok((!found.is_empty()).then(|| (found, Some(self.to.as_slice().into()))))
     }
 
     /// Returns true if no key above `key` remains to be read.
@@ -178,7 +147,7 @@ fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::record::{Entry, State};
+    use crate::base::record::{Entry, Row, State};
     use crate::base::version::Version;
 
     fn within<'a>(keys: &'a [String], [from, to]: [&[u8]; 2]) -> &'a [String] {
@@ -186,27 +155,32 @@ mod tests {
         &keys[..keys.partition_point(|key| key.as_bytes() <= to)]
     }
 
-    /// Runs one reverse scan, checks its result against the sorted `keys`, and returns the number of probes. `page_max`
-    /// simulates long values, which end a probe after that many rows.
+    /// Searches until `limit` keys are found, checks them against the sorted `keys`, and returns the number of probes.
+    /// A probe returns at most `page_max` rows.
     fn probes(keys: &[String], bounds: [&[u8]; 2], limit: usize, page_max: usize) -> usize {
-        let mut reverse = ReverseScan::new(bounds.map(Some), limit as u64, RowFormat::Keys);
+        let mut search = ReverseSearch::new(bounds.map(Some), None);
         let entry = Entry {
             version: Version::ZERO,
             state: State::text(""),
         };
+        let mut got: Vec<Vec<u8>> = Vec::new();
         let probes = (1..100_000).find(|_| {
-            let (bounds, rows_max) = reverse.probe();
-            let (found, rows_max) = (within(keys, bounds), page_max.min(rows_max as usize));
-            let mut rows = Vec::new();
-            for key in found.iter().take(rows_max).map(String::as_bytes) {
-                (PROBE.row)(&mut rows, Row { key, entry }, false);
+            let found = within(keys, search.probe());
+            let page = found.iter().take(page_max).map(String::as_bytes);
+            let rows = page.map(|key| Row { key, entry }).collect();
+            let resume = found.get(page_max - 1).map(String::as_bytes);
+            let Some((rows, resume)) = search.on_probe(&rows, resume).unwrap() else {
+                return false;
+            };
+            got.extend(rows.iter().map(|row| row.key.to_vec()));
+            // A replica that takes over starts a new search.
+            if let Some(after) = resume.as_deref().filter(|_| got.len().is_multiple_of(7)) {
+                search = ReverseSearch::new(bounds.map(Some), Some(after));
             }
-            reverse.on_probe(&rows, found.get(rows_max - 1).map(String::as_bytes))
+            resume.is_none() || got.len() > limit
         });
-        let mut want = within(keys, bounds).iter().rev().cloned();
-        let got: Vec<String> = serde_json::from_slice(&reverse.body).unwrap();
-        assert_eq!(got, want.by_ref().take(limit).collect::<Vec<_>>());
-        assert_eq!(reverse.next, want.next().map(String::into_bytes));
+        let want = within(keys, bounds).iter().rev().map(String::as_bytes);
+        assert!(got.iter().take(limit).eq(want.take(limit)));
         probes.unwrap()
     }
 
@@ -240,7 +214,7 @@ mod tests {
         let counts = shapes.map(|shape| {
             let mut keys: Vec<String> = (0..100_000).map(shape).collect();
             keys.sort();
-            probes(&keys, [b"", b"\xff"], 10, usize::MAX)
+            probes(&keys, [b"", b"\xff"], 10, PROBE_ROWS_MIN)
         });
         assert!(counts.iter().all(|count| *count < 72), "{counts:?}");
     }

@@ -1,0 +1,194 @@
+//! Pure. Merges the pages of a scan from replicas that leave out their tombstones and expired values, and decides when
+//! those rows are needed after all.
+//!
+//! ```text
+//!  replica A:  a3      c5  d2  | upto f                 a: both have a row, and the newer one wins
+//!  replica B:  a3          d4  | upto h, omits rows     c: disputed, because B may have omitted a newer tombstone
+//! ```
+//!
+//! A key is disputed if its newest row is live, and a stream that covers the key has returned no row for it in a page
+//! that omits rows. In every other case the omitted rows cannot change the result. The driver resolves a dispute by
+//! reading again from that key on, from a whole quorum and with tombstones. The key is thus decided exactly as if the
+//! scan had begun there, and the first answers play no part.
+//!
+//! After a dispute, each stream keeps asking for tombstones until one of its pages passes without a disagreement. A
+//! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
+
+use super::merge::{InvalidPage, Merge, Next};
+use crate::base::hash::KeyHash;
+use crate::base::record::Row;
+use crate::base::rows::Rows;
+use crate::base::scan::Direction;
+
+/// The merge of a scan from its start, or from its last dispute, on.
+pub(crate) struct LiveMerge {
+    merge: Merge,
+    direction: Direction,
+    /// Values that have expired by this time are not live.
+    now_ms: u64,
+    /// True if the merge begins at a disputed key.
+    resolves_dispute: bool,
+    streams: Vec<Stream>,
+    /// The streams that have omitted rows.
+    omitting: Vec<usize>,
+    /// The number of keys whose newest row has expired, or is a tombstone with metadata.
+    expired_keys: u64,
+}
+
+struct Stream {
+    /// The keys from the first to the last page that has omitted rows.
+    omitted: Option<KeySpan>,
+    /// True if the last request was for tombstones too, or the first one will be.
+    wants_tombstones: bool,
+    /// The number of disagreements at the time of the last request.
+    disagreements: Option<u64>,
+}
+
+/// The keys beyond `after` and up to `upto`, in the direction of the scan. `None` is unbounded.
+struct KeySpan {
+    after: Option<Box<[u8]>>,
+    upto: Option<Box<[u8]>>,
+}
+
+/// A page that the driver must request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PageWanted {
+    pub stream: usize,
+    /// The key beyond which the page starts.
+    pub after: Option<Box<[u8]>>,
+    /// True if the page must include tombstones and expired values.
+    pub with_tombstones: bool,
+}
+
+/// The result of one step of the merge.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step<'a> {
+    /// The next live row.
+    Row(Row<'a>),
+    /// The next key that may be live. The driver must continue with [`LiveMerge::after_dispute`] from this key on.
+    Disputed(&'a [u8]),
+    /// The merge cannot continue until a page arrives.
+    Blocked,
+    Done,
+}
+
+impl LiveMerge {
+    /// Returns a merge without streams.
+    pub(crate) fn new(direction: Direction, now_ms: u64) -> LiveMerge {
+        LiveMerge {
+            merge: Merge::in_direction(direction),
+            direction,
+            now_ms,
+            resolves_dispute: false,
+            streams: Vec::new(),
+            omitting: Vec::new(),
+            expired_keys: 0,
+        }
+    }
+
+    /// Returns the merge that replaces this one after a dispute. Its streams must start at the disputed key.
+    pub(crate) fn after_dispute(&self) -> LiveMerge {
+        LiveMerge {
+            resolves_dispute: true,
+            ..LiveMerge::new(self.direction, self.now_ms)
+        }
+    }
+
+    /// Adds streams that start beyond the key `after`.
+    pub(crate) fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
+        self.merge.extend(streams, after);
+        self.streams.extend((0..streams).map(|_| Stream {
+            omitted: None,
+            wants_tombstones: self.resolves_dispute,
+            disagreements: None,
+        }));
+    }
+
+    /// The positions and the buffered pages of the streams.
+    pub(crate) fn pages(&self) -> &Merge {
+        &self.merge
+    }
+
+    /// See [`Merge::abandon`].
+    pub(crate) fn abandon(&mut self, stream: usize) {
+        self.merge.abandon(stream);
+    }
+
+    /// Returns the number of keys that were received, and left out because they are not live.
+    pub(crate) fn dead_keys(&self) -> u64 {
+        self.merge.deleted_keys() + self.expired_keys
+    }
+
+    pub(crate) fn next_page_request(&mut self) -> Option<PageWanted> {
+        let (at, after) = self.merge.next_page_request()?;
+        let (stream, disagreements) = (&mut self.streams[at], self.merge.disagreements());
+        stream.wants_tombstones &=
+            stream.disagreements.replace(disagreements) != Some(disagreements);
+        Some(PageWanted {
+            stream: at,
+            after,
+            with_tombstones: stream.wants_tombstones,
+        })
+    }
+
+    /// Adds a requested page; see [`Merge::add`]. A page is also invalid if it omits the tombstones that were
+    /// requested, because the dispute would then never end.
+    pub(crate) fn add(
+        &mut self,
+        at: usize,
+        rows: Rows,
+        resume: Option<Box<[u8]>>,
+        omits_dead_rows: bool,
+    ) -> Result<(), InvalidPage> {
+        let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
+        if !omits_dead_rows {
+            return self.merge.add(at, rows, resume);
+        }
+        if stream.wants_tombstones {
+            return Err(InvalidPage);
+        }
+        let (after, upto) = (self.merge.examined(at).map(Box::from), resume.clone());
+        self.merge.add(at, rows, resume)?;
+        match &mut stream.omitted {
+            Some(omitted) => omitted.upto = upto,
+            None => {
+                stream.omitted = Some(KeySpan { after, upto });
+                self.omitting.push(at);
+            }
+        }
+        Ok(())
+    }
+
+    /// Goes to the next key that is or may be live. `covers` says whether a stream reads the keys with a given hash.
+    pub(crate) fn next(&mut self, covers: impl Fn(usize, KeyHash) -> bool) -> Step<'_> {
+        loop {
+            match self.merge.next() {
+                Next::Row(row) if row.entry.is_live(self.now_ms) => break,
+                Next::Row(_) => self.expired_keys += 1,
+                Next::Blocked => return Step::Blocked,
+                Next::Done => return Step::Done,
+            }
+        }
+        let (row, mut hash) = (self.merge.last_row(), None);
+        let may_have_omitted = |&at: &usize| {
+            let omitted = self.streams[at].omitted.as_ref();
+            omitted.is_some_and(|omitted| omitted.contains(row.key, self.direction))
+                && !self.merge.has_returned(at, row.key)
+                && covers(at, *hash.get_or_insert_with(|| KeyHash::of(row.key)))
+        };
+        match self.omitting.iter().any(may_have_omitted) {
+            true => Step::Disputed(row.key),
+            false => Step::Row(row),
+        }
+    }
+}
+
+impl KeySpan {
+    fn contains(&self, key: &[u8], direction: Direction) -> bool {
+        let is_beyond = |bound: &[u8]| direction.order(key, bound).is_gt();
+        self.after.as_deref().is_none_or(is_beyond) && !self.upto.as_deref().is_some_and(is_beyond)
+    }
+}
+
+#[cfg(test)]
+mod tests;
