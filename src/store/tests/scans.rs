@@ -264,6 +264,38 @@ fn expired_values_are_read_once_and_then_skipped() {
     });
 }
 
+/// The first scan learns when each block expires, and the later scans rely on that.
+#[test]
+fn a_live_value_among_expired_ones_is_never_skipped() {
+    let world = world(4);
+    let rt = world.boot(1, 1).remove(0);
+    let options = Options {
+        memtable_bytes: 1 << 20,
+        keys_per_block_max: 40,
+        ..without_purging()
+    };
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options, 0).await;
+        let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
+        shard.write_run(0..1000, expiring).await;
+        for n in 0..10 {
+            let ends_ms = (n % 2 == 0).then_some(EXPIRY_MS + 1);
+            let live = entry(&rt, 2, Some("v"), ends_ms);
+            shard.write_run(101 * n..101 * n + 1, live).await;
+        }
+        shard.store.flush().await;
+        for direction in DIRECTIONS.repeat(2) {
+            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 100);
+            assert_eq!(
+                scanned.await.expect("readable").0.len(),
+                10,
+                "{direction:?}"
+            );
+        }
+        shard.store.close().await;
+    });
+}
+
 #[test]
 fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
     let world = world(3);

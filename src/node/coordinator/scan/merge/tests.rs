@@ -184,3 +184,16 @@ fn a_scan_of_keys_or_a_count_asks_for_no_values() {
         assert_eq!(options.keys_only, format != RowFormat::Lines);
     }
 }
+
+#[test]
+fn a_failed_node_is_replaced_from_its_slowest_shard_in_either_direction() {
+    for (direction, slowest) in [(Direction::Forward, b"c"), (Direction::Reverse, b"m")] {
+        let mut scan = new_scan([None, None], None, 3, direction);
+        assert_eq!(requested_shards(&mut scan), [0, 1, 2]);
+        add(&mut scan, 0, &["c"], true);
+        add(&mut scan, 1, &["m"], true);
+        add(&mut scan, 2, &[], false);
+        let remainder = scan.abandon_node(None).expect("two shards have more rows");
+        assert_eq!(remainder.after.as_deref(), Some(&slowest[..]));
+    }
+}
