@@ -84,6 +84,14 @@ pub const BODY_COPIES: usize = 2;
 pub const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate time for which one iteration of the event loop serves sockets before the core's other tasks run.
 pub const LOOP_ITERATION_BUDGET: Duration = Duration::from_millis(1);
+/// The size from which a batch or an arriving request body is bulk work, which waits for small requests.
+pub(crate) const BULK_BYTES_MIN: usize = 8 << 10;
+/// The maximum number of steps in one time quantum of bulk work. `TIME_QUANTUM` usually ends the quantum sooner.
+pub(crate) const BULK_STEPS_MAX: usize = 16;
+/// A page of a scan that asks for at most this many rows does not queue behind longer pages.
+pub(crate) const SHORT_PAGE_ROWS_MAX: usize = 32;
+/// The commit task yields after the record with which it has inserted this many rows into the memtable.
+pub(crate) const ROWS_PER_APPLY_STEP: usize = 512;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
 /// The size of a core's read buffer, which all its connections share.

@@ -102,6 +102,15 @@ impl Rt {
         either!(&self.0, it => it.now())
     }
 
+    /// The time for which the spawned tasks of this core have run so far. It is zero in simulation, where work takes no
+    /// time.
+    pub(crate) fn task_time(&self) -> Duration {
+        match &self.0 {
+            Inner::Linux(_) => linux::task_time(),
+            Inner::Sim(_) => Duration::ZERO,
+        }
+    }
+
     /// Wall clock, milliseconds since 1970. May jump either way.
     #[must_use]
     pub fn wall_ms(&self) -> u64 {

@@ -94,6 +94,7 @@ pub struct Store {
     admission: Admission,
     scheduler: Scheduler,
     state: RefCell<State>,
+    applying: RefCell<write::ApplyingGroup>,
     /// The change feed, or `None` while it has no subscribers.
     feed: RefCell<Option<Feed>>,
     /// The state of the running cleanup, or `None` if no rows are to be removed.

@@ -8,10 +8,19 @@ use super::compaction::scheduler;
 use super::completions::{Completion, WriteFailure};
 use super::format::record::Ops;
 use super::space::disk_space::DiskSpace;
-use super::wal::Group;
-use super::wal::queue::WriteStall;
+use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
+use crate::base::limits::ROWS_PER_APPLY_STEP;
 use crate::base::record::Row;
+
+/// The durable WAL group that is being inserted into the memtable. Between groups its body is empty.
+#[derive(Default)]
+pub(super) struct ApplyingGroup {
+    seq: u64,
+    body: Vec<u8>,
+    /// The length of the records at the end of `body` that have not been inserted yet.
+    bytes_left: usize,
+}
 
 impl Store {
     /// Queues at least one row as one atomic WAL record.
@@ -57,17 +66,18 @@ impl Store {
     }
 
     /// Makes the writes of a durable WAL group visible, and then acknowledges them. Called for each group, in order.
-    fn apply_group(&self, group: &Group<'_>) {
-        let mut state = self.state.borrow_mut();
-        for row in Ops::new(group.body) {
-            let row = row.expect("the body was encoded by this process");
-            state.insert(row, group.seq);
+    /// A group of many rows is inserted in steps, between which the core serves requests.
+    async fn apply_group(&self, group: &mut PendingGroup, seq: u64) {
+        self.applying.replace(ApplyingGroup {
+            seq,
+            bytes_left: group.body.len(),
+            body: std::mem::take(&mut group.body),
+        });
+        while !self.apply_records(ROWS_PER_APPLY_STEP) {
+            self.rt.yield_now().await;
         }
-        if let Some(feed) = &mut *self.feed.borrow_mut() {
-            Ops::new(group.body)
-                .flatten()
-                .for_each(|row| feed.push(row));
-        }
+        group.body = self.applying.take().body;
+        let state = self.state.borrow();
         let memtable_is_full = state.active.borrow().bytes() >= self.options.memtable_bytes;
         let wal_bytes = self.wal.stats().bytes;
         let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
@@ -78,12 +88,40 @@ impl Store {
         if self.admission.is_check_due() {
             self.update_admission();
         }
-        for ticket in group.tickets {
+        for ticket in &group.tickets {
             self.shared.completions().push(Completion {
                 ticket: *ticket,
                 result: Ok(()),
             });
         }
+    }
+
+    /// Inserts further records of the group that is being applied, until `rows_min` rows are inserted. Readers never
+    /// see a part of a record. Returns true if no record is left.
+    fn apply_records(&self, rows_min: usize) -> bool {
+        let group = &mut *self.applying.borrow_mut();
+        if group.bytes_left == 0 {
+            return true;
+        }
+        let (mut state, mut feed) = (self.state.borrow_mut(), self.feed.borrow_mut());
+        let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
+        let mut rows = 0;
+        while let Some(row) = ops.next() {
+            let row = row.expect("the body was encoded by this process");
+            state.insert(row, group.seq);
+            if let Some(feed) = &mut *feed {
+                feed.push(row);
+            }
+            rows += 1;
+            if rows >= rows_min
+                && let Some(bytes_left) = ops.bytes_after_record()
+            {
+                group.bytes_left = bytes_left;
+                return bytes_left == 0;
+            }
+        }
+        group.bytes_left = 0;
+        true
     }
 
     /// Queues the active memtable for its flush, and then updates write admission.
@@ -94,6 +132,8 @@ impl Store {
 
     /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
     fn queue_flush(&self) {
+        // Recovery skips every group that a flushed memtable has seen, so the memtable must hold the whole group.
+        self.apply_records(usize::MAX);
         let mut state = self.state.borrow_mut();
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
@@ -109,7 +149,7 @@ impl Store {
 
     /// Runs the commit loop of this shard until `close` is called or the WAL fails.
     pub(super) async fn run_commit_loop(self: Rc<Self>) {
-        let apply = |group: Group<'_>| self.apply_group(&group);
+        let apply = async |group: &mut PendingGroup, seq| self.apply_group(group, seq).await;
         let failed = |tickets: &[u64], error: &io::Error| {
             let why = match error.kind() {
                 io::ErrorKind::StorageFull => WriteFailure::Full,
@@ -125,7 +165,7 @@ impl Store {
                 });
             }
         };
-        let ended = Rc::clone(&self.wal).run(apply, failed).await;
+        let ended = Rc::clone(&self.wal).run_async(apply, failed).await;
         self.wal_ended.set(true);
         self.scheduler.wake_waiter();
         if let Err(error) = ended {

@@ -8,7 +8,7 @@ use crate::node::reconfig::Reconfig;
 use crate::node::repair::ReplicaRepair;
 use crate::node::shards::Shards;
 use crate::node::shared::cluster_view::ClusterView;
-use crate::node::shared::counters::Snapshot;
+use crate::node::shared::counters::{Snapshot, WorkClass};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::Reply;
 
@@ -45,6 +45,7 @@ impl AdminContext<'_> {
     /// other members.
     pub(crate) fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.shards.snapshot();
+        snapshot.busy[WorkClass::Background as usize] = self.shards.rt.task_time();
         if let Some(cluster) = &self.cluster {
             cluster.repair.add_to(&mut snapshot);
             cluster.reconfig.add_to(&mut snapshot);

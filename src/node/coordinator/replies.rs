@@ -85,7 +85,7 @@ impl Coordinator {
     /// Delivers the results of finished tasks, and returns their number. Each may be a page with a row of 8 MiB, so
     /// after `LOOP_ITERATION_BUDGET` the rest is left for the next loop iteration.
     pub(crate) fn deliver_task_results(&mut self) -> usize {
-        // Results that arrive during this call wait too, so that a long scan is spread over many loop iterations.
+        // Results that arrive during this call wait too, so that the call always ends.
         let replies = self.shards.task_reply_count();
         let cluster = self.cluster.as_ref();
         let repair_results = cluster.map_or(0, |cluster| cluster.repair.finished_tasks());
@@ -110,7 +110,6 @@ impl Coordinator {
                 break;
             }
         }
-        self.shards.read_pages();
         taken
     }
 

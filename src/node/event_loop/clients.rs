@@ -152,7 +152,7 @@ impl EventLoop<'_> {
             encoder: &self.clients.encoder,
             policy: &self.clients.access_policy,
             now: self.now,
-            scanned: false,
+            is_bulk_step: false,
             connectivity: self.startup.connectivity,
             stopping: self.shutdown.has_begun(),
             closing: self.shutdown.closing,

@@ -3,9 +3,13 @@
 //! One iteration does the following:
 //!
 //! 1. It handles messages from other cores, and the results of log writes and tasks.
-//! 2. It serves the sockets that are ready, and then the results that those requests got at once.
+//! 2. It serves the sockets that are ready, and then the results that those requests got at once. Connections with bulk
+//!    work are only queued.
 //! 3. It handles the timers that are due.
 //! 4. It sends the queued messages to peers and to other cores.
+//! 5. It runs one time quantum of bulk work: pages of scans, large batches, and long bodies and responses. If that
+//!    work fills the quantum, steps 1 to 4 are repeated, so that a small request does not wait both for the quantum and
+//!    for the other tasks.
 //!
 //! After an iteration that did work, the loop yields to the other tasks of the core (flush, compaction, disk reads),
 //! and occasionally to the reactor for disk completions and timers. After an idle one, it waits briefly and then parks
@@ -15,10 +19,12 @@
 //! connection.
 
 mod accept;
+mod bulk;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;
 mod peers;
+mod scheduler;
 mod shutdown;
 pub(super) mod start;
 
@@ -27,6 +33,7 @@ use std::io;
 use std::rc::Rc;
 
 use self::accept::Accepting;
+use self::bulk::Bulk;
 use self::clients::Clients;
 use self::connectivity::Startup;
 use self::credentials::Credentials;
@@ -36,8 +43,8 @@ use super::api::auth::access_policy::AccessPolicy;
 use super::coordinator::Coordinator;
 use super::replica::link::InboundLink;
 use super::shared::cluster_view::Connectivity;
-use super::shared::counters::Counters;
-use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Started};
+use super::shared::counters::{Counters, WorkClass};
+use super::shared::mesh::{ConnectionTransfer, Msg, MsgKind, Reply, Started};
 use crate::base::hash::Map;
 use crate::base::limits::{LOOP_ITERATION_BUDGET, READ_BUFFER_BYTES};
 use crate::base::time::Instant;
@@ -68,10 +75,12 @@ pub(crate) struct EventLoop<'r> {
     messages: VecDeque<(usize, Msg)>,
     completions: Vec<Completion>,
     events: Vec<Event>,
-    /// When this iteration began. That is exact enough for deadlines, and saves a clock read per request.
+    /// When this iteration last began to serve small work. That is exact enough for deadlines, and saves a clock read
+    /// per request.
     now: Instant,
     /// The number of messages, finished writes, finished tasks and ready sockets in this iteration.
     items_served: usize,
+    bulk: Bulk,
     accepting: Accepting,
     startup: Startup,
     shutdown: Shutdown,
@@ -105,6 +114,7 @@ impl<'r> EventLoop<'r> {
             events: Vec::new(),
             now: rt.now(),
             items_served: 0,
+            bulk: Bulk::default(),
             accepting: Accepting::default(),
             shutdown: Shutdown::default(),
             fault: None,
@@ -162,6 +172,21 @@ impl<'r> EventLoop<'r> {
 
     /// Runs one iteration: a pass over everything that may have work. Returns true if there was any.
     fn run_iteration(&mut self) -> io::Result<bool> {
+        let mut worked = self.serve_small_work()?;
+        if let Some(is_quantum_full) = self.run_bulk_quantum() {
+            worked = true;
+            if is_quantum_full {
+                self.serve_small_work()?;
+            }
+        }
+        worked |= !(self.messages.is_empty() && self.coordinator.writable.is_empty());
+        self.coordinator.shards.memory.report();
+        self.clients.shrink_buffer();
+        Ok(worked)
+    }
+
+    /// Serves everything except bulk work, which is only queued. Returns true if there was any work.
+    fn serve_small_work(&mut self) -> io::Result<bool> {
         self.now = self.rt.now();
         self.coordinator.tick(self.now);
         self.reload_credentials();
@@ -173,6 +198,7 @@ impl<'r> EventLoop<'r> {
         let mut worked = self.handle_messages();
         self.deliver_outcomes();
         let mut events = std::mem::take(&mut self.events);
+        self.bulk.connections.clear();
         self.net.poll(&mut events)?;
         worked |= !events.is_empty();
         self.items_served += events.len();
@@ -200,12 +226,16 @@ impl<'r> EventLoop<'r> {
         if self.rt.stop().is_raised() {
             worked |= self.advance_shutdown();
         }
-        self.send_to_peers();
-        worked |= !(self.messages.is_empty() && self.coordinator.writable.is_empty());
-        self.coordinator.shards.port.ship();
-        self.coordinator.shards.memory.report();
-        self.clients.shrink_buffer();
+        self.send_messages();
+        let took = self.rt.now().since(self.now);
+        self.counters.add_busy(WorkClass::Small, took);
         Ok(worked)
+    }
+
+    /// Sends the queued messages to peers and to other cores.
+    fn send_messages(&mut self) {
+        self.send_to_peers();
+        self.coordinator.shards.port.ship();
     }
 
     /// Handles messages from other cores, finished writes and finished tasks. Returns true if there were any.
@@ -224,6 +254,10 @@ impl<'r> EventLoop<'r> {
                 MsgKind::Request { ticket, request } => {
                     self.coordinator.on_core_request(from, ticket, request)
                 }
+                MsgKind::Reply {
+                    ticket,
+                    reply: page @ (Reply::Page(_) | Reply::LivePage(_)),
+                } => self.bulk.arrived_pages.push_back((from, ticket, page)),
                 MsgKind::Reply { ticket, reply } => {
                     self.coordinator.on_core_reply(from, ticket, reply)
                 }

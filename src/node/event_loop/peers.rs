@@ -25,7 +25,10 @@ impl EventLoop<'_> {
     /// Passes a readiness event to the socket's owner: a client connection, an inbound link, a membership RPC or an
     /// outbound link.
     pub(super) fn on_ready(&mut self, token: Token, readable: bool, writable: bool) {
-        if self.clients.conns.contains_key(&token) || self.coordinator.cluster.is_none() {
+        if let Some(conn) = self.clients.conns.get(&token) {
+            if conn.has_bulk_work() {
+                return self.bulk.connections.push_back((token, readable, writable));
+            }
             return self.serve_connection(token, |conn, context, input| {
                 conn.on_ready(context, input, readable, writable)
             });

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use self::apply::Gather;
 use self::owners::ShardMap;
+pub(crate) use self::pages::PageLength;
 use self::pages::Pages;
 use self::subscribers::Subscribers;
 use super::shared::counters::{Counters, Metric, Snapshot};

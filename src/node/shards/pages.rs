@@ -5,17 +5,25 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::Shards;
-use crate::base::limits::SCAN_PAGE_BYTES;
+use crate::base::limits::{SCAN_PAGE_BYTES, SHORT_PAGE_ROWS_MAX};
 use crate::base::scan::ScanOptions;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
 use crate::store::{Page, ScanRange};
 
-/// The number of pages being read, and the requests that wait because that number is at its limit.
+/// The kinds of pages that are queued separately, so that a scan of a few rows does not wait for long scans.
+#[derive(Clone, Copy)]
+pub(crate) enum PageLength {
+    Short,
+    Long,
+}
+
+/// The number of pages being read, and the requests that wait for their turn.
 #[derive(Default)]
 pub(super) struct Pages {
     reading: Rc<Cell<usize>>,
-    queued: VecDeque<PageRequest>,
+    /// By [`PageLength`].
+    queued: [VecDeque<PageRequest>; 2],
 }
 
 struct PageRequest {
@@ -28,8 +36,8 @@ struct PageRequest {
 }
 
 impl Shards {
-    /// Reads one page of a shard, on the core that owns it: at once if it is in memory, and otherwise in a task. The
-    /// reply always goes through the mailbox, so that a long scan is spread over many loop iterations.
+    /// Queues the read of one page of a shard, on the core that owns it. The event loop of that core starts it as bulk
+    /// work, and the reply goes through the mailbox.
     pub(crate) fn scan(
         &mut self,
         shard: u16,
@@ -58,7 +66,11 @@ impl Shards {
             };
             return self.send_request(core, reply_to, CoreRequest::Local(request));
         }
-        self.pages.queued.push_back(PageRequest {
+        let length = match rows_max <= SHORT_PAGE_ROWS_MAX {
+            true => PageLength::Short,
+            false => PageLength::Long,
+        };
+        self.pages.queued[length as usize].push_back(PageRequest {
             shard,
             range,
             options,
@@ -66,49 +78,52 @@ impl Shards {
             reply_to,
             generation: Rc::clone(&self.generation),
         });
-        self.read_pages();
     }
 
-    /// Starts queued page reads, up to the limit. Called again after replies have been taken.
-    pub(crate) fn read_pages(&mut self) {
-        while self.pages.reading.get() < self.memory.pages_reading_max()
-            && let Some(request) = self.pages.queued.pop_front()
-        {
-            let (shard, reply_to) = (request.shard, request.reply_to);
-            let Some(store) = self.local(shard).map(Rc::clone) else {
-                let is_lost = self
-                    .closed()
-                    .any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
-                let page = match request.range.remains && is_lost {
-                    // The shard's rows are lost, so the requester need not wait for more.
-                    true => Ok(Page::default()),
-                    false => Err(self.not_open_failure(shard)),
-                };
-                self.mailbox.push((reply_to, Reply::Page(page)));
-                continue;
+    /// True if a page of this length is queued, and the limit of concurrent reads lets it start.
+    pub(crate) fn can_read_page(&self, length: PageLength) -> bool {
+        !self.pages.queued[length as usize].is_empty()
+            && self.pages.reading.get() < self.memory.pages_reading_max()
+    }
+
+    /// Reads the oldest queued page of this length: at once if it is in memory, and otherwise in a task.
+    pub(crate) fn read_next_page(&mut self, length: PageLength) {
+        let Some(request) = self.pages.queued[length as usize].pop_front() else {
+            return;
+        };
+        let (shard, reply_to) = (request.shard, request.reply_to);
+        let Some(store) = self.local(shard).map(Rc::clone) else {
+            let is_lost = self
+                .closed()
+                .any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
+            let page = match request.range.remains && is_lost {
+                // The shard's rows are lost, so the requester need not wait for more.
+                true => Ok(Page::default()),
+                false => Err(self.not_open_failure(shard)),
             };
-            let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
-            let reading = Rc::clone(&self.pages.reading);
-            reading.update(|count| count + 1);
-            self.rt.start(async move {
-                let _held = request.generation;
-                let (range, options) = (&request.range, request.options);
-                let reply = match request.rows_max {
-                    // A request for no rows only checks that the whole shard is readable.
-                    0 => store.check_intact().map(|page| Reply::Page(Ok(page))),
-                    rows_max => {
-                        let scanned = store.scan_page(range, options, rows_max, SCAN_PAGE_BYTES);
-                        scanned.await.map(|scanned| match scanned.omits_dead_rows {
-                            true => Reply::LivePage(scanned.page),
-                            false => Reply::Page(Ok(scanned.page)),
-                        })
-                    }
-                };
-                let reply =
-                    reply.unwrap_or_else(|error| Reply::Page(Err(logger.unreadable(&error))));
-                reading.update(|count| count - 1);
-                mailbox.push((reply_to, reply));
-            });
-        }
+            self.mailbox.push((reply_to, Reply::Page(page)));
+            return;
+        };
+        let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
+        let reading = Rc::clone(&self.pages.reading);
+        reading.update(|count| count + 1);
+        self.rt.start(async move {
+            let _held = request.generation;
+            let (range, options) = (&request.range, request.options);
+            let reply = match request.rows_max {
+                // A request for no rows only checks that the whole shard is readable.
+                0 => store.check_intact().map(|page| Reply::Page(Ok(page))),
+                rows_max => {
+                    let scanned = store.scan_page(range, options, rows_max, SCAN_PAGE_BYTES);
+                    scanned.await.map(|scanned| match scanned.omits_dead_rows {
+                        true => Reply::LivePage(scanned.page),
+                        false => Reply::Page(Ok(scanned.page)),
+                    })
+                }
+            };
+            let reply = reply.unwrap_or_else(|error| Reply::Page(Err(logger.unreadable(&error))));
+            reading.update(|count| count - 1);
+            mailbox.push((reply_to, reply));
+        });
     }
 }

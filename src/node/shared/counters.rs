@@ -120,12 +120,30 @@ pub(crate) enum WriteKind {
     Batch,
 }
 
+/// The classes of work between which a core divides its time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkClass {
+    /// Everything in the event loop that is not bulk work.
+    Small,
+    /// The pages of scans and watches.
+    Scan,
+    /// Large batches, and long bodies and responses.
+    Large,
+    /// All other tasks: the write-ahead log, disk reads, flushes, compactions and repair.
+    Background,
+}
+
+/// The number of classes of work.
+pub(crate) const WORK_CLASSES: usize = WorkClass::Background as usize + 1;
+
 /// The counters of one core, shared by everything that runs on it.
 pub(crate) struct Counters {
     values: [Cell<u64>; METRICS],
     /// By [`WriteKind`].
     writes: RefCell<[LatencyHistogram; 3]>,
     reads: Cell<LatencyHistogram>,
+    /// By [`WorkClass`].
+    busy: [Cell<Duration>; WORK_CLASSES],
 }
 
 impl Default for Counters {
@@ -134,6 +152,7 @@ impl Default for Counters {
             values: [const { Cell::new(0) }; METRICS],
             writes: RefCell::default(),
             reads: Cell::default(),
+            busy: Default::default(),
         }
     }
 }
@@ -173,6 +192,11 @@ impl Counters {
         self.reads.set(reads);
     }
 
+    /// Adds to the time that a class of work has taken.
+    pub(crate) fn add_busy(&self, class: WorkClass, took: Duration) {
+        self.busy[class as usize].update(|sum| sum + took);
+    }
+
     /// A copy of what was counted so far.
     pub(crate) fn snapshot(&self) -> Snapshot {
         Snapshot {
@@ -180,6 +204,7 @@ impl Counters {
             writes: *self.writes.borrow(),
             reads: self.reads.get(),
             wal_syncs: LatencyHistogram::default(),
+            busy: self.busy.each_ref().map(Cell::get),
         }
     }
 }
@@ -194,6 +219,8 @@ pub(crate) struct Snapshot {
     pub reads: LatencyHistogram,
     /// The latencies of durable writes to the write-ahead logs.
     pub wal_syncs: LatencyHistogram,
+    /// The time that each [`WorkClass`] has taken.
+    pub busy: [Duration; WORK_CLASSES],
 }
 
 impl Snapshot {
@@ -216,6 +243,9 @@ impl Snapshot {
         }
         for (mine, theirs) in self.writes.iter_mut().zip(&other.writes) {
             mine.merge(theirs);
+        }
+        for (mine, theirs) in self.busy.iter_mut().zip(other.busy) {
+            *mine += theirs;
         }
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);

@@ -62,6 +62,7 @@ pub(super) use mapped::Mapped;
 pub(super) use net::{Detached, Net};
 pub(crate) use preflight::prepare_process;
 pub use preflight::{available_cpus, check_descriptors, file_system, preflight, random_u64};
+pub(super) use reactor_yield::task_time;
 pub use signals::raise_on_signals;
 pub(crate) use uring::check_io_uring;
 pub(crate) use usage::known_space;
@@ -182,7 +183,7 @@ impl Core {
         if let Some(ring) = self.ring() {
             ring.submit();
         }
-        let _urgent = reactor_yield::UrgentWait::new();
+        let _yielded = reactor_yield::YieldedTask::new();
         self.backend().yield_to_reactor().await;
     }
 

@@ -27,6 +27,7 @@ use std::time::Duration;
 use socket2::Socket;
 
 use super::idle_wait::{SPIN_FOR_DISK_MAX, SpinPolicy, WaitOutcome, idle_wait};
+use super::reactor_yield::YieldedTask;
 use super::ready_queue::{Connection, ReadyQueue};
 use super::uring::ArmedPoll;
 use super::{Core, preflight, reactor_yield, retry_if_interrupted, until};
@@ -330,11 +331,11 @@ impl Net {
         loop {
             // Ready tasks run first, and whatever they ask of the disk must be submitted before the core sleeps.
             reactor_yield::run_ready_tasks().await;
-            if self.core.is_overdue() {
+            if self.core.is_overdue() && !YieldedTask::exists() {
                 self.core.run_reactor().await;
                 reactor_yield::run_ready_tasks().await;
             }
-            if self.core.ring().is_some_and(|ring| !ring.submit()) {
+            if self.core.ring().is_some_and(|ring| !ring.submit()) || YieldedTask::exists() {
                 self.core.run_reactor().await;
                 return Ok(());
             }

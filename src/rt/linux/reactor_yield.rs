@@ -29,8 +29,12 @@ const LONG_SLEEP: Duration = Duration::from_millis(10);
 thread_local! {
     /// The number of waits that the reactor must end soon: yields and short sleeps.
     static URGENT_WAITS: Cell<usize> = const { Cell::new(0) };
+    /// The number of tasks that have yielded, and that only wait for the reactor to run.
+    static YIELDED_TASKS: Cell<usize> = const { Cell::new(0) };
     /// How often tasks other than the loop have been polled.
     static POLLS: Cell<u64> = const { Cell::new(0) };
+    /// How long those polls have taken.
+    static TASK_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// How many rounds of tasks that wake each other may run before the event loop starts its idle wait anyway.
@@ -65,6 +69,30 @@ impl Drop for UrgentWait {
     }
 }
 
+/// Held by a task during a yield. The task has more work to do, so the core must not sleep.
+pub(super) struct YieldedTask {
+    _urgent: UrgentWait,
+}
+
+impl YieldedTask {
+    pub(super) fn new() -> YieldedTask {
+        YIELDED_TASKS.set(YIELDED_TASKS.get() + 1);
+        YieldedTask {
+            _urgent: UrgentWait::new(),
+        }
+    }
+
+    pub(super) fn exists() -> bool {
+        YIELDED_TASKS.get() > 0
+    }
+}
+
+impl Drop for YieldedTask {
+    fn drop(&mut self) {
+        YIELDED_TASKS.set(YIELDED_TASKS.get() - 1);
+    }
+}
+
 /// A future that lets the other ready tasks run, but not the reactor, because it wakes itself. Only a caller that
 /// tracks when the reactor is due ([`INTERVAL_MAX`]) may use it.
 #[derive(Default)]
@@ -82,14 +110,27 @@ impl Future for YieldToTasks {
     }
 }
 
-/// Counts the polls of a task.
+/// Counts and times the polls of a task. The first poll is not timed, because it is part of the work that spawns the
+/// task.
+#[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub(super) async fn counted(task: impl Future<Output = ()>) {
     let mut task = std::pin::pin!(task);
+    let mut was_polled = false;
     std::future::poll_fn(|cx| {
         POLLS.set(POLLS.get() + 1);
-        task.as_mut().poll(cx)
+        let began = std::mem::replace(&mut was_polled, true).then(std::time::Instant::now);
+        let polled = task.as_mut().poll(cx);
+        if let Some(began) = began {
+            TASK_TIME.set(TASK_TIME.get() + began.elapsed());
+        }
+        polled
     })
     .await;
+}
+
+/// The time for which the tasks of this thread, other than the event loop, have run.
+pub(in crate::rt) fn task_time() -> Duration {
+    TASK_TIME.get()
 }
 
 /// Runs all ready tasks and the tasks that they wake, which would otherwise be delayed by the entire idle wait.

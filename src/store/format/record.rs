@@ -71,6 +71,11 @@ impl<'a> Ops<'a> {
         }
     }
 
+    /// Returns the length of the rest of the body if a record has just ended, and `None` in the middle of a record.
+    pub(crate) fn bytes_after_record(&self) -> Option<usize> {
+        (!self.more).then(|| self.cursor.rest().len())
+    }
+
     fn read(&mut self) -> Result<Row<'a>, Corrupt> {
         let flags = self.cursor.u8()?;
         self.more = flags & MORE != 0;

@@ -89,6 +89,7 @@ impl Store {
             scheduler: Scheduler::default(),
             wal,
             manifest: found.into_manifest(rt, disk_space::manifest_bytes(disk, shards)),
+            applying: RefCell::default(),
             feed: RefCell::default(),
             dir,
             shared: Rc::clone(shared),

@@ -327,6 +327,17 @@ impl Wal {
     pub async fn run(
         self: Rc<Self>,
         mut durable: impl FnMut(Group<'_>),
+        failed: impl FnMut(&[u64], &io::Error),
+    ) -> io::Result<()> {
+        let durable = async |group: &mut PendingGroup, seq| durable(Group::of(group, seq));
+        self.run_async(durable, failed).await
+    }
+
+    /// Like [`Wal::run`], but `durable` may yield, and the next group waits for it. `durable` gets each group with its
+    /// sequence number, and must leave the group as it found it.
+    pub(crate) async fn run_async(
+        self: Rc<Self>,
+        mut durable: impl AsyncFnMut(&mut PendingGroup, u64),
         mut failed: impl FnMut(&[u64], &io::Error),
     ) -> io::Result<()> {
         let writer = self.writer.take().expect("run is called once");
@@ -343,16 +354,16 @@ impl Wal {
     async fn commit_all(
         &self,
         mut writer: LogWriter,
-        durable: &mut impl FnMut(Group<'_>),
+        durable: &mut impl AsyncFnMut(&mut PendingGroup, u64),
         failed: &mut impl FnMut(&[u64], &io::Error),
     ) -> io::Result<()> {
         loop {
             self.wait_for_rate_limit().await;
             match self.next_action(writer.is_sealed()).await {
-                CommitAction::Group(group)
+                CommitAction::Group(mut group)
                     if !group.needs_hook || self.run_pre_write_hook().await =>
                 {
-                    let written = self.commit(writer, &group, durable, failed).await;
+                    let written = self.commit(writer, &mut group, durable, failed).await;
                     self.queue.borrow_mut().done(group);
                     writer = written?;
                 }
@@ -418,8 +429,8 @@ impl Wal {
     async fn commit(
         &self,
         mut writer: LogWriter,
-        group: &PendingGroup,
-        durable: &mut impl FnMut(Group<'_>),
+        group: &mut PendingGroup,
+        durable: &mut impl AsyncFnMut(&mut PendingGroup, u64),
         failed: &mut impl FnMut(&[u64], &io::Error),
     ) -> io::Result<LogWriter> {
         if !writer.fits(group.body.len()) {
@@ -445,7 +456,7 @@ impl Wal {
         let started_at = self.rt.now();
         let early = injected_bugs::is_active(Bug::AckBeforeSync);
         if early {
-            durable(Group::of(group, writer.seq() + 1));
+            durable(group, writer.seq() + 1).await;
         }
         match writer.write(&group.body).await {
             Ok(bytes) => {
@@ -459,7 +470,7 @@ impl Wal {
                     stats.bytes += bytes;
                 });
                 if !early {
-                    durable(Group::of(group, writer.seq()));
+                    durable(group, writer.seq()).await;
                 }
                 Ok(writer)
             }

@@ -22,9 +22,8 @@ pub(crate) struct Context<'a> {
     pub out: &'a mut Vec<u8>,
     pub policy: &'a AccessPolicy,
     pub now: Instant,
-    /// True if a scan has already received its first pages directly in this loop iteration. Further scans get theirs
-    /// through the event loop, which serves all connections fairly.
-    pub scanned: bool,
+    /// True if the connection is being served as bulk work. Only then may it start a large batch.
+    pub is_bulk_step: bool,
     /// True if requests have used up their memory budget. Scans are then refused.
     pub is_memory_full: bool,
     /// Which peers this node has reached since it started. Data requests wait until it has reached a quorum, and are

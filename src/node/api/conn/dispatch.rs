@@ -91,20 +91,8 @@ impl Responder {
             other => start(context, request_id, other),
         };
         match waiting {
-            Ok(state) => self.push_slot(context, options, state),
+            Ok(state) => self.pipeline.push(Slot { options, state }),
             Err(error) => self.refuse(context, options, &error),
-        }
-    }
-
-    /// Gives a request that has to wait a slot in the pipeline.
-    fn push_slot(&mut self, context: &mut Context<'_>, options: ResponseOptions, state: State) {
-        let is_scan = matches!(state, State::Scan(_));
-        self.pipeline.push(Slot { options, state });
-        if is_scan && !std::mem::replace(&mut context.scanned, true) {
-            // Pages that were in memory have already arrived. Consuming them now lets the next connection's
-            // scan reuse their memory while it is still in the CPU cache. The pages of many scans together
-            // exceed what the allocator keeps, and getting new memory from the kernel is slow.
-            context.coordinator.deliver_task_results();
         }
     }
 

@@ -37,8 +37,8 @@ use super::request::op::Op;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
-    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT,
-    WRITE_TIMEOUT,
+    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT,
+    LINGER_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
 use crate::http::parser::{Next, Parser, Phase};
@@ -122,6 +122,29 @@ impl Conn {
         self.advance(context)
     }
 
+    /// Returns true if the next readiness event is bulk work, for which small requests of other connections need not
+    /// wait: a long body is arriving, a large batch has not been started, or a response has been sent only in part.
+    pub(crate) fn has_bulk_work(&self) -> bool {
+        self.parser.arriving_bytes() >= BULK_BYTES_MIN
+            || self.responder.has_backlog()
+            || self.begins_large_batch(&self.leftover)
+    }
+
+    /// Returns true if the unparsed `input` probably begins with a large batch. It must be recognised before it is
+    /// parsed, because parsing is most of its cost. A wrong guess only changes when the request is served.
+    fn begins_large_batch(&self, input: &[u8]) -> bool {
+        input.len() >= BULK_BYTES_MIN
+            && input.starts_with(b"POST /batch")
+            && self.parser.phase() != Phase::Body
+    }
+
+    /// Returns true if `input` must not be parsed now. A large batch waits for a step of bulk work, except during a
+    /// shutdown, which closes the connections that have no request in progress.
+    fn must_stall(&self, context: &Context<'_>, input: &[u8]) -> bool {
+        self.responder.is_blocked(context)
+            || self.begins_large_batch(input) && !context.is_bulk_step && !context.stopping
+    }
+
     /// Returns when request `seq` started; see [`Pipeline::since`].
     pub(crate) fn since(&self, seq: u32) -> Option<Instant> {
         self.responder.pipeline.since(seq)
@@ -166,7 +189,7 @@ impl Conn {
                 self.responder.execute(context, options, op);
                 continue;
             }
-            if self.stalled && !self.responder.is_blocked(context) {
+            if self.stalled && !self.must_stall(context, &self.leftover) {
                 let input = std::mem::take(&mut self.leftover);
                 let used = self.consume(context, &input);
                 self.save_leftover(&input[used..]);
@@ -264,7 +287,7 @@ impl Conn {
         let (policy, checks_host) = (context.policy, self.checks_host);
         let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
         loop {
-            self.stalled = self.responder.is_blocked(context);
+            self.stalled = self.must_stall(context, &input[used..]);
             if self.stalled {
                 return used;
             }

@@ -104,6 +104,11 @@ impl Responder {
         self.pipeline.is_empty() && self.output.is_empty()
     }
 
+    /// Returns true if there is output that the socket or the output limit has held back.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.has_more || !self.output.is_empty()
+    }
+
     /// Returns the number of input bytes discarded so far, if the connection is in its lingering close.
     pub(crate) fn dropped_bytes(&self) -> Option<usize> {
         match self.conn_state {

@@ -14,7 +14,7 @@
 use crate::base::histogram::LatencyHistogram;
 use crate::node::admin::status::{MembersStatus, NodeStatus};
 use crate::node::shared::cluster_view::PeerStatus;
-use crate::node::shared::counters::{METRICS, Metric, READS_PER_TIMED, Snapshot};
+use crate::node::shared::counters::{METRICS, Metric, READS_PER_TIMED, Snapshot, WORK_CLASSES};
 use crate::node::shared::purge_status::PurgeWarning;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
@@ -76,6 +76,9 @@ const NAMES: [&str; METRICS] = [
     "rows_refilled",
     "shards_closed",
 ];
+
+/// The names of the classes of work, in the order of `WorkClass`.
+const WORK_NAMES: [&str; WORK_CLASSES] = ["small", "scan", "large", "background"];
 
 /// A Prometheus metric family: its name, its help text, and each of its metrics with a label.
 type Family = (
@@ -336,6 +339,9 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     for (name, value) in NAMES.iter().zip(status.sum.values()) {
         out.extend_from_slice(format!("\"{name}\":{value},").as_bytes());
     }
+    for (class, time) in WORK_NAMES.iter().zip(status.sum.busy) {
+        out.extend_from_slice(format!("\"busy_{class}_us\":{},", time.as_micros()).as_bytes());
+    }
     if status.members.is_some() {
         let warning = status.purge_warning();
         let held = warning.map_or(0, |it| it.held_seconds(status.wall_ms));
@@ -361,6 +367,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
         let samples = samples.map(|(label, metric)| (*label, status.sum.get(*metric) as f64));
         put(out, name, help, samples);
     }
+    put_busy(out, &status.sum);
     put_histograms(out, &status.sum);
     put_node(out, status);
     if let Some(members) = &status.members {
@@ -370,6 +377,14 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
     if let Some(usage) = &status.usage {
         put_process(out, usage);
     }
+}
+
+fn put_busy(out: &mut Vec<u8>, sum: &Snapshot) {
+    let labels = WORK_NAMES.map(|class| label("class", class));
+    let samples = labels.iter().zip(sum.busy);
+    let samples = samples.map(|(label, time)| (&**label, time.as_secs_f64()));
+    let help = "Time that the cores have spent on each class of work.";
+    put(out, "kvstore_busy_seconds_total", help, samples);
 }
 
 fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {

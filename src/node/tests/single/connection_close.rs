@@ -4,7 +4,6 @@ use super::*;
 
 #[test]
 fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
-    let last = Cell::new(0);
     for seed in 0..20 {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |client: &mut Client| {
@@ -32,7 +31,6 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
             );
             // The response says `close`, unless the client's FIN arrived after the response was sent.
             let response = client.read_response(Method::Get).await;
-            last.set(last.get() + u32::from(response == "200 close 1"));
             assert_eq!(response.replace(" close", ""), "200 1", "SEED={seed}");
             assert!(!client.until_closed().await, "SEED={seed}");
         });
@@ -48,7 +46,28 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
             node.client(async |client: &mut Client| client.request(&get("/get?key=half")).await);
         assert_eq!(after, "404 Not Found\n", "SEED={seed}");
     }
-    assert!(last.get() > 0, "no answer said that it is the last");
+}
+
+#[test]
+fn the_last_response_says_close_if_the_client_has_half_closed_before() {
+    for seed in 0..20 {
+        let node = TestNode::new(seed, 2, 2);
+        node.world.widen_sockets();
+        node.client(async |client: &mut Client| {
+            // The node is paused until both requests and the FIN have arrived. The second request is no read,
+            // because the node does not read from a connection whose read waits for a write.
+            node.world.pause(SERVER);
+            let both = [put("a", "1"), put("b", "2")].concat();
+            client.send(both.as_bytes()).await;
+            client.net.shutdown_write(client.token);
+            client.rt.sleep(Duration::from_millis(200)).await;
+            node.world.resume(SERVER);
+            for expected in ["200 OK", "200 close OK"] {
+                let response = client.read_response(Method::Get).await;
+                assert_eq!(response, expected, "SEED={seed}");
+            }
+        });
+    }
 }
 
 #[test]

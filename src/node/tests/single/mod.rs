@@ -22,6 +22,7 @@ mod backup;
 mod connection_close;
 mod corruption;
 mod multi_key;
+mod scheduling;
 
 const CLIENT: u16 = 2;
 

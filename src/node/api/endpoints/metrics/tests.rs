@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::base::member::NodeId;
 use crate::node::shared::cluster_view::ClusterView;
-use crate::node::shared::counters::{Counters, WriteKind};
+use crate::node::shared::counters::{Counters, WorkClass, WriteKind};
 use crate::node::shared::purge_status::{PurgeReport, Reason};
 
 fn status() -> NodeStatus {
@@ -16,6 +16,7 @@ fn status() -> NodeStatus {
     counters.add(Metric::Forwarded, 7);
     counters.add_write(WriteKind::Delete, Duration::from_micros(180));
     counters.add_write(WriteKind::Delete, Duration::from_secs(3));
+    counters.add_busy(WorkClass::Scan, Duration::from_millis(1500));
     let view = ClusterView {
         peers: vec![PeerStatus::Up, PeerStatus::Suspect, PeerStatus::Down],
         ahead_tenths: -15,
@@ -61,7 +62,7 @@ fn json_names_follow_the_enum_and_start_with_the_original_nine() {
         "{text}"
     );
     assert!(
-        text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"epoch\":0,\"moved_bytes\":0,\"moving_bytes\":0,\"cleaning_bytes\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"purge_held_seconds\":90,\"purge_by_age\":0,\"io_uring\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
+        text.ends_with("\"forwarded\":7,\"hints_kept\":0,\"hints_replayed\":0,\"hints_dropped\":0,\"hint_bytes\":0,\"dirty_slices\":0,\"epoch\":0,\"moved_bytes\":0,\"moving_bytes\":0,\"cleaning_bytes\":0,\"rows_repaired\":0,\"repair_passes\":0,\"repair_passes_cut\":0,\"gaps\":0,\"rows_refilled\":0,\"shards_closed\":0,\"busy_small_us\":0,\"busy_scan_us\":1500000,\"busy_large_us\":0,\"busy_background_us\":0,\"purge_held_seconds\":90,\"purge_by_age\":0,\"io_uring\":0,\"cores\":2,\"shards\":4,\"uptime_seconds\":61}\n"),
         "{text}"
     );
 }
@@ -90,6 +91,7 @@ fn samples_follow_their_help_and_type_lines() {
          kvstore_write_duration_seconds_sum{op=\"delete\"} 3.00018\n\
          kvstore_write_duration_seconds_count{op=\"delete\"} 2\n",
         "kvstore_wal_sync_duration_seconds_bucket{le=\"0.00005\"} 0\n",
+        "\nkvstore_busy_seconds_total{class=\"scan\"} 1.5\n",
         "\nkvstore_uptime_seconds 61.5\n",
         "\nkvstore_purge_held_seconds{member=\"c:3\",reason=\"member_down\"} 90\n",
         "\nkvstore_purge_by_age 0\n",

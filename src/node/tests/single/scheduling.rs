@@ -1,0 +1,164 @@
+//! Tests that small requests are served before bulk work, and that the bulk work still finishes.
+
+use super::*;
+use crate::base::limits::{BULK_BYTES_MIN, BULK_STEPS_MAX, SHUTDOWN_DRAIN_PERIOD};
+
+const BULK_CLIENTS: usize = 4 * BULK_STEPS_MAX;
+/// Long enough for the simulated network to deliver everything that has been sent.
+const DELIVERY: Duration = Duration::from_millis(200);
+
+/// A batch that is just large enough to be bulk work, and that sets `key` to 1.
+fn large_batch(key: &str) -> String {
+    let padding = "p".repeat(BULK_BYTES_MIN);
+    let body = format!(
+        r#"{{"items":[{{"key":"{key}","value":"1"}},{{"key":"padding","value":"{padding}"}}]}}"#
+    );
+    post("/batch", &body)
+}
+
+/// Opens connections that the node has accepted, and then pauses the node.
+async fn connect_and_pause(node: &TestNode, count: usize) -> Vec<Client> {
+    node.world.widen_sockets();
+    let connect = |_| Client::connect(&node.client, node.server(), node.world.seed());
+    let clients = (0..count).map(connect).collect();
+    node.client.sleep(DELIVERY).await;
+    node.world.pause(SERVER);
+    clients
+}
+
+#[test]
+fn a_small_request_overtakes_the_batches_that_arrived_before_it() {
+    for seed in 0..4 {
+        let node = TestNode::new(seed, 1, 1);
+        node.client(async |small: &mut Client| {
+            let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
+            for (at, client) in bulk.iter_mut().enumerate() {
+                client.send(large_batch(&format!("k{at}")).as_bytes()).await;
+            }
+            small.send(get("/metrics").as_bytes()).await;
+            small.rt.sleep(DELIVERY).await;
+            node.world.resume(SERVER);
+            let metrics = small.read_response(Method::Get).await;
+            assert!(metrics.contains("\"batches\":0,"), "SEED={seed}: {metrics}");
+            for client in &mut bulk {
+                let response = client.read_response(Method::Post).await;
+                assert_eq!(response, "200 Batch Processed", "SEED={seed}");
+            }
+        });
+    }
+}
+
+/// Each bulk client sends a PUT behind its scan, so that the metric `writes` counts the scans that have finished. A
+/// core accepts only some connections per iteration, so new clients sample that metric over several iterations.
+#[test]
+fn new_clients_are_served_between_the_scans_that_arrived_before_them() {
+    for seed in 0..4 {
+        let node = TestNode::new(seed, 1, 1);
+        node.client(async |_: &mut Client| {
+            let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
+            for client in &mut bulk {
+                client
+                    .send((get("/scan") + &put("a", "1")).as_bytes())
+                    .await;
+            }
+            let mut small = Vec::new();
+            for _ in 0..BULK_CLIENTS {
+                let mut client = Client::connect(&node.client, node.server(), seed);
+                client.send(get("/metrics").as_bytes()).await;
+                small.push(client);
+            }
+            node.client.sleep(DELIVERY).await;
+            node.world.resume(SERVER);
+            let mut finished = Vec::new();
+            for client in &mut small {
+                let metrics = client.read_response(Method::Get).await;
+                let metrics: serde_json::Value =
+                    serde_json::from_str(&metrics["200 ".len()..]).expect("JSON");
+                finished.push(metrics["writes"].as_u64().expect("a counter") as usize);
+            }
+            finished.sort_unstable();
+            finished.dedup();
+            let is_one_quantum = |pair: &[usize]| pair[1] - pair[0] <= BULK_STEPS_MAX;
+            assert!(
+                finished[0] == 0 && finished.len() > 2 && finished.windows(2).all(is_one_quantum),
+                "SEED={seed}: {finished:?}"
+            );
+            for client in &mut bulk {
+                assert!(client.read_response(Method::Get).await.starts_with("200 "));
+                assert_eq!(client.read_response(Method::Post).await, "200 OK");
+            }
+        });
+    }
+}
+
+/// Behind its scan, each client overwrites one key. The value that remains belongs to the scan that ended last.
+#[test]
+fn scans_with_a_small_limit_overtake_long_scans() {
+    for seed in 0..12 {
+        let node = TestNode::new(seed, 1, 1);
+        node.client(async |reader: &mut Client| {
+            let mut clients = connect_and_pause(&node, BULK_CLIENTS).await;
+            for (at, client) in clients.iter_mut().enumerate() {
+                let requests = match at % 5 < 2 {
+                    true => get("/scan?prefix=z&limit=1") + &put("last", "short"),
+                    false => get("/scan?prefix=z") + &put("last", "long"),
+                };
+                client.send(requests.as_bytes()).await;
+            }
+            node.client.sleep(DELIVERY).await;
+            node.world.resume(SERVER);
+            for client in &mut clients {
+                assert_eq!(client.read_response(Method::Get).await, "200 {}\n");
+                assert_eq!(client.read_response(Method::Post).await, "200 OK");
+            }
+            let last = reader.request(&get("/get?key=last")).await;
+            assert_eq!(last, "200 long", "SEED={seed}");
+        });
+    }
+}
+
+#[test]
+fn a_batch_that_waits_for_its_turn_keeps_its_place_in_the_pipeline() {
+    for seed in 0..4 {
+        let node = TestNode::new(seed, 2, 2);
+        node.client(async |_: &mut Client| {
+            let mut client = connect_and_pause(&node, 1).await.remove(0);
+            let read = get("/get?key=a");
+            client
+                .send([&*read, &large_batch("a"), &read].concat().as_bytes())
+                .await;
+            client.rt.sleep(DELIVERY).await;
+            node.world.resume(SERVER);
+            for expected in ["404 Not Found", "200 Batch Processed", "200 1"] {
+                let response = client.read_response(Method::Get).await;
+                assert_eq!(response.trim_end(), expected, "SEED={seed}");
+            }
+        });
+    }
+}
+
+/// The node reads the batches either as it begins to shut down, or as it closes its idle connections.
+#[test]
+fn batches_that_wait_for_their_turn_are_answered_during_a_shutdown() {
+    for is_drain_over in [false, true] {
+        let node = TestNode::new(1, 1, 1);
+        node.client(async |_: &mut Client| {
+            let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
+            node.world.stop(SERVER);
+            if is_drain_over {
+                node.world.resume(SERVER);
+                node.client.sleep(DELIVERY).await;
+                node.world.pause(SERVER);
+            }
+            for client in &mut bulk {
+                client.send(large_batch("a").as_bytes()).await;
+            }
+            node.client.sleep(SHUTDOWN_DRAIN_PERIOD).await;
+            node.world.resume(SERVER);
+            for client in &mut bulk {
+                let response = client.read_response(Method::Post).await;
+                assert_eq!(response.replace(" close", ""), "200 Batch Processed");
+            }
+        });
+    }
+}
