@@ -36,6 +36,7 @@ pub(crate) struct Head<'a> {
     pub(crate) request: Request<'a>,
     pub(crate) framing: Framing,
     pub(crate) expects_continue: bool,
+    pub(crate) has_idempotency_key: bool,
 }
 
 /// A request line.
@@ -155,6 +156,7 @@ fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
     let mut percent = false;
     for (at, &byte) in target.iter().enumerate() {
         match byte {
+            _ if PLAIN_TARGET_BYTES[usize::from(byte)] => {}
             b'?' if question.is_none() => question = Some(at),
             b'%' => percent = true,
             b'#' => return Err(Reject::bad("a request target has no fragment")),
@@ -260,6 +262,7 @@ struct KnownHeaders<'a> {
     accept: Accept,
     is_conditional: bool,
     is_encoded: bool,
+    has_idempotency_key: bool,
     close: bool,
     keep_alive: bool,
     expects_continue: bool,
@@ -310,6 +313,10 @@ impl<'a> KnownHeaders<'a> {
                 self.is_encoded |= codings.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
                 return Ok(());
             }
+            15 if is(b"idempotency-key") => {
+                self.has_idempotency_key = true;
+                return Ok(());
+            }
             10 if is(b"x-kv-after") => &mut self.after,
             12 if is(b"content-type") => &mut self.content_type,
             13 if is(b"authorization") => &mut self.authorization,
@@ -349,6 +356,7 @@ impl<'a> KnownHeaders<'a> {
         Ok(Head {
             framing,
             expects_continue: self.expects_continue && !line.http10,
+            has_idempotency_key: self.has_idempotency_key,
             request: Request {
                 method: line.method,
                 path: line.path,
@@ -429,9 +437,7 @@ fn is_host(value: &[u8]) -> bool {
             &rest[end + 1..]
         }
         None => {
-            let name = |byte: &u8| {
-                byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b'%')
-            };
+            let name = |byte: &u8| HOST_NAME_BYTES[usize::from(*byte)];
             let end = value
                 .iter()
                 .position(|byte| !name(byte))
@@ -450,5 +456,26 @@ fn is_host(value: &[u8]) -> bool {
 
 /// `tchar` of RFC 9110 5.6.2.
 pub(crate) fn is_token(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+    TOKEN_BYTES[usize::from(byte)]
+}
+
+static TOKEN_BYTES: [bool; 256] = alphanumeric_and(b"!#$%&'*+-.^_`|~");
+static HOST_NAME_BYTES: [bool; 256] = alphanumeric_and(b"-._~%");
+/// The most common bytes of a request target that need no further check.
+static PLAIN_TARGET_BYTES: [bool; 256] = alphanumeric_and(b"/=&:-._");
+
+/// Returns a table that is true for ASCII letters and digits, and for `others`. One lookup in such a table takes half
+/// as many instructions as comparing the byte with ranges.
+const fn alphanumeric_and(mut others: &[u8]) -> [bool; 256] {
+    let mut table = [false; 256];
+    let mut byte = 0;
+    while byte < table.len() {
+        table[byte] = (byte as u8).is_ascii_alphanumeric();
+        byte += 1;
+    }
+    while let [other, rest @ ..] = others {
+        table[*other as usize] = true;
+        others = rest;
+    }
+    table
 }

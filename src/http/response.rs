@@ -143,10 +143,7 @@ impl Frame {
         for (name, value) in extra {
             out.extend_from_slice(name.as_bytes());
             out.extend_from_slice(b": ");
-            out.extend(value.iter().map(|&byte| match byte {
-                0x20..=0x7e => byte,
-                _ => b'?',
-            }));
+            put_field_value(out, value);
             out.extend_from_slice(b"\r\n");
         }
     }
@@ -225,6 +222,25 @@ impl ContentType {
     }
 }
 
+/// Appends the value of a header field, with `?` in place of control and non-ASCII bytes.
+fn put_field_value(out: &mut Vec<u8>, value: &[u8]) {
+    let is_printable = |byte: u8| matches!(byte, 0x20..=0x7e);
+    // Two overlapping vector comparisons cover a version, which nearly every response carries.
+    let all_printable =
+        |chunk: &[u8; 16]| chunk.iter().fold(true, |all, it| all & is_printable(*it));
+    if value.len() <= 32
+        && value.first_chunk().is_some_and(all_printable)
+        && value.last_chunk().is_some_and(all_printable)
+    {
+        return out.extend_from_slice(value);
+    }
+    out.extend(
+        value
+            .iter()
+            .map(|&byte| if is_printable(byte) { byte } else { b'?' }),
+    );
+}
+
 /// Written by hand: `write!` costs more than all the rest of a small answer.
 pub(crate) fn put_decimal(out: &mut Vec<u8>, mut value: u64) {
     let mut digits = [0; 20];
@@ -265,6 +281,18 @@ mod tests {
         String::from_utf8(out)
             .expect("ascii")
             .replace(COMMON, "<common>\r\n")
+    }
+
+    #[test]
+    fn a_line_break_is_replaced_at_every_position_of_a_field_value() {
+        for (length, at) in (1..50).flat_map(|length| (0..length).map(move |at| (length, at))) {
+            let with = |byte| [vec![b'a'; at], vec![byte], vec![b'~'; length - at - 1]].concat();
+            for (byte, expected) in [(b'\n', b'?'), (0x7f, b'?'), (0x80, b'?'), (b' ', b' ')] {
+                let mut out = Vec::new();
+                put_field_value(&mut out, &with(byte));
+                assert_eq!(out, with(expected));
+            }
+        }
     }
 
     #[test]

@@ -5,8 +5,7 @@
 //! address, a loopback name or a configured name. Clients on the network may use any name, because there an attacker
 //! gains nothing over a direct request.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use super::tokens::Tokens;
 use crate::http::fields;
@@ -107,7 +106,7 @@ pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
     };
     if let Some(rest) = host.strip_prefix(b"[") {
         let end = rest.iter().position(|&byte| byte == b']');
-        return end.is_some_and(|end| is_address::<Ipv6Addr>(&rest[..end]));
+        return end.is_some_and(|end| is_ipv6(&rest[..end]));
     }
     let end = host.iter().position(|&byte| byte == b':');
     let name = &host[..end.unwrap_or(host.len())];
@@ -118,13 +117,32 @@ pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         end.is_some_and(|end| name[end..].eq_ignore_ascii_case(suffix))
     };
     is(b"localhost")
-        || is_address::<Ipv4Addr>(name)
+        || is_ipv4(name)
         || has_suffix(b".localhost")
         || names.iter().any(|ours| is(ours.as_bytes()))
 }
 
-fn is_address<A: FromStr>(text: &[u8]) -> bool {
-    std::str::from_utf8(text).is_ok_and(|text| text.parse::<A>().is_ok())
+fn is_ipv6(text: &[u8]) -> bool {
+    str::from_utf8(text).is_ok_and(|text| text.parse::<Ipv6Addr>().is_ok())
+}
+
+/// Accepts the same texts as the parser of `Ipv4Addr`, which took 2.5 % of the CPU time of a pipelined GET.
+fn is_ipv4(mut text: &[u8]) -> bool {
+    for separator in [&b"."[..], b".", b".", b""] {
+        let rest = match text {
+            [b'1', b'0'..=b'9', b'0'..=b'9', rest @ ..]
+            | [b'2', b'0'..=b'4', b'0'..=b'9', rest @ ..]
+            | [b'2', b'5', b'0'..=b'5', rest @ ..]
+            | [b'1'..=b'9', b'0'..=b'9', rest @ ..]
+            | [b'0'..=b'9', rest @ ..] => rest,
+            _ => return false,
+        };
+        match rest.strip_prefix(separator) {
+            Some(rest) => text = rest,
+            None => return false,
+        }
+    }
+    text.is_empty()
 }
 
 /// Returns true if `client` is a loopback address, including an IPv4-mapped one.
@@ -160,6 +178,18 @@ mod tests {
         }
         assert!(is_own_host(None, &names));
         assert!(!is_own_host(Some(b"\xff"), &names));
+    }
+
+    #[test]
+    fn ipv4_addresses_are_those_of_the_standard_library() {
+        let odd = ["", "00", "01", "001", "1.", ".1", "1x", "+1", " 1"].map(str::to_owned);
+        for part in (0..1100).map(|number| number.to_string()).chain(odd) {
+            for pattern in ["_.2.3.4", "1._.3.4", "1.2.3._", "1.2._", "1.2.3.4._", "_"] {
+                let text = pattern.replace('_', &part);
+                let expected = text.parse::<std::net::Ipv4Addr>().is_ok();
+                assert_eq!(is_ipv4(text.as_bytes()), expected, "{text}");
+            }
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ use crate::base::limits::{
     LINGER_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
-use crate::http::parser::{Next, Parser, Phase};
+use crate::http::parser::{FieldHints, Next, Parser, Phase};
 use crate::http::request::Request;
 use crate::http::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
@@ -297,7 +297,8 @@ impl Conn {
                 let limit = request::body_limit(head, policy, checks_host);
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
-            match self.parser.next(&input[used..], &body_limit) {
+            let (rest, mut hints) = (&input[used..], FieldHints::default());
+            match self.parser.next_with_hints(rest, &body_limit, &mut hints) {
                 Next::NeedMore { consumed } => {
                     self.cors = cors.get();
                     return used + consumed;
@@ -319,7 +320,7 @@ impl Conn {
                     let is_last = context.closing || used == input.len();
                     options.frame.keep_alive &= !(context.stopping && is_last);
                     options.frame.cors = policy.cors_fields(request.origin);
-                    match request::decode(&request, policy, checks_host) {
+                    match request::decode(&request, hints, policy, checks_host) {
                         Ok(Op::Peer) => {
                             let fields = request.fields.to_vec();
                             if self.accept_peer(context, options, &fields, &input[used..]) {

@@ -267,6 +267,10 @@ impl Pipeline {
         &mut self,
         waits: impl FnOnce(&Op<'_>) -> bool,
     ) -> Option<(ResponseOptions, Op<'static>)> {
+        // A slot is large, so it is moved only if it is held.
+        if !self.is_held() {
+            return None;
+        }
         let held = self.slots.pop_back()?;
         match held.state {
             State::Held(op) if !self.must_wait(&op) && !waits(&op) => Some((held.options, op)),

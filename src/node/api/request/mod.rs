@@ -25,7 +25,7 @@ use crate::base::limits::{
 use crate::base::text;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
-use crate::http::parser::UNWANTED_BODY_BYTES_MAX;
+use crate::http::parser::{FieldHints, UNWANTED_BODY_BYTES_MAX};
 use crate::http::query;
 use crate::http::query::BadQuery;
 use crate::http::request::{Method, Request};
@@ -78,9 +78,11 @@ pub(crate) fn body_limit(
 /// [`auth::access_policy::is_own_host`]).
 pub(crate) fn decode<'a>(
     request: &Request<'a>,
+    hints: FieldHints,
     policy: &AccessPolicy,
     checks_host: bool,
 ) -> Result<Op<'a>, ApiError> {
+    let key_fields = (!hints.lacks_idempotency_key).then_some(request.fields);
     match decode_head(request, policy, checks_host)? {
         DecodedHead::Complete(op) => Ok(op),
         DecodedHead::Reconfigure => {
@@ -95,7 +97,7 @@ pub(crate) fn decode<'a>(
         }
         DecodedHead::Put(write_options) => {
             let (key, content, body_options) = body::parse_put(request.body)?;
-            let write_options = write_options.merge(&body_options, request)?;
+            let write_options = write_options.merge(&body_options, key_fields)?;
             Ok(match content {
                 Content::Text(value) => Op::Put(Item { key, value }, write_options),
                 Content::Bytes(value) => Op::PutBytes {
@@ -109,11 +111,11 @@ pub(crate) fn decode<'a>(
         DecodedHead::PutBytes(key, write_options) => Ok(Op::PutBytes {
             key,
             value: request.body.into(),
-            write_options: write_options.merge(&WriteOptions::default(), request)?,
+            write_options: write_options.merge(&WriteOptions::default(), key_fields)?,
         }),
         DecodedHead::Batch(write_options) => {
             let (mut items, body_options) = body::parse_batch(request.body)?;
-            let write_options = write_options.merge(&body_options, request)?;
+            let write_options = write_options.merge(&body_options, key_fields)?;
             if let Some(expiry) = write_options.expiry {
                 for item in &mut items {
                     item.expiry.get_or_insert(expiry);
@@ -124,7 +126,7 @@ pub(crate) fn decode<'a>(
         DecodedHead::Delete(Some(key), write_options) => Ok(Op::Delete {
             key,
             write_options: write_options
-                .merge(&body::parse_delete_options(request.body)?, request)?,
+                .merge(&body::parse_delete_options(request.body)?, key_fields)?,
         }),
         DecodedHead::Delete(None, _) if request.body.is_empty() => {
             Err(ApiError::MissingKey(NO_KEY))
@@ -133,7 +135,7 @@ pub(crate) fn decode<'a>(
             let (key, body_options) = body::parse_delete(request.body)?;
             Ok(Op::Delete {
                 key: key_bytes(key),
-                write_options: write_options.merge(&body_options, request)?,
+                write_options: write_options.merge(&body_options, key_fields)?,
             })
         }
     }

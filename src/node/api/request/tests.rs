@@ -14,8 +14,13 @@ fn decode_to_text(text: &str) -> String {
         origins: vec![Origin::new("https://app.example")],
         tokens: Tokens::default(),
     };
-    match parser.next(bytes.as_bytes(), &|head| body_limit(head, &policy, false)) {
-        Next::Request { request, .. } => match decode(&request, &policy, true) {
+    let mut hints = FieldHints::default();
+    match parser.next_with_hints(
+        bytes.as_bytes(),
+        &|head| body_limit(head, &policy, false),
+        &mut hints,
+    ) {
+        Next::Request { request, .. } => match decode(&request, hints, &policy, true) {
             Ok(op) => format!("{op:?}")
                 .replace(
                     ", expiry: None, condition: None, any_of: [], idempotency_key: None",
@@ -400,4 +405,14 @@ fn foreign_hosts_and_origins_are_refused() {
         from("Host: localhost:1\nOrigin: http://localhost:1"),
         "Health"
     );
+}
+
+#[test]
+fn an_idempotency_key_is_found_in_any_letter_case() {
+    for name in ["Idempotency-Key", "idempotency-key", "IDEMPOTENCY-KEY"] {
+        let op = decode_to_text(&format!(
+            "PUT /kv/a HTTP/1.1\nHost: localhost\n{name}: abc\n\n"
+        ));
+        assert!(op.contains("idempotency_key: Some("), "{op}");
+    }
 }

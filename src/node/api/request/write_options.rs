@@ -117,11 +117,12 @@ impl WriteOptions {
         })
     }
 
-    /// Merges these options from the head with those from the body, and adds the idempotency key.
+    /// Merges these options from the head with those from the body, and adds the idempotency key. `key_fields` holds
+    /// the header fields, unless they are known to have no idempotency key.
     pub(super) fn merge(
         self,
         body: &WriteOptions,
-        request: &Request<'_>,
+        key_fields: Option<&[u8]>,
     ) -> Result<WriteOptions, ApiError> {
         let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
         let condition = merge_option(self.condition, body.condition, "conditions")?;
@@ -136,7 +137,10 @@ impl WriteOptions {
             expiry: merge_option(self.expiry, body.expiry, "times to live")?,
             condition,
             any_of: self.any_of,
-            idempotency_key: parse_idempotency_key(request.fields, condition.is_some())?,
+            idempotency_key: match key_fields {
+                Some(fields) => parse_idempotency_key(fields, condition.is_some())?,
+                None => None,
+            },
         })
     }
 

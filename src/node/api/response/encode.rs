@@ -451,15 +451,22 @@ impl Encoder {
 /// Formats a [`Version`] as its `Display` does. It is written by hand for speed, because every response on the hot path
 /// carries a version.
 pub(super) fn format_version(version: Version) -> [u8; 25] {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut text = [b'.'; 25];
-    for (digit, byte) in text[..16].iter_mut().enumerate() {
-        *byte = HEX[(version.hlc >> (60 - 4 * digit) & 15) as usize];
-    }
-    for (digit, byte) in text[17..].iter_mut().enumerate() {
-        *byte = HEX[(version.origin >> (28 - 4 * digit) & 15) as usize];
-    }
+    text[..8].copy_from_slice(&hex_digits((version.hlc >> 32) as u32));
+    text[8..16].copy_from_slice(&hex_digits(version.hlc as u32));
+    text[17..].copy_from_slice(&hex_digits(version.origin));
     text
+}
+
+/// Returns the eight lower-case hexadecimal digits of `value`, which are computed together in one word.
+fn hex_digits(value: u32) -> [u8; 8] {
+    const EACH_BYTE: u64 = u64::MAX / 255;
+    let halves = (u64::from(value) << 16 | u64::from(value)) & 0x0000_ffff_0000_ffff;
+    let bytes = (halves << 8 | halves) & 0x00ff_00ff_00ff_00ff;
+    let digits = (bytes << 4 | bytes) & (EACH_BYTE * 15);
+    // Adding 6 carries into bit 4 for the digits from 10 upwards.
+    let letters = ((digits + EACH_BYTE * 6) >> 4) & EACH_BYTE;
+    (digits + EACH_BYTE * u64::from(b'0') + letters * u64::from(b'a' - b'0' - 10)).to_be_bytes()
 }
 
 #[cfg(test)]
