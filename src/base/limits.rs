@@ -145,6 +145,10 @@ pub const MEMORY_BYTES_MIN: u64 = 96 << 20;
 pub const CACHE_BYTES_PER_CORE: u64 = 256 << 20;
 /// The minimum size of a core's block cache, however much memory table indexes and filters take.
 pub const CACHE_BYTES_MIN: u64 = 2 << 20;
+/// The default of `BLOB_THRESHOLD`: the length from which a value is stored in a blob file. It is the size of a block.
+pub(crate) const BLOB_THRESHOLD_DEFAULT: usize = 4 << 10;
+/// The lowest `BLOB_THRESHOLD`. A shorter value is hardly longer than the reference that would replace it.
+pub(crate) const BLOB_THRESHOLD_MIN: u64 = 128;
 /// The memtable size from which a flush is followed by returning the allocator's free memory to the system.
 pub const MEMTABLE_BYTES_LARGE: u64 = 4 << 20;
 /// The unit of every disk write, and the alignment that is assumed for `O_DIRECT`.

@@ -97,6 +97,7 @@ use self::shards::Shards;
 use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -175,10 +176,23 @@ pub async fn run(
     announce: Announce,
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
+    let config = (config, Some(BLOB_THRESHOLD_DEFAULT));
+    run_with(rt, port, config, announce, log_handler).await
+}
+
+/// Like [`run`], with the length from which values are stored in blob files, which the released [`Config`] lacks.
+pub(crate) async fn run_with(
+    rt: Rt,
+    port: Port<Msg>,
+    (config, blob_threshold): (Config, Option<usize>),
+    announce: Announce,
+    log_handler: impl Into<LogHandler>,
+) -> Result<(), NodeError> {
     let logger = Logger::new(&rt, log_handler.into());
     let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
     shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
+    shared.separate_values(blob_threshold);
     shared.use_request_memory_for_wal_queues(&rt);
     shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());

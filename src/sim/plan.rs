@@ -232,6 +232,13 @@ impl Plan {
         self.changes.map_or(self.nodes, |it| it.founders)
     }
 
+    /// Returns the length from which a node with this many cores writes values to blob files. Half of the plans have a
+    /// small threshold, and in some of these a restart with two cores turns separation off.
+    pub(super) fn blob_threshold(&self, cores: usize) -> Option<usize> {
+        let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x626c_6f62);
+        [None, None, Some(1), Some(64)][rng.usize(..4)].filter(|_| cores == 1 || rng.u8(..3) > 0)
+    }
+
     /// Enables table compression in a third of the plans. It uses a separate generator.
     fn with_compression(mut self) -> Plan {
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6c7a_3434);

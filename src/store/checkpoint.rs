@@ -1,5 +1,5 @@
-//! Checkpoints. A checkpoint is a copy of an open shard that takes almost no space: hard links to its tables, and a
-//! manifest of its own.
+//! Checkpoints. A checkpoint is a copy of an open shard that takes almost no space: hard links to its tables and blob
+//! files, and a manifest of its own.
 //!
 //! ```text
 //!  flush ─▶ hold the tree ─▶ link each table ─▶ sync ─▶ manifest, CURRENT
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::Store;
 use super::format::edit::Edit;
-use super::format::{Owner, initial_current, shard_dir, table_name};
+use super::format::{Owner, blob_name, initial_current, shard_dir, table_name};
 use super::manifest::{AppendError, RecoveredManifest};
 
 /// The interval at which the progress of the flush is polled. `Scheduler::wait_until` supports only one waiter, and
@@ -47,8 +47,19 @@ impl Store {
                 .collect(),
             ..self.empty_edit()
         };
-        for (_, meta) in &edit.added {
-            let name = table_name(meta.id);
+        let mut names: Vec<String> = edit
+            .added
+            .iter()
+            .map(|(_, meta)| table_name(meta.id))
+            .collect();
+        names.extend(
+            self.state
+                .borrow()
+                .blobs
+                .usage()
+                .map(|file| blob_name(file.id)),
+        );
+        for name in names {
             rt.link(&self.dir.join("sst").join(&name), &sst.join(&name))
                 .await?;
         }

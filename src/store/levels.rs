@@ -180,11 +180,11 @@ impl Levels {
         self.levels.get(level).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the table metadata by level, which is the input of the compaction picker.
+    /// Returns the table metadata by level, which is the input of the compaction picker. The sizes include blobs.
     pub(crate) fn metas(&self) -> Vec<Vec<&TableMeta>> {
         self.levels
             .iter()
-            .map(|tables| tables.iter().map(|table| table.meta()).collect())
+            .map(|tables| tables.iter().map(|table| table.meta_with_blobs()).collect())
             .collect()
     }
 }

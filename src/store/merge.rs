@@ -10,6 +10,7 @@
 //! write may lie above a newer one in the tree. The fan-in is small (the tables of level 0, plus one source per level),
 //! so the minimum is found by a linear search. A loser tree would cost more than it saves below about sixteen sources.
 
+pub(super) mod blobs;
 mod level_cursor;
 mod skip;
 
@@ -131,6 +132,8 @@ pub(crate) struct Merge {
     /// so wins many times in a row.
     others_min_prefix: Prefix,
     direction: Direction,
+    /// True if the winner is not final, because a reference to a blob has the same version as another entry.
+    has_tie: bool,
 }
 
 impl Merge {
@@ -153,8 +156,10 @@ impl Merge {
             others_min_prefix: Prefix::default(),
             sources,
             direction,
+            has_tie: false,
         };
         merge.update_all_heads();
+        merge.break_tie().await?;
         Ok(merge)
     }
 
@@ -193,6 +198,9 @@ impl Merge {
     /// must be `advance`.
     #[inline]
     pub(crate) fn step(&mut self) -> Result<bool, FileError> {
+        if self.has_tie {
+            return Ok(false);
+        }
         // A single source has nothing to be compared with.
         if let [source] = &mut self.sources[..] {
             if self.current.pop().is_some() && !source.step()? {
@@ -220,12 +228,15 @@ impl Merge {
             self.update_head(at);
         }
         self.choose();
-        Ok(true)
+        Ok(!self.has_tie)
     }
 
     /// Goes to the next key.
     pub(crate) async fn advance(&mut self) -> Result<(), FileError> {
         while !self.step()? {
+            if self.has_tie {
+                return self.break_tie().await;
+            }
             if let Some(at) = self.current.pop() {
                 self.sources[at].advance().await?;
                 self.update_head(at);
@@ -292,6 +303,9 @@ impl Merge {
                 Ordering::Greater => {}
                 Ordering::Equal => {
                     let by_version = mine.version.cmp(&best_head.version);
+                    let is_reference = |at: usize| self.sources[at].blob().is_some();
+                    self.has_tie |=
+                        by_version.is_eq() && (is_reference(at) || is_reference(winner));
                     let by_version = by_version.then_with(|| self.order_of_entries(at, winner));
                     if by_version == Ordering::Greater
                         && !injected_bugs::is_active(Bug::FirstHitWins)

@@ -13,6 +13,7 @@
 //!   stop early, and the `late` bit of a row marks the cases in which it must not.
 //! - Every table that the manifest lists is complete and synced. A WAL segment is released only after the manifest
 //!   lists the tables that replace it.
+//! - Large values are stored in blob files, and their tables hold references (`blob`).
 //! - A file whose sync has failed is never synced again. After a failed sync of the WAL, the shard refuses writes and
 //!   the node exits. After a failed append to the manifest, the whole state is written to a new manifest, and the node
 //!   exits only if that fails too.
@@ -23,6 +24,7 @@
 //! This module knows nothing of HTTP, other nodes or other shards. An `Rc<Store>` never leaves its core, so calls never
 //! overlap across threads.
 
+pub(crate) mod blob;
 mod boundary;
 mod checkpoint;
 pub(crate) mod compaction;
@@ -37,7 +39,7 @@ mod merge;
 pub mod offline;
 pub mod options;
 mod paxos;
-mod read;
+pub(crate) mod read;
 pub mod recovery;
 mod released;
 pub(crate) mod scan;
@@ -56,6 +58,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::blob::BlobDir;
+use self::blob::live::{BlobStats, LiveBlobs};
 use self::compaction::scheduler::Scheduler;
 use self::feed::Feed;
 use self::format::table::BlockHandle;
@@ -69,6 +73,7 @@ use self::shared::Shared;
 use self::space::admission::Admission;
 use self::space::disk_space::DiskSpace;
 use self::table::Table;
+use self::table::blobs::Blob;
 use self::wal::{Wal, WalStats};
 use crate::base::record::Row;
 use crate::base::rows::Rows;
@@ -87,6 +92,7 @@ pub struct Store {
     /// The shard's directory.
     dir: PathBuf,
     shared: Rc<Shared>,
+    blob_dir: Rc<BlobDir>,
     wal: Rc<Wal>,
     /// The log of changes to the set of tables. Background jobs append to it, as do the closing of a gap and the
     /// upgrade to the format with row metadata.
@@ -129,12 +135,14 @@ pub(crate) struct State {
     promises: RefCell<Promises>,
     /// Replaced tables that a reader may still hold.
     obsolete: Vec<Rc<Table>>,
+    blobs: LiveBlobs,
 }
 
 #[derive(Default)]
 struct Counters {
     flushes: Cell<u64>,
     compactions: Cell<u64>,
+    collections: Cell<u64>,
     unlink_failures: Cell<u64>,
 }
 
@@ -161,17 +169,23 @@ pub struct Opened {
 #[derive(Debug)]
 pub struct OpenError(pub String, pub Option<io::ErrorKind>);
 
-/// A lookup that needs a block which is not in memory. The caller should run `get_from_disk` in a task.
-pub struct Miss {
-    table: Rc<Table>,
-    block: BlockHandle,
+/// A lookup that needs a block or a blob which is not in memory. The caller should run `get_from_disk` in a task.
+pub struct Miss(Missing);
+
+enum Missing {
+    Block(Rc<Table>, BlockHandle),
+    Blob(Blob),
 }
 
 impl Miss {
-    /// Returns the length of the missing block, which is at least the length of the value.
+    /// Returns the length of the missing block or blob. That is at least the length of the value, unless the block
+    /// holds only a reference to it.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.block.bytes as usize
+        match &self.0 {
+            Missing::Block(_, block) => block.bytes as usize,
+            Missing::Blob(blob) => blob.value_bytes(),
+        }
     }
 }
 
@@ -241,6 +255,7 @@ pub struct Stats {
     pub wal: WalStats,
     pub l0_files: u64,
     pub tables: u64,
+    /// The length of all tables and blob files.
     pub table_bytes: u64,
     /// The number of tombstones in tables and memtables. A key may have one in each of them.
     pub tombstones: u64,
@@ -294,6 +309,7 @@ impl Store {
             room: self.admission.space_state(),
             l0_files: state.levels.level(0).len() as u64,
             index_bytes: state.levels.memory_bytes(),
+            table_bytes: self.blob_stats().bytes,
             ..Stats::default()
         };
         for (_, table) in state.levels.with_levels() {
@@ -305,6 +321,13 @@ impl Store {
             stats.tombstones += memtable.borrow().tombstones();
         }
         stats
+    }
+
+    pub(crate) fn blob_stats(&self) -> BlobStats {
+        self.state
+            .borrow()
+            .blobs
+            .stats(self.counters.collections.get())
     }
 
     /// Freezes the active memtable and waits until everything frozen is in tables. For tests and tools.

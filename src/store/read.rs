@@ -1,30 +1,33 @@
 //! Point lookups. A lookup searches the memtables and tables from newest to oldest, and stops at the first entry that
 //! no older source can supersede.
 //!
-//! There is only one search, and it is synchronous. A lookup that needs the disk loads the missing block and searches
-//! again, so the rules are implemented only once.
+//! There is only one search, and it is synchronous. A lookup that needs the disk loads the missing block or blob and
+//! searches again, so the rules are implemented only once.
 
 use std::rc::Rc;
 
 use super::error::FileError;
+use super::format::blob::{BlobRef, with_value};
 use super::format::block::{Block, StoredEntry};
 use super::format::table::BlockHandle;
 use super::recovery::gaps;
-use super::table::Probe;
-use super::{Lookup, Miss, ReadError, Store};
+use super::table::blobs::{Blob, BlobValue};
+use super::table::{Probe, Table};
+use super::{Lookup, Miss, Missing, ReadError, Store};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry};
+use crate::base::version::Version;
 
 impl Store {
     /// Passes the newest entry of `key`, which may be a tombstone, to `read` without copying it. Returns `Disk` if a
-    /// block that is not in memory must be read first.
+    /// block or a blob that is not in memory must be read first.
     pub fn get<R>(
         &self,
         key: &[u8],
         hash: KeyHash,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
-        self.search(key, hash, &[], read)
+        self.search(key, hash, &Loaded::new(BlobSource::Cache), read)
     }
 
     /// Like [`Store::get`], but reads blocks from disk where needed, and returns a copy of the entry.
@@ -33,22 +36,59 @@ impl Store {
         key: &[u8],
         hash: KeyHash,
     ) -> Result<Option<OwnedEntry>, ReadError> {
-        // Loaded blocks are also kept here, because the cache may be smaller than one block.
-        let mut loaded: Vec<LoadedBlock> = Vec::new();
+        self.get_whole(key, hash, Loaded::default()).await
+    }
+
+    /// Returns the newest version of `key`. It reads blocks from disk where needed, but no blob.
+    pub(crate) async fn version_from_disk(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> Result<Option<Version>, ReadError> {
+        let entry = self
+            .get_whole(key, hash, Loaded::new(BlobSource::Nowhere))
+            .await?;
+        Ok(entry.map(|entry| entry.version))
+    }
+
+    async fn get_whole(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        mut loaded: Loaded,
+    ) -> Result<Option<OwnedEntry>, ReadError> {
+        match self.get_within(key, hash, &mut loaded, usize::MAX).await? {
+            Lookup::Answer(entry) => Ok(entry),
+            Lookup::Disk(_) => unreachable!("no value is longer than the limit"),
+        }
+    }
+
+    /// Like [`Store::get_from_disk`], but returns `Disk` instead of reading a blob of more than `bytes_max`. The caller
+    /// can then reserve the memory, and call this again with the same `loaded`.
+    pub(crate) async fn get_within(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        loaded: &mut Loaded,
+        bytes_max: usize,
+    ) -> Result<Lookup<Option<OwnedEntry>>, ReadError> {
+        let (cache, failed) = (self.shared.cache(), |error| self.on_read_error(error));
         loop {
-            match self.search(key, hash, &loaded, |entry| {
+            match self.search(key, hash, loaded, |entry| {
                 entry.map(|entry| entry.to_owned())
             })? {
-                Lookup::Answer(answer) => return Ok(answer),
-                Lookup::Disk(miss) => {
-                    let block = miss.table.load(self.shared.cache(), miss.block).await;
-                    let block = block.map_err(|error| self.on_read_error(error))?;
-                    loaded.push(LoadedBlock {
-                        table: miss.table.meta().id,
-                        at: miss.block,
-                        block,
-                    });
+                Lookup::Disk(Miss(Missing::Block(table, at))) => {
+                    let block = table.load(cache, at).await.map_err(failed)?;
+                    loaded.blocks.push((table.meta().id, at, block));
                 }
+                Lookup::Disk(Miss(Missing::Blob(blob))) if blob.value_bytes() <= bytes_max => {
+                    let value = match blob.cached(cache) {
+                        Some(value) => value,
+                        None => blob.read(Some(cache)).await.map_err(failed)?,
+                    };
+                    loaded.blobs.push((blob.reference, value));
+                }
+                other => return Ok(other),
             }
         }
     }
@@ -65,7 +105,7 @@ impl Store {
         &self,
         key: &[u8],
         hash: KeyHash,
-        loaded: &[LoadedBlock],
+        loaded: &Loaded,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
         let state = self.state.borrow();
@@ -96,39 +136,82 @@ impl Store {
             }
             let block = match table.probe(self.shared.cache(), key) {
                 Probe::Block(block) => block,
-                Probe::Load(handle) => {
-                    let id = table.meta().id;
-                    match loaded
-                        .iter()
-                        .find(|candidate| candidate.table == id && candidate.at == handle)
-                    {
-                        Some(candidate) => Rc::clone(&candidate.block),
-                        None => {
-                            return Ok(Lookup::Disk(Miss {
-                                table: Rc::clone(table),
-                                block: handle,
-                            }));
-                        }
+                Probe::Load(handle) => match loaded.block(table, handle) {
+                    Some(block) => block,
+                    None => {
+                        return Ok(Lookup::Disk(Miss(Missing::Block(Rc::clone(table), handle))));
                     }
-                }
+                },
             };
-            let stored = block.get(key);
-            let stored = stored.map_err(|why| self.on_read_error(table.damaged_at(key, why)))?;
-            if let Some(stored) = stored
-                && ends_search(&stored, &mut best)
+            let found = block.lookup(key);
+            let found = found.map_err(|why| self.on_read_error(table.damaged_at(key, why)))?;
+            let value;
+            let Some((mut stored, is_reference)) = found else {
+                continue;
+            };
+            // An entry that loses by its version needs no value.
+            if is_reference
+                && loaded.blob_source != BlobSource::Nowhere
+                && best
+                    .as_ref()
+                    .is_none_or(|best| best.version <= stored.entry.version)
             {
+                let blob = table.blob(&stored.entry);
+                value = match self.blob_in_memory(&blob, loaded) {
+                    Some(value) => value,
+                    None => return Ok(Lookup::Disk(Miss(Missing::Blob(blob)))),
+                };
+                stored.entry = with_value(stored.entry, &value);
+            }
+            if ends_search(&stored, &mut best) {
                 return answer(Some(newer_of(stored.entry, best.as_ref())));
             }
         }
         answer(best.as_ref().map(OwnedEntry::as_entry))
     }
+
+    fn blob_in_memory(&self, blob: &Blob, loaded: &Loaded) -> Option<BlobValue> {
+        if loaded.blob_source == BlobSource::Cache {
+            return blob.cached(self.shared.cache());
+        }
+        let found = loaded.blobs.iter().find(|(at, _)| *at == blob.reference);
+        found.map(|(_, value)| Rc::clone(value))
+    }
 }
 
-/// A block read for one lookup.
-struct LoadedBlock {
-    table: u64,
-    at: BlockHandle,
-    block: Rc<Block>,
+/// The blocks and blobs that one lookup has read. They are kept here because the cache may be too small for them.
+#[derive(Default)]
+pub(crate) struct Loaded {
+    /// Each block with the id of its table and its location.
+    blocks: Vec<(u64, BlockHandle, Rc<Block>)>,
+    blobs: Vec<(BlobRef, BlobValue)>,
+    blob_source: BlobSource,
+}
+
+/// Where a search looks for the value of a reference.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum BlobSource {
+    /// Among the blobs that the lookup has read, so that it has checked their length.
+    #[default]
+    Loaded,
+    Cache,
+    /// The search returns the reference, because only its version is needed.
+    Nowhere,
+}
+
+impl Loaded {
+    fn new(blob_source: BlobSource) -> Loaded {
+        Loaded {
+            blob_source,
+            ..Loaded::default()
+        }
+    }
+
+    fn block(&self, table: &Table, handle: BlockHandle) -> Option<Rc<Block>> {
+        let mut blocks = self.blocks.iter();
+        let found = blocks.find(|(id, at, _)| *id == table.meta().id && *at == handle);
+        found.map(|(_, _, block)| Rc::clone(block))
+    }
 }
 
 /// Returns true if no older source can hold a newer entry than `stored`. Otherwise stores the newer of `stored` and

@@ -10,15 +10,19 @@
 //! tables. Another 19 to 28 % is saved by reading data in memory without awaiting, by prefetching a few rows ahead
 //! instead of all at once, and by comparing keys in the merge without touching values.
 
+pub(crate) mod blobs;
+
 use std::borrow::Cow;
 use std::rc::Rc;
 
+use self::blobs::PageBlobs;
 use super::boundary::{SkipTarget, start_of_keys};
 use super::error::FileError;
 use super::format::edit::LEVELS;
 use super::memtable::MemtableCursor;
 use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
+use super::table::blobs::Blob;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{Page, ReadError, ScanRange, Store};
 use crate::base::hash::KeyHash;
@@ -55,6 +59,8 @@ pub(crate) struct ScanPage {
 struct PageRequest<'a> {
     range: &'a ScanRange,
     options: ScanOptions,
+    /// If true, the rows whose values are in blob files are returned as with `keys_only`.
+    omits_blobs: bool,
     /// The boundary at which the page starts.
     start: Cow<'a, [u8]>,
     rows_max: usize,
@@ -119,25 +125,53 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ScanPage, ReadError> {
+        self.read_page(&PageRequest::new(range, options, rows_max, bytes_max))
+            .await
+    }
+
+    /// Like [`Store::scan`], but reads no blob file. A row whose value is in one has its metadata and an empty value,
+    /// until [`Store::add_values`] reads it.
+    pub(crate) async fn scan_without_blobs(
+        &self,
+        range: &ScanRange,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<Page, ReadError> {
         let request = PageRequest {
-            range,
-            options,
-            start: range.start(options.direction),
-            rows_max: rows_max.min(EXAMINED_MAX),
-            bytes_max,
+            omits_blobs: true,
+            ..PageRequest::new(range, ScanOptions::default(), rows_max, bytes_max)
         };
+        Ok(self.read_page(&request).await?.page)
+    }
+
+    async fn read_page(&self, request: &PageRequest<'_>) -> Result<ScanPage, ReadError> {
+        let mut blobs = PageBlobs::default();
+        let mut scanned = self.merge_page(request, &mut blobs).await?;
+        if !blobs.is_empty() {
+            Box::pin(self.read_page_blobs(&mut scanned.page, blobs, request.range.apart)).await?;
+        }
+        Ok(scanned)
+    }
+
+    /// Returns a page in which the rows that are listed in `blobs` still hold references.
+    async fn merge_page(
+        &self,
+        request: &PageRequest<'_>,
+        blobs: &mut PageBlobs,
+    ) -> Result<ScanPage, ReadError> {
+        let (range, options) = (request.range, request.options);
         let last = match options.direction {
             Direction::Forward => &range.to,
             Direction::Reverse => &range.from,
         };
         let mut bounds = Rc::new(TableFilter {
             direction: options.direction,
-            last: self.last_before_gap(&request)?.or_else(|| last.clone()),
+            last: self.last_before_gap(request)?.or_else(|| last.clone()),
             excluded: Vec::new(),
         });
         let mut scanned = ScanPage::default();
         loop {
-            let filled = self.fill_page(&mut scanned, &request, &bounds).await;
+            let filled = self.fill_page(&mut scanned, blobs, request, &bounds).await;
             let page = &mut scanned.page;
             let Err(error) = filled else {
                 if page.resume.is_none() && bounds.last != *last {
@@ -202,6 +236,7 @@ impl Store {
     async fn fill_page(
         &self,
         scanned: &mut ScanPage,
+        blobs: &mut PageBlobs,
         request: &PageRequest<'_>,
         bounds: &Rc<TableFilter>,
     ) -> Result<(), FileError> {
@@ -218,13 +253,13 @@ impl Store {
             };
             if is_wanted {
                 dead_run = DeadRun::NONE;
-                request.add_row(page, Row { key, entry });
+                request.add_row(page, blobs, Row { key, entry }, merge.blob());
             } else {
                 scanned.omits_dead_rows = options.live_at_ms.is_some();
             }
             examined += 1;
-            let is_full =
-                page.rows.len() >= request.rows_max || page.rows.byte_len() >= request.bytes_max;
+            let is_full = page.rows.len() >= request.rows_max
+                || page.rows.byte_len() + blobs.bytes >= request.bytes_max;
             if is_full || examined >= EXAMINED_MAX {
                 page.resume = Some(key.into());
                 return Ok(());
@@ -298,15 +333,39 @@ impl Store {
     }
 }
 
-impl PageRequest<'_> {
-    /// Adds a row to the page if it lies in one of the requested slices.
+impl<'a> PageRequest<'a> {
+    fn new(
+        range: &'a ScanRange,
+        options: ScanOptions,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> PageRequest<'a> {
+        PageRequest {
+            range,
+            options,
+            omits_blobs: false,
+            start: range.start(options.direction),
+            rows_max: rows_max.min(EXAMINED_MAX),
+            bytes_max,
+        }
+    }
+
+    /// Adds a row to the page if it lies in one of the requested slices. `blob` is set if the row is a reference.
     #[inline]
-    fn add_row(&self, page: &mut Page, mut row: Row<'_>) {
+    fn add_row(
+        &self,
+        page: &mut Page,
+        blobs: &mut PageBlobs,
+        mut row: Row<'_>,
+        blob: Option<Blob>,
+    ) {
         if !self.range.in_slices(row.key) {
             return;
         }
-        if self.options.keys_only {
+        if self.options.keys_only || self.omits_blobs && blob.is_some() {
             row.entry = without_value(row.entry);
+        } else if let Some(blob) = blob {
+            blobs.push(page.rows.len(), blob);
         }
         if page.rows.is_empty() {
             // The rows of a range are mostly similar, so the first one predicts the size of the page.

@@ -39,6 +39,7 @@ pub struct Shared {
     /// True once the operator has been warned that indexes and filters exceed their memory budget.
     warned_of_memory_limit: Cell<bool>,
     compression: Cell<Compression>,
+    blob_threshold: Cell<Option<usize>>,
     queue_bytes_max: Cell<usize>,
     /// For each lane, a notification that a shard may have work.
     work: [Notify; Lane::ALL.len()],
@@ -69,6 +70,7 @@ impl Shared {
             table_memory_limit: Cell::new(u64::MAX),
             warned_of_memory_limit: Cell::new(false),
             compression: Cell::default(),
+            blob_threshold: Cell::new(None),
             queue_bytes_max: Cell::new(
                 WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8),
             ),
@@ -113,6 +115,16 @@ impl Shared {
 
     pub(crate) fn compression(&self) -> Compression {
         self.compression.get()
+    }
+
+    /// Sets the length from which values are written to blob files. With `None`, which is the initial setting, all
+    /// values are written to tables, and those in blob files move back in the background.
+    pub fn separate_values(&self, threshold: Option<usize>) {
+        self.blob_threshold.set(threshold.map(|bytes| bytes.max(1)));
+    }
+
+    pub(crate) fn blob_threshold(&self) -> Option<usize> {
+        self.blob_threshold.get()
     }
 
     /// Resizes the block cache to the memory that indexes and filters leave. Called when the set of tables changes.
@@ -336,6 +348,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
             store.update_admission();
             store.admission.log_space_state();
             store.scheduler.freeze_for_tombstones(&store);
+            store.scheduler.schedule_verification(&store);
             store.shrink_if_idle().await;
             store.replenish_reserve().await;
             if is_stale_check_due {

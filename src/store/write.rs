@@ -182,7 +182,7 @@ impl Store {
             self.flush_to_release_wal();
         }
         let state = self.state.borrow();
-        let has_compaction = || scheduler::next_compaction(self, &state).is_some();
+        let has_compaction = || scheduler::may_free_space(self, &state);
         self.wal.set_stall(match is_writable {
             true => admission.write_stall(&state, &needs, &self.scheduler, has_compaction),
             false => WriteStall::RejectAll,

@@ -375,6 +375,46 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
 }
 
 #[test]
+fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
+    for commit in RELEASED {
+        let program = match released(commit) {
+            Ok(program) => program,
+            Err(why) => {
+                println!("skipped: {why}");
+                continue;
+            }
+        };
+        let (dir, [port]) = (scratch(), ports());
+        let start_released = || {
+            let mut old = Command::new(&program);
+            old.current_dir(dir.path()).env_clear();
+            Node::try_run(old, dir.path(), port, &["-cores", "1"])
+        };
+        let run_until = |threshold, blob_files| {
+            let settings = [("MEMTABLE_SIZE", "64KB"), ("BLOB_THRESHOLD", threshold)];
+            let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
+            put(&node, "/put", threshold, &value(0));
+            wait_until(threshold, || {
+                let found = (metric(&node, &["flushes"]), metric(&node, &["blob_files"]));
+                (found.0 > 0 && found.1 == blob_files)
+                    .then_some(())
+                    .ok_or(format!("{found:?}"))
+            });
+            assert_eq!(node.stop().code(), Some(0));
+        };
+        run_until("4KB", 1);
+        let refused = start_released().err().expect("it does not start");
+        assert!(
+            refused.contains("a table format this version does not know"),
+            "{refused}"
+        );
+        run_until("off", 0);
+        let node = start_released().expect("it starts");
+        assert_eq!(get(&node, "/get?key=4KB"), (200, value(0)));
+    }
+}
+
+#[test]
 fn members_that_offer_tls_work_beside_a_released_one() {
     let program = match released(RELEASED[0]) {
         Ok(program) => program,

@@ -26,6 +26,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Hints older than `GC_GRACE` are not sent one by one, and these grow old.
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
 
+/// The fixtures of one node that have no damage.
+const INTACT_SINGLE_NODES: [&str; 5] = [
+    "one-stopped",
+    "one-compressed",
+    "one-fields",
+    "one-blobs",
+    "one-killed",
+];
+
 /// What must be found under one key.
 struct Row {
     /// Percent-encoded.
@@ -226,6 +235,12 @@ fn a_node_with_row_metadata() {
     check_single_node("one-fields");
 }
 
+/// The fixture has plain and compressed values in blob files, whose garbage has been collected before.
+#[test]
+fn a_node_with_blob_files() {
+    check_single_node("one-blobs");
+}
+
 #[test]
 fn a_node_that_was_killed_in_the_middle_of_writes() {
     check_single_node("one-killed");
@@ -242,7 +257,7 @@ fn check_and_copy(cwd: &Path) {
 
 #[test]
 fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
-    for name in ["one-stopped", "one-compressed", "one-fields", "one-killed"] {
+    for name in INTACT_SINGLE_NODES {
         for_each_format(name, |dir, rows| {
             check_and_copy(&dir.join("1"));
             assert_matches_listing(&Node::start(&dir.join("1/new"), &SETTINGS, &[]), "", &rows);

@@ -19,6 +19,7 @@
     reason = "seeds and sums are told on the terminal, whatever else a panic says"
 )]
 
+mod large_values;
 mod model;
 mod plan;
 mod scenario;

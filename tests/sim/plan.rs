@@ -32,6 +32,8 @@ pub(crate) struct Plan {
     /// A second task that reads all the time.
     pub(crate) reader: bool,
     pub(crate) cache_bytes: u64,
+    /// The length from which values go to blob files.
+    pub(crate) blob_threshold: Option<usize>,
     /// An injected bug: a sync that the disk only pretends to make, selected by its kind and a part of its path.
     pub(crate) lie: Option<(Op, &'static str)>,
     pub(crate) options: Options,
@@ -63,6 +65,7 @@ impl Plan {
             flush_percent: some(&mut rng, 2),
             reader: rng.bool(),
             cache_bytes: [0, 8 << 10, 1 << 20][rng.usize(..3)],
+            blob_threshold: [None, None, Some(10), None, Some(200)][(seed % 5) as usize],
             lie: None,
             options: Options {
                 dir: PathBuf::from("/data"),
@@ -93,6 +96,21 @@ impl Plan {
         plan.options.memtable_bytes = 1 << 10;
         plan.options.wal_segment_bytes = 16 << 10;
         plan.options.l0_files_max = plan.options.l0_files_max.min(2);
+        plan
+    }
+
+    /// Returns a small plan in which overwritten values soon leave whole pages of garbage in blob files.
+    pub(crate) fn with_large_values(seed: u64) -> Plan {
+        let mut plan = Plan::compact(seed);
+        plan.keys = 24;
+        plan.value_bytes_max = 6000;
+        plan.batch_max = 4;
+        plan.delete_percent = 10;
+        plan.flush_percent = 0;
+        plan.blob_threshold = Some(500);
+        plan.options.memtable_bytes = 32 << 10;
+        plan.options.wal_segment_bytes = 128 << 10;
+        plan.options.l0_files_max = 1;
         plan
     }
 }

@@ -80,6 +80,7 @@ impl Session {
     ) -> Result<Session, SessionError> {
         let shared = Shared::new(rt, plan.cache_bytes, Rc::new(|_: &str| {}));
         shared.divide_disk(1);
+        shared.separate_values(plan.blob_threshold);
         let opened = Store::open(rt, plan.options.clone(), &shared).await;
         let (store, opened) = opened.map_err(|error| SessionError::Failed(error.0))?;
         let work = Rc::new(Workload {

@@ -5,7 +5,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::base::limits::{CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN};
+use crate::base::limits::{
+    BLOB_THRESHOLD_MIN, CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN, VALUE_BYTES_MAX,
+};
 use crate::base::units::{parse_duration, parse_size, show_duration, show_size};
 use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
@@ -82,6 +84,19 @@ pub(super) fn compression(value: &str) -> Result<Compression, String> {
         "lz4" => Ok(Compression::Lz4),
         _ => Err("off or lz4".to_string()),
     }
+}
+
+/// Parses the length from which values are stored in blob files. `off` gives `None`.
+pub(super) fn blob_threshold(value: &str) -> Result<Option<usize>, String> {
+    if value.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    let max = VALUE_BYTES_MAX as u64;
+    let bytes = size(value, BLOB_THRESHOLD_MIN, max).map_err(|_| {
+        let (min, max) = (show_size(BLOB_THRESHOLD_MIN), show_size(max));
+        format!("off, or a size from {min} to {max}, such as 4096 or 4KB")
+    })?;
+    Ok(Some(bytes as usize))
 }
 
 /// Parses the I/O backend. `auto` gives `None`.

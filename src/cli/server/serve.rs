@@ -261,7 +261,7 @@ fn run(
     if let Some(cluster) = &config.cluster {
         start_peer_resolver(cluster, log)?;
     }
-    serve_on(cores, &stop, settings.port, (config, &memory), log)
+    serve_on(cores, &stop, settings, (config, &memory), log)
 }
 
 /// Warns if io_uring or direct I/O is unavailable, and names the fallback.
@@ -286,11 +286,11 @@ fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
 fn serve_on(
     cores: Cores,
     stop: &Stop,
-    port: u16,
+    settings: &AllSettings,
     (config, memory): (Config, &memory::MemoryPlan),
     log: &Log,
 ) -> Result<(), StartError> {
-    let budget = memory.budget;
+    let (budget, port, blob_threshold) = (memory.budget, settings.port, settings.blob_threshold);
     if memory.storage.is_small() {
         linux::keep_little();
     }
@@ -309,10 +309,10 @@ fn serve_on(
             warn: Rc::new(move |text: &str| warn_log.warn(text)),
             info: Rc::new(move |text: &str| info_log.notice(text)),
         };
-        node::run(
+        node::run_with(
             rt,
             mesh_end,
-            config.clone(),
+            (config.clone(), blob_threshold),
             Box::new(announce),
             log_handler,
         )

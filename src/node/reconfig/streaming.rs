@@ -222,8 +222,8 @@ impl Streaming {
             .filter(|_| !injected_bugs::is_active(Bug::PromisesLeft))
         {
             let hash = KeyHash::of(&key);
-            let is_settled = async || match store.get_from_disk(&key, hash).await {
-                Ok(Some(row)) if row.version >= ballot => Ok(()),
+            let is_settled = async || match store.version_from_disk(&key, hash).await {
+                Ok(Some(version)) if version >= ballot => Ok(()),
                 // Waiting for some seconds is normal here, so nothing is logged.
                 _ => Err(String::new()),
             };

@@ -6,7 +6,8 @@
 //! second case the core writes the rows that the peer lacks.
 //!
 //! Each core compares one page at a time, which bounds the memory used. The rows of the page are kept until the
-//! response arrives, because they may have to be sent.
+//! response arrives, because they may have to be sent. The scan reads no blob file, so the values that are stored there
+//! are read only for the rows that the peer lacks.
 //!
 //! Invariant: while the state machine waits for the result of a page, `AntiEntropyDriver::in_flight` is not `Nothing`.
 //! Code that takes the value out of that field must notify the state machine.
@@ -17,6 +18,8 @@
 //! Local key ranges that are lost to corruption are skipped, and the pass continues after them; `repair::range_repair`
 //! repairs them. If the other member cannot read its rows, it is sent nothing, because it may have had newer ones (see
 //! `cluster::read`).
+
+mod send;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,9 +38,7 @@ use crate::base::rows::Rows;
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
 use crate::cluster::PeerState;
-use crate::cluster::anti_entropy::{
-    AntiEntropy, Event, FIRST_AFTER, Job, LocalRow, Step, rows_to_send,
-};
+use crate::cluster::anti_entropy::{AntiEntropy, Event, FIRST_AFTER, Job, Step};
 use crate::cluster::purge::Pass;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::peer::membership::Membership;
@@ -85,6 +86,10 @@ enum InFlight {
         page: ComparedPage,
         since: Instant,
     },
+    /// The values of the rows that the peer lacks are being read from blob files.
+    ReadingBlobs {
+        job: Job,
+    },
     /// The rows that the peer lacks have been sent. `upto` is the key after which the pass continues.
     Writing {
         rows: u64,
@@ -98,7 +103,7 @@ impl InFlight {
     fn request_sent_at(&self) -> Option<Instant> {
         match self {
             InFlight::Comparing { since, .. } | InFlight::Writing { since, .. } => Some(*since),
-            InFlight::Nothing | InFlight::Reading { .. } => None,
+            InFlight::Nothing | InFlight::Reading { .. } | InFlight::ReadingBlobs { .. } => None,
         }
     }
 }
@@ -224,7 +229,7 @@ impl ReplicaRepair {
         let (mailbox, logger) = (Rc::clone(&self.mailbox), shards.logger.clone());
         shards.rt.spawn(async move {
             let page = store
-                .scan(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX)
+                .scan_without_blobs(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX)
                 .await;
             let page = page.map_err(|error| {
                 logger.unreadable(&error);
@@ -346,62 +351,6 @@ impl ReplicaRepair {
             _ => Event::Failed,
         };
         self.drive_anti_entropy(shards, members, event);
-    }
-
-    /// Sends the rows of the page that the member lacks. `key_versions` lists the member's key hashes and versions up
-    /// to the key `peer_resume` or, if that is `None`, to the end of the page.
-    fn send_missing_rows(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        page: ComparedPage,
-        (mut key_versions, peer_resume): (Vec<KeyVersion>, Option<Box<[u8]>>),
-    ) {
-        let ComparedPage {
-            job,
-            rows,
-            after,
-            resume,
-            filter,
-        } = page;
-        if let Some(peer_resume) = &peer_resume
-            && (Some(peer_resume) <= after.as_ref()
-                || rows.last().is_none_or(|row| row.key < &peer_resume[..]))
-        {
-            // The response is invalid, because its end key lies outside the page. The pass would never end, or would
-            // skip rows.
-            return self.drive_anti_entropy(shards, members, Event::Failed);
-        }
-        let known = |row: &Row<'_>| {
-            peer_resume
-                .as_ref()
-                .is_none_or(|peer_resume| row.key <= &peer_resume[..])
-        };
-        let own: Vec<LocalRow> = rows
-            .iter()
-            .take_while(known)
-            .map(|row| LocalRow {
-                head: KeyVersion::of(KeyHash::of(row.key), row.entry.version),
-                over_older_only: !filter.includes(&row.entry),
-            })
-            .collect();
-        let missing = rows_to_send(&own, &mut key_versions);
-        let missing: Vec<Row<'_>> = missing.into_iter().filter_map(|at| rows.get(at)).collect();
-        let upto = peer_resume.or(resume);
-        let Some(first) = missing.first() else {
-            return self.drive_anti_entropy(shards, members, Event::Done { upto });
-        };
-        let (hash, rows) = (KeyHash::of(first.key), missing.len() as u64);
-        let message = Message::Write { rows: missing };
-        let since = shards.rt.now();
-        let Some(driver) = &mut self.anti_entropy else {
-            return;
-        };
-        if driver.send_request(members, job.node, hash, &message) {
-            driver.in_flight = InFlight::Writing { rows, upto, since };
-        } else {
-            self.drive_anti_entropy(shards, members, Event::Failed);
-        }
     }
 }
 

@@ -63,6 +63,9 @@ enum TaskResult {
     /// A page of local rows that anti-entropy is to compare with a peer's. An error holds the key up to which the rows
     /// are unreadable, if that is known.
     LocalPage(Result<Page, Option<Box<[u8]>>>),
+    /// The rows that anti-entropy is to send, with the values that were read from blob files. An error is as for
+    /// `LocalPage`.
+    MissingRows(Result<Page, Option<Box<[u8]>>>),
     /// Whether a gap could be closed. `request_id` is the number of the range repair request.
     GapClosed { request_id: u64, closed: bool },
     /// The result of an attempt to open the shard with index `shard_index` on this core.
@@ -114,6 +117,7 @@ impl ReplicaRepair {
                 self.on_handoff_result(shards, members, pair, result)
             }
             Some(TaskResult::LocalPage(page)) => self.on_local_page(shards, members, page),
+            Some(TaskResult::MissingRows(rows)) => self.on_missing_rows(shards, members, rows),
             Some(TaskResult::GapClosed { request_id, closed }) => {
                 self.on_gap_closed(shards, request_id, closed)
             }

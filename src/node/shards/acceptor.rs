@@ -116,8 +116,8 @@ impl Shards {
             let _held = generation;
             let mut version = Version::ZERO;
             for (count, key) in (1..).zip(&keys) {
-                let found = store.get_from_disk(key, KeyHash::of(key)).await;
-                let found = found.map(|entry| entry.map_or(Version::ZERO, |entry| entry.version));
+                let found = store.version_from_disk(key, KeyHash::of(key)).await;
+                let found = found.map(|version| version.unwrap_or(Version::ZERO));
                 let found = found.map(|row| store.promised_above(key, row).unwrap_or(row));
                 version = version.max(found.unwrap_or(shard_newest));
                 if count % LOOKUPS_PER_YIELD == 0 {

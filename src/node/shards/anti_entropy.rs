@@ -88,7 +88,7 @@ impl RangeComparer {
         for _ in 0..ANTI_ENTROPY_PAGES_MAX {
             let page = self
                 .store
-                .scan(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX)
+                .scan_without_blobs(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX)
                 .await;
             let page = page.map_err(|error| self.logger.unreadable(&error))?;
             for row in page.rows.iter() {

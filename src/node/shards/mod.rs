@@ -16,6 +16,7 @@ mod anti_entropy;
 mod apply;
 mod barrier;
 mod cross_core;
+mod disk_read;
 pub(super) mod owners;
 mod pages;
 mod subscribers;
@@ -36,7 +37,7 @@ use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::memory::MemoryUsage;
 use super::shared::mesh::{Failure, FreeSpace, Msg, PromiseCheck, Reply};
 use crate::base::hash::{KeyHash, Map};
-use crate::base::limits::{BODY_COPIES, MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES_MAX};
+use crate::base::limits::MEMORY_WAIT_TIMEOUT;
 use crate::base::record::Row;
 use crate::base::slab::Slab;
 use crate::base::version::{Clock, Version};
@@ -404,50 +405,6 @@ impl Shards {
         });
     }
 
-    /// Continues, in a task, a read that needs a block from disk or memory for a large value. `bytes` is an upper bound
-    /// for the length of the value.
-    pub(crate) fn read_later(
-        &self,
-        (store, bytes): (Rc<Store>, usize),
-        (key, hash): (Box<[u8]>, KeyHash),
-        promise_check: PromiseCheck,
-        reply_to: ReplyTo,
-    ) {
-        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
-        let (memory, logger) = (Rc::clone(&self.memory), self.logger.clone());
-        let is_large = bytes > SMALL_REQUEST_BYTES_MAX || memory.is_over_budget();
-        let small = if is_large { 0 } else { bytes };
-        memory.disk_reads.update(|sum| sum + small);
-        let generation = Rc::clone(&self.generation);
-        self.rt.spawn(async move {
-            let _held = generation;
-            let reserved_bytes = (bytes * BODY_COPIES) as u64;
-            let grant = match is_large {
-                true => {
-                    rt.memory_pool()
-                        .wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT)
-                        .await
-                }
-                false => None,
-            };
-            let got = match is_large && grant.is_none() {
-                true => Err(Failure::Busy),
-                false => {
-                    let got = store.get_from_disk(&key, hash).await;
-                    let got = got.map_err(|error| logger.unreadable(&error));
-                    got.and_then(|entry| {
-                        let version = entry.as_ref().map(|entry| entry.version);
-                        promise_check.check(&store, &key, version).map(|()| entry)
-                    })
-                }
-            };
-            mailbox.push((reply_to, Reply::Got(got)));
-            // The event loop takes all replies, and accounts for the memory that it keeps, before it starts another
-            // read.
-            memory.disk_reads.update(|sum| sum - small);
-        });
-    }
-
     /// Queues a reply for the event loop, for a recipient that cannot take it now.
     pub(crate) fn reply_soon(&self, reply_to: ReplyTo, reply: Reply) {
         self.mailbox.push((reply_to, reply));
@@ -503,7 +460,7 @@ impl Shards {
     pub(crate) fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
-            snapshot.add_shard(&store.stats());
+            snapshot.add_shard(&store.stats(), store.blob_stats());
         }
         snapshot.add(Metric::ShardsClosed, self.closed().count() as u64);
         let (hits, misses) = self.shared.cache_stats();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::base::histogram::LatencyHistogram;
 use crate::store::Stats;
+use crate::store::blob::live::BlobStats;
 use crate::store::space::disk_space::DiskSpace;
 
 /// One counter or gauge. Responses list them in this order.
@@ -26,6 +27,13 @@ pub(crate) enum Metric {
     L0Files,
     Sstables,
     SstableBytes,
+    BlobFiles,
+    /// The length of all blob files. `SstableBytes` includes it.
+    BlobBytes,
+    /// The bytes in blob files that no table refers to any more.
+    BlobGarbageBytes,
+    /// Garbage collections of blob files.
+    BlobCollections,
     /// Tombstones in tables and memtables.
     Tombstones,
     /// Indexes and filters of tables, held in memory.
@@ -252,7 +260,7 @@ impl Snapshot {
     }
 
     /// Adds what one shard reports about itself.
-    pub(crate) fn add_shard(&mut self, stats: &Stats) {
+    pub(crate) fn add_shard(&mut self, stats: &Stats, blobs: BlobStats) {
         self.add(Metric::Compactions, stats.compactions);
         self.add(Metric::Flushes, stats.flushes);
         self.add(Metric::WalSyncs, stats.wal.syncs);
@@ -261,6 +269,10 @@ impl Snapshot {
         self.add(Metric::L0Files, stats.l0_files);
         self.add(Metric::Sstables, stats.tables);
         self.add(Metric::SstableBytes, stats.table_bytes);
+        self.add(Metric::BlobFiles, blobs.files);
+        self.add(Metric::BlobBytes, blobs.bytes);
+        self.add(Metric::BlobGarbageBytes, blobs.garbage_bytes);
+        self.add(Metric::BlobCollections, blobs.collections);
         self.add(Metric::Tombstones, stats.tombstones);
         self.add(Metric::IndexBytes, stats.index_bytes);
         self.add(Metric::MemtableBytes, stats.memtable_bytes);

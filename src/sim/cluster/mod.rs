@@ -254,8 +254,8 @@ impl SimCluster {
                 );
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
-            let config = self.config(node, cores);
-            let served = node::run(rt.clone(), port, config, Box::new(announce), Rc::new(log));
+            let config = (self.config(node, cores), self.plan.blob_threshold(cores));
+            let served = node::run_with(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));
                 exits.borrow_mut().push(exit);
@@ -461,12 +461,15 @@ impl SimCluster {
         self.node_mut(node).may_fail = true;
     }
 
-    /// Flips a bit in the first block of a random table of the node. Returns false if there is no table.
+    /// Flips a bit near the start of a random table or blob file of the node. Returns false if there is none.
     pub(super) fn flip_bit(&self, node: u16, rng: &mut fastrand::Rng) -> bool {
         let disk = self.disk(node);
         let files = disk.files().into_iter().map(|(path, _)| path);
         let data = |path: &PathBuf| {
-            path.starts_with("/data/shards") && path.extension() == Some("sst".as_ref())
+            path.starts_with("/data/shards")
+                && path
+                    .extension()
+                    .is_some_and(|it| it == "sst" || it == "blob")
         };
         let table = rng.choice(files.filter(data).collect::<Vec<_>>());
         table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
@@ -491,7 +494,10 @@ impl SimCluster {
             return;
         }
         files.retain(|(path, bytes)| {
-            path.starts_with("/data/shards") && *bytes > 0 && !path.ends_with(RESERVE)
+            path.starts_with("/data/shards")
+                && *bytes > 0
+                && !path.ends_with(RESERVE)
+                && path.extension() != Some("blob".as_ref())
         });
         let Some((path, bytes)) = self.rng.choice(files) else {
             return;

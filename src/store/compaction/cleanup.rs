@@ -9,7 +9,8 @@ use std::rc::{Rc, Weak};
 
 use super::picker;
 use super::picker::{Compaction, PickerPolicy};
-use crate::base::slices::Slices;
+use crate::base::hash::KeyHash;
+use crate::base::slices::{Slice, Slices};
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
 
@@ -51,12 +52,19 @@ impl Store {
         }
     }
 
-    /// Returns the slices whose rows compactions must omit.
-    pub(super) fn cleanup_slices(&self) -> Option<Rc<Slices>> {
-        self.cleanup
+    /// Returns a function that says whether the row of a key is to be removed. Every job that rewrites a table must
+    /// omit those rows, because a cleanup takes new tables for clean.
+    pub(in crate::store) fn cleanup_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let slices = self
+            .cleanup
             .borrow()
             .as_ref()
-            .map(|it| Rc::clone(&it.slices))
+            .map(|it| Rc::clone(&it.slices));
+        move |key| {
+            slices
+                .as_ref()
+                .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
+        }
     }
 
     /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.
@@ -66,7 +74,9 @@ impl Store {
             return 0;
         };
         let levels = self.levels();
-        let tables = levels.with_levels().map(|(_, table)| table.meta());
+        let tables = levels
+            .with_levels()
+            .map(|(_, table)| table.meta_with_blobs());
         tables
             .filter(|table| clean_from.is_none_or(|id| table.id < id))
             .map(|table| table.bytes)

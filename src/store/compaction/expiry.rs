@@ -25,9 +25,11 @@ impl Default for ExpiryStats {
 }
 
 impl ExpiryStats {
+    /// Counts a row. `blob_bytes` is the length of its blob, or 0 if its value is in the table.
     #[inline]
-    pub(crate) fn add(&mut self, key: &[u8], entry: &Entry<'_>) {
-        let bytes = (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64;
+    pub(crate) fn add(&mut self, key: &[u8], entry: &Entry<'_>, blob_bytes: u32) {
+        let bytes =
+            (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64 + u64::from(blob_bytes);
         self.bytes += bytes;
         self.has_row_meta |= entry.version.has_meta();
         if let Some(expires_at_ms) = entry.split_meta().0.ends_ms {

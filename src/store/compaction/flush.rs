@@ -1,8 +1,8 @@
 //! Flushes frozen memtables to tables in level 0, oldest first.
 //!
 //! The steps, and what a crash after each of them leaves:
-//! 1. Write and sync `sst/ID.tmp`. The file is an orphan.
-//! 2. Rename it and sync the directory. The file is still an orphan, and the WAL still has the data.
+//! 1. Write and sync a blob file for the large values, if there are any, and `sst/ID.tmp`. The files are orphans.
+//! 2. Rename the table and sync the directory. The files are still orphans, and the WAL still has the data.
 //! 3. Append the manifest edit. The table is installed, and the edit's `flushed_seq` prevents the replay of its WAL
 //!    groups.
 //! 4. Release the WAL segments.
@@ -15,6 +15,7 @@ use super::new_tables::NewTables;
 use super::pace::Pace;
 use crate::base::limits::MEMTABLE_BYTES_LARGE;
 use crate::store::Store;
+use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, TableMeta};
 use crate::store::memtable::{Memtable, MemtableCursor};
 use crate::store::merge::{Merge, Source};
@@ -80,9 +81,14 @@ impl Store {
         let sources =
             newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
         let mut merge = Merge::seek(sources.collect(), b"").await?;
-        let mut steps = 0;
+        let (mut separator, mut steps) = (Separator::new(self, new_tables), 0);
         while let Some((key, stored)) = merge.head() {
-            writer.add(key, stored.entry, stored.late);
+            if separator.takes(&stored.entry) {
+                let added = separator.add(&mut writer, (key, stored.entry), stored.late);
+                added.await.map_err(JobError::Disk)?;
+            } else {
+                writer.add(key, stored.entry, stored.late);
+            }
             if writer.is_full() {
                 writer.drain().await.map_err(JobError::Disk)?;
             }
@@ -94,6 +100,7 @@ impl Store {
                 self.yield_if_due(pace).await?;
             }
         }
+        separator.finish().await.map_err(JobError::Disk)?;
         self.finish_table(writer, new_tables)
             .join()
             .await

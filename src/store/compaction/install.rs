@@ -15,6 +15,12 @@ use crate::store::{State, Store};
 /// Pause between two attempts to unlink replaced tables that are still being read.
 const UNLINK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+impl State {
+    fn has_obsolete_files(&self) -> bool {
+        !self.obsolete.is_empty() || self.blobs.has_obsolete()
+    }
+}
+
 impl Store {
     pub(crate) fn levels(&self) -> Rc<Levels> {
         Rc::clone(&self.state.borrow().levels)
@@ -55,6 +61,15 @@ impl Store {
             .filter(|table| removed.contains(&table.meta().id) && !moved.contains(&table.meta().id))
             .cloned()
             .collect();
+        for (_, table) in added
+            .iter()
+            .filter(|(_, it)| !removed.contains(&it.meta().id))
+        {
+            state.blobs.add(table);
+        }
+        for table in &gone {
+            state.blobs.remove(table);
+        }
         state.levels = Rc::new(state.levels.with_edit(removed, added));
         state.obsolete.extend(gone);
         also(&mut state);
@@ -62,7 +77,7 @@ impl Store {
 
     /// Keeps trying to unlink replaced tables that are still being read, until the last one is gone.
     pub(super) fn unlink_later(self: &Rc<Self>) {
-        if self.state.borrow().obsolete.is_empty() || self.has_unlink_task.replace(true) {
+        if !self.state.borrow().has_obsolete_files() || self.has_unlink_task.replace(true) {
             return;
         }
         let (rt, store) = (self.rt.clone(), Rc::downgrade(self));
@@ -73,7 +88,7 @@ impl Store {
                     return;
                 };
                 store.unlink_obsolete().await;
-                if store.state.borrow().obsolete.is_empty() {
+                if !store.state.borrow().has_obsolete_files() {
                     store.has_unlink_task.set(false);
                     return;
                 }
@@ -81,7 +96,8 @@ impl Store {
         });
     }
 
-    /// Unlinks replaced tables that no reader holds any more. A failure leaves an orphan for the next open.
+    /// Unlinks replaced tables and blob files that no reader holds any more. A failure leaves an orphan for the next
+    /// open.
     pub(crate) async fn unlink_obsolete(&self) {
         let free: Vec<Rc<Table>> = {
             let mut state = self.state.borrow_mut();
@@ -92,18 +108,20 @@ impl Store {
             state.obsolete = held;
             free
         };
-        if free.is_empty() {
-            return;
-        }
-        let ids: Vec<u64> = free.iter().map(|table| table.meta().id).collect();
+        let mut paths = Vec::new();
         for table in free {
+            paths.push(self.dir.join("sst").join(table_name(table.meta().id)));
             table.erase_from(self.shared.cache());
+        }
+        let blob_ids = self.state.borrow_mut().blobs.close_unused();
+        paths.extend(blob_ids.into_iter().map(|id| self.blob_dir.path_of(id)));
+        if paths.is_empty() {
+            return;
         }
         // The files are closed when the reactor runs. If they were unlinked first, closing them would free their
         // blocks, which takes long and would hold up this core.
         self.rt.yield_now().await;
-        for id in ids {
-            let path = self.dir.join("sst").join(table_name(id));
+        for path in paths {
             if self.rt.remove(&path).await.is_err() {
                 self.counters.unlink_failures.update(|count| count + 1);
             }

@@ -5,6 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::gc_picker::Collection;
 use super::new_tables::NewTables;
 use super::pace::Pace;
 use super::picker::Compaction;
@@ -76,6 +77,9 @@ pub(crate) enum Work {
     Compact(Compaction),
     /// Scrub the table with this id.
     Scrub(u64),
+    /// Read the table with this id and its blobs, to find corruption before a client does.
+    Verify(u64),
+    Collect(Collection),
 }
 
 impl Store {
@@ -121,6 +125,12 @@ impl Store {
             Work::Flush => self.flush_oldest(pace, new_tables).await,
             Work::ReleaseLog(seq) => self.release_log(*seq).await,
             Work::Scrub(table) => self.scrub(*table, pace, new_tables).await,
+            Work::Verify(table) => self.verify(*table, pace).await,
+            Work::Collect(job) => {
+                let done = self.collect_garbage(job, pace, new_tables).await;
+                self.admission.compaction_pending_bytes.set(0);
+                done
+            }
             Work::Compact(job) => {
                 if job.from == 0 {
                     self.admission

@@ -4,6 +4,8 @@ mod backoff;
 pub(super) mod cleanup;
 pub(super) mod expiry;
 mod flush;
+mod gc;
+pub(super) mod gc_picker;
 pub(crate) mod in_flight;
 mod install;
 pub(super) mod job;

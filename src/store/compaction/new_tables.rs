@@ -25,10 +25,11 @@ pub(in crate::store) const BLOCK_BYTES_MAX: usize = 4 << 10;
 /// The first level with compressed tables. Tables in the levels above are read most often, and are soon rewritten.
 pub(crate) const COMPRESSED_FROM: usize = 2;
 
-/// The tables that a job has created, so that they can be removed if it fails.
+/// The tables and blob files that a job has created, so that they can be removed if it fails.
 #[derive(Default)]
 pub(crate) struct NewTables {
     ids: RefCell<Vec<u64>>,
+    blob_ids: RefCell<Vec<u64>>,
     finishing: Rc<Finishing>,
 }
 
@@ -70,6 +71,18 @@ impl Store {
                 self.rt.remove(&sst.join(name)).await.ok();
             }
         }
+        for id in new_tables.blob_ids.take() {
+            if !self.state.borrow().blobs.contains(id) {
+                self.rt.remove(&self.blob_dir.path_of(id)).await.ok();
+            }
+        }
+    }
+
+    /// Returns the id for a new blob file of a job.
+    pub(crate) fn new_blob_id(&self, new_tables: &NewTables) -> u64 {
+        let id = self.next_table_id.replace(self.next_table_id.get() + 1);
+        new_tables.blob_ids.borrow_mut().push(id);
+        id
     }
 
     /// Target size of one table.
@@ -136,7 +149,11 @@ impl Store {
 
     pub(crate) async fn open_table(&self, meta: TableMeta) -> Result<Rc<Table>, JobError> {
         let path = self.dir.join("sst").join(table_name(meta.id));
-        Ok(Table::open(&self.rt, &path, self.options.shard, meta).await?)
+        let table =
+            Table::open_sharing(&self.rt, &path, (self.options.shard, &self.blob_dir), meta)
+                .await?;
+        table.open_blob_files().await?;
+        Ok(table)
     }
 }
 

@@ -5,6 +5,9 @@
 //! confirmed clock, and if no table or memtable outside the inputs may hold an older version of its key. An expired
 //! value first becomes a tombstone with the same version.
 //!
+//! References to blobs are copied as they are. A large value that is still in a table moves to a blob file, but only if
+//! the shard has blob files already. An upgrade alone therefore does not prevent a downgrade.
+//!
 //! If the disk has no space for the whole result beside the inputs, the result is installed incrementally:
 //!
 //! ```text
@@ -25,13 +28,12 @@ use super::job::JobError;
 use super::new_tables::{COMPRESSED_FROM, NewTables};
 use super::pace::Pace;
 use super::picker::Compaction;
-use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::record::{Entry, OwnedEntry};
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::store::Store;
+use crate::store::blob::separator::Separator;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, LEVELS, TableMeta};
 use crate::store::merge::{LevelCursor, Merge, Source};
@@ -108,18 +110,8 @@ impl Store {
         pace: &Pace,
         new_tables: &NewTables,
     ) -> Result<(), JobError> {
-        let mut outputs = Outputs {
-            store: self,
-            new_tables,
-            level: job.to,
-            writer: None,
-            done: Vec::new(),
-            finishing: None,
-            below: self.tables_below(job.to),
-            passed: 0,
-            overlap_bytes: 0,
-        };
-        let cleanup_slices = self.cleanup_slices();
+        let mut outputs = Outputs::new(self, job.to, new_tables);
+        let is_cleaned_up = self.cleanup_filter();
         let (purge_before, expired_ms) = (self.purge_before(), self.expired_ms());
         let mut lower = LowerInputs::new(&self.tables_of(&job.lower));
         // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
@@ -127,11 +119,6 @@ impl Store {
         let may_not_fit = self.claim_output_space(job);
         let mut merge = Merge::seek(self.compaction_inputs(job), b"").await?;
         let mut steps = 0u32;
-        let is_cleaned_up = |key: &[u8]| {
-            cleanup_slices
-                .as_ref()
-                .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
-        };
         while let Some((key, stored)) = merge.head() {
             let is_low_on_space = may_not_fit || self.admission.space_state() > DiskSpace::Ample;
             if may_install_steps
@@ -152,7 +139,8 @@ impl Store {
             if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;
             } else if !is_cleaned_up(key) {
-                outputs.add(key, entry, stored.late).await?;
+                let is_reference = expired.is_none() && merge.blob().is_some();
+                outputs.add(key, entry, stored.late, is_reference).await?;
             }
             if !merge.step()? {
                 merge.advance().await?;
@@ -249,6 +237,9 @@ struct Outputs<'a> {
     new_tables: &'a NewTables,
     level: usize,
     writer: Option<TableWriter>,
+    separator: Separator<'a>,
+    /// True if large values are to move to blob files.
+    separates: bool,
     done: Vec<TableMeta>,
     /// The previous table, which is being finished while the merge continues.
     finishing: Option<InFlight<io::Result<TableMeta>>>,
@@ -260,14 +251,36 @@ struct Outputs<'a> {
     overlap_bytes: u64,
 }
 
-impl Outputs<'_> {
-    async fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) -> Result<(), JobError> {
+impl<'a> Outputs<'a> {
+    fn new(store: &'a Store, level: usize, new_tables: &'a NewTables) -> Outputs<'a> {
+        Outputs {
+            store,
+            new_tables,
+            level,
+            writer: None,
+            separator: Separator::new(store, new_tables),
+            separates: store.blob_stats().files > 0,
+            done: Vec::new(),
+            finishing: None,
+            below: store.tables_below(level),
+            passed: 0,
+            overlap_bytes: 0,
+        }
+    }
+
+    async fn add(
+        &mut self,
+        key: &[u8],
+        entry: Entry<'_>,
+        late: bool,
+        is_reference: bool,
+    ) -> Result<(), JobError> {
         let target = self.store.table_bytes_target();
         let passed_before = self.passed;
         while let Some(table) = self.below.get(self.passed)
             && table.meta().largest.as_slice() < key
         {
-            self.overlap_bytes += table.meta().bytes;
+            self.overlap_bytes += table.meta_with_blobs().bytes;
             self.passed += 1;
         }
         let is_aligned = self.passed > passed_before;
@@ -287,18 +300,18 @@ impl Outputs<'_> {
             self.writer = Some(self.store.new_table(self.level, self.new_tables).await?);
         }
         let writer = self.writer.as_mut().expect("a writer was just created");
-        writer.add(key, entry, late);
+        if is_reference {
+            writer.add_reference(key, entry, late);
+        } else if self.separates && self.separator.takes(&entry) {
+            let written = self.separator.add(writer, (key, entry), late).await;
+            self.store
+                .on_output_written(written.map_err(JobError::Disk)?)?;
+        } else {
+            writer.add(key, entry, late);
+        }
         if writer.is_full() {
-            if !self
-                .store
-                .admission
-                .has_space_for_flushes(&self.store.state.borrow())
-            {
-                return Err(JobError::Disk(io::ErrorKind::StorageFull.into()));
-            }
             let written = writer.drain().await.map_err(JobError::Disk)?;
-            let pending = &self.store.admission.compaction_pending_bytes;
-            pending.update(|left| left.saturating_sub(written));
+            self.store.on_output_written(written)?;
         }
         Ok(())
     }
@@ -330,6 +343,7 @@ impl Outputs<'_> {
 
     /// Finishes and opens the tables that have been written since the last call.
     async fn take(&mut self) -> Result<Vec<Rc<Table>>, JobError> {
+        self.separator.finish().await.map_err(JobError::Disk)?;
         self.cut().await?;
         self.await_finishing().await?;
         let mut tables = Vec::new();

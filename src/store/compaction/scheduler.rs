@@ -25,6 +25,8 @@ use crate::store::{State, Store};
 /// The age from which data is considered cold, that is, unlikely to change soon. Even a small gain then justifies
 /// rewriting it.
 const COLD_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// A shard verifies the blobs of one table at this interval. Anti-entropy reads all tables, but no blob.
+const VERIFICATION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The scheduling state of one shard. Methods that need the shard's tree borrow its store.
 #[derive(Default)]
@@ -38,6 +40,10 @@ pub(crate) struct Scheduler {
     pub(in crate::store) release_due: Cell<Option<u64>>,
     /// The last flush failed because the disk was full, returned an error or damaged the new table.
     pub(in crate::store) flush_is_blocked: Cell<bool>,
+    /// The id of the table whose blobs are to be verified next.
+    pub(in crate::store) verification_due: Cell<Option<u64>>,
+    /// The start of the current `VERIFICATION_INTERVAL`.
+    verified_at: Cell<Option<Instant>>,
     /// Notified when a background job or the commit loop ends.
     task_ended: Notify,
 }
@@ -62,8 +68,43 @@ impl Scheduler {
             return Some((f64::INFINITY, Work::Scrub(table.meta().id)));
         }
         let cleanup = store.next_cleanup_job(&state, &picker_policy(store, &state));
-        let (score, job) = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)))?;
-        Some((score, Work::Compact(job)))
+        let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
+        // Compactions go first, because they may free whole blob files without moving a value.
+        match (compaction, store.next_collection(&state)) {
+            (compaction, Some(job)) if job.is_overdue && self.is_compaction_working() => {
+                let score = compaction.map_or(1.0, |(score, _)| score.max(1.0));
+                Some((score, Work::Collect(job)))
+            }
+            (Some((score, job)), _) => Some((score, Work::Compact(job))),
+            (None, Some(job)) => Some((0.0, Work::Collect(job))),
+            (None, None) => {
+                let verification = self.verification_due.get().map(Work::Verify);
+                Some((
+                    0.0,
+                    next_to_drain(store, &state)
+                        .map(Work::Compact)
+                        .or(verification)?,
+                ))
+            }
+        }
+    }
+
+    /// Chooses a table with blobs for verification, if one is due. The choice is random, so that restarts do not keep
+    /// any table from its turn.
+    pub(crate) fn schedule_verification(&self, store: &Store) {
+        let now = store.rt.now();
+        let since = self.verified_at.get().unwrap_or(now);
+        let is_due = now - since >= VERIFICATION_INTERVAL;
+        self.verified_at.set(Some(if is_due { now } else { since }));
+        let levels = store.levels();
+        let tables = levels
+            .with_levels()
+            .filter(|(_, table)| is_due && !table.blob_files().is_empty());
+        let ids: Vec<u64> = tables.map(|(_, table)| table.meta().id).collect();
+        if !ids.is_empty() {
+            self.verification_due
+                .set(Some(ids[store.rt.entropy() as usize % ids.len()]));
+        }
     }
 
     pub(crate) fn backoff(&self, lane: Lane) -> &RefCell<Backoff> {
@@ -145,8 +186,29 @@ pub(crate) fn freeze_if_cold(store: &Store) {
 }
 
 /// Returns the compaction that the picker would choose now, with its urgency.
-pub(crate) fn next_compaction(store: &Store, state: &State) -> Option<(f64, Compaction)> {
+fn next_compaction(store: &Store, state: &State) -> Option<(f64, Compaction)> {
     picker::pick(&state.levels.metas(), &picker_policy(store, state))
+}
+
+/// Returns true if a compaction or a garbage collection is due, either of which may free disk space.
+pub(crate) fn may_free_space(store: &Store, state: &State) -> bool {
+    next_compaction(store, state).is_some() || store.next_collection(state).is_some()
+}
+
+/// If separation is turned off, returns a compaction that moves references out of level 0, where garbage collection
+/// cannot replace them with their values.
+fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
+    let has_blobs = state
+        .levels
+        .level(0)
+        .iter()
+        .any(|table| !table.blob_files().is_empty());
+    let is_due = has_blobs && store.shared.blob_threshold().is_none();
+    is_due.then(|| {
+        picker::rewrite(&state.levels.metas(), &picker_policy(store, state), |_| {
+            true
+        })
+    })?
 }
 
 /// Returns the inputs of the compaction picker other than the tables.

@@ -7,7 +7,7 @@
 //!           restarts u32           the number of restart points, at least one
 //! entry   = shared varint          length of the prefix shared with the previous key; 0 at a restart point
 //!           unshared varint, value_len varint,
-//!           meta u8                1 VALUE (else a tombstone), 2 TEXT, 4 LATE, 8 ORIGIN
+//!           meta u8                1 VALUE (else a tombstone), 2 TEXT, 4 LATE, 8 ORIGIN, 16 BLOB (blob.rs)
 //!           hlc varint             zigzag(hlc - base_hlc), wrapping
 //!           [origin varint]        when it differs from base_origin
 //!           unshared bytes of the key, value
@@ -28,6 +28,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::Corrupt;
+use super::blob::REFERENCE_BYTES;
 use crate::base::codec::{Cursor, Short, put_varint, put_version};
 use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::prefetch::prefetch;
@@ -69,6 +70,7 @@ const VALUE: u8 = 1;
 const TEXT: u8 = 2;
 const LATE: u8 = 4;
 const ORIGIN: u8 = 8;
+const BLOB: u8 = 16;
 
 impl Block {
     /// Copies `payload` and validates its restart points.
@@ -102,10 +104,22 @@ impl Block {
         Ok(block)
     }
 
-    /// Returns the block's entry for `key`, if any.
+    /// Returns the block's entry for `key`, if any. Fails if its value is in a blob file.
     pub fn get(&self, key: &[u8]) -> Result<Option<StoredEntry<'_>>, Corrupt> {
+        match self.lookup(key)? {
+            Some((_, true)) => Err(Corrupt("the value is in a blob file")),
+            found => Ok(found.map(|(stored, _)| stored)),
+        }
+    }
+
+    /// Returns the block's entry for `key`, if any, and whether it is a reference to a blob.
+    pub(crate) fn lookup(&self, key: &[u8]) -> Result<Option<(StoredEntry<'_>, bool)>, Corrupt> {
         match self.find(key)? {
-            Some(found) if found.is_equal => found.raw.decode(self.base).map(Some),
+            Some(SearchResult {
+                raw,
+                is_equal: true,
+                ..
+            }) => Ok(Some((raw.decode(self.base)?, raw.meta & BLOB != 0))),
             _ => Ok(None),
         }
     }
@@ -255,7 +269,12 @@ impl<'a> RawEntry<'a> {
             _ => return Err(Corrupt("a tombstone with a value")),
         };
         if self.meta & !(VALUE | TEXT | LATE | ORIGIN) != 0 {
-            return Err(Corrupt("unknown bits in an entry"));
+            if self.meta & !(TEXT | LATE | ORIGIN) != VALUE | BLOB {
+                return Err(Corrupt("unknown bits in an entry"));
+            }
+            if self.value.len() < REFERENCE_BYTES {
+                return Err(Corrupt("a reference to a blob is too short"));
+            }
         }
         let mut version = self.version.clone();
         let zigzag = version.varint()?;
@@ -299,6 +318,7 @@ struct CurrentEntry {
     value: Option<Range<usize>>,
     text: bool,
     late: bool,
+    is_reference: bool,
 }
 
 impl BlockCursor {
@@ -360,6 +380,7 @@ impl BlockCursor {
             value,
             text,
             late: found.late,
+            is_reference: raw.meta & BLOB != 0,
         });
         self.key.truncate(raw.shared);
         self.key.extend_from_slice(raw.suffix);
@@ -384,6 +405,12 @@ impl BlockCursor {
         };
         let late = current.late;
         Some((&self.key, StoredEntry { entry, late }))
+    }
+
+    /// Returns true if the current entry holds a reference to a blob in place of its value.
+    #[inline]
+    pub(crate) fn is_reference(&self) -> bool {
+        self.current.as_ref().is_some_and(|it| it.is_reference)
     }
 
     /// The current key and version.
@@ -427,6 +454,11 @@ impl BlockBuilder {
     /// Appends an entry. Panics if `key` is not greater than the previous key, because an unsorted table would give
     /// wrong results permanently.
     pub fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) {
+        self.add_stored(key, StoredEntry { entry, late }, false);
+    }
+
+    /// Like [`BlockBuilder::add`], but the entry may hold a reference to a blob in place of its value.
+    pub(crate) fn add_stored(&mut self, key: &[u8], stored: StoredEntry<'_>, is_reference: bool) {
         assert!(
             key.len() <= STORED_KEY_BYTES_MAX,
             "the key exceeds the maximum length"
@@ -441,7 +473,7 @@ impl BlockBuilder {
             }
         };
         if self.entries == 0 {
-            self.base = entry.version;
+            self.base = stored.entry.version;
             put_version(&mut self.payload, self.base);
         }
         let shared = if self.entries.is_multiple_of(RESTART_INTERVAL) {
@@ -452,19 +484,23 @@ impl BlockBuilder {
         } else {
             common
         };
-        self.put(key, shared, entry, late);
+        self.put(key, shared, stored, is_reference);
         let last = self.last_key.get_or_insert_default();
         last.truncate(common);
         last.extend_from_slice(&key[common..]);
     }
 
-    fn put(&mut self, key: &[u8], shared: usize, entry: Entry<'_>, late: bool) {
+    fn put(&mut self, key: &[u8], shared: usize, stored: StoredEntry<'_>, is_reference: bool) {
+        let StoredEntry { entry, late } = stored;
         let suffix = &key[shared..];
         let (mut meta, value) = match entry.state {
             State::Deleted => (0, &[][..]),
             State::Live { value, text: false } => (VALUE, value),
             State::Live { value, text: true } => (VALUE | TEXT, value),
         };
+        if is_reference {
+            meta |= BLOB;
+        }
         if late {
             meta |= LATE;
         }

@@ -46,8 +46,18 @@ impl Compressor {
     /// Replaces `payload` with its compressed form. Returns false, and leaves it unchanged, if it is too long or
     /// shrinks too little.
     pub(crate) fn compress(&mut self, payload: &mut Vec<u8>) -> bool {
-        if payload.len() > COMPRESSED_PAYLOAD_BYTES_MAX {
+        let Some(compressed) = self.compressed(payload) else {
             return false;
+        };
+        payload.clear();
+        payload.extend_from_slice(compressed);
+        true
+    }
+
+    /// Returns the compressed form of `payload`, or `None` if it is too long or shrinks too little.
+    pub(crate) fn compressed(&mut self, payload: &[u8]) -> Option<&[u8]> {
+        if payload.len() > COMPRESSED_PAYLOAD_BYTES_MAX {
+            return None;
         }
         let length = (payload.len() as u32).to_le_bytes();
         let capacity = length.len() + get_maximum_output_size(payload.len());
@@ -59,11 +69,7 @@ impl Compressor {
         let written = compress_into_with_table(payload, body, &mut self.table);
         let bytes = length.len() + written.expect("there is room for the worst case");
         let is_worthwhile = bytes <= payload.len() - payload.len() / GAIN_MIN;
-        if is_worthwhile {
-            payload.clear();
-            payload.extend_from_slice(&self.out[..bytes]);
-        }
-        is_worthwhile
+        is_worthwhile.then(|| &self.out[..bytes])
     }
 }
 

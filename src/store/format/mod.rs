@@ -7,6 +7,7 @@
 //!     MANIFEST-000007              log of manifest edits: frame + edit
 //!     wal/00000000000000a1.wal     write-ahead log segment: frame + record
 //!     sst/00000000000004d2.sst     table
+//!     sst/00000000000004d3.blob    blob file: large values that tables refer to
 //!     reserve.tmp                  disk space held back for a full disk; has no data (store/space/reserve.rs)
 //!     *.tmp                        leftovers of a crash, removed when the shard is opened
 //! ```
@@ -14,6 +15,7 @@
 //! Golden files in `tests/golden/format` pin every format. Bytes from disk are never trusted: each decoder checks
 //! lengths before it allocates, and returns an error that says what is wrong.
 
+pub(crate) mod blob;
 pub mod block;
 pub mod bloom;
 pub mod compress;
@@ -109,6 +111,16 @@ pub fn table_name(id: u64) -> String {
 #[must_use]
 pub fn table_id(name: &str) -> Option<u64> {
     hex_id(name.strip_suffix(".sst")?)
+}
+
+/// Returns the file name of a blob file.
+pub(crate) fn blob_name(id: u64) -> String {
+    format!("{id:016x}.blob")
+}
+
+/// Parses the id from a blob file's name. Returns `None` for any other name.
+pub(crate) fn blob_id(name: &str) -> Option<u64> {
+    hex_id(name.strip_suffix(".blob")?)
 }
 
 /// Returns the file name of a manifest.

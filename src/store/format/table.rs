@@ -1,16 +1,19 @@
 //! Pure. The layout of a table file (SSTable), with its block trailers, footer and checksums.
 //!
 //! ```text
-//! file   = data block *, index block, filter block, props block, zeros to a page boundary, footer page
+//! file   = data block *, index block, filter block, props block, [file list], zeros to a page boundary, footer page
 //! block  = payload, type u8 (1 data 2 index 3 filter 4 props), compression u8, payload_len u32, crc u32
 //!          compression: 0 none, 1 LZ4 (compress.rs; only data blocks); payload_len is the length on disk
 //!          crc32 over: table id u64, offset of the block in the file u64, then the block up to the crc
 //! props  = see edit.rs; the manifest stores the same properties for each table
+//! file list = a block of type 2 with the blob files that the table refers to (blob.rs)
 //! footer = 4096 bytes at the very end
 //!   0 "KVTABLE\0"   8 version u64       16 table id u64   24 file bytes u64
 //!  32 index   44 filter   56 props             each: offset u64, bytes u32 with the block's trailer
 //!     version: 1; 2 if any data block is compressed; 3 and 4 likewise, if any row has row metadata
-//!  68 zeros ...   4092 crc32 of the 4092 bytes before
+//!              5 to 8 like 1 to 4, if any value is in a blob file
+//!  68 file list, only in versions 5 to 8
+//!  80 zeros ...   4092 crc32 of the 4092 bytes before
 //! ```
 //!
 //! The file ends on a page boundary because it is written with direct I/O. Block checksums also cover the table id and
@@ -164,22 +167,33 @@ const FORMATS: [(u64, (bool, bool)); 4] = [
     (3, (false, true)),
     (4, (true, true)),
 ];
+/// This is added to the format version of a table that refers to blob files.
+const WITH_BLOBS: u64 = 4;
 /// The error for a table that a newer release wrote. It does not indicate corruption.
 pub const UNKNOWN_FORMAT: Corrupt = Corrupt("a table format this version does not know");
 
 impl Footer {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(None)
+    }
+
+    /// Encodes the footer of a table that may have a list of blob files.
+    pub(crate) fn encode_with(&self, file_list: Option<BlockHandle>) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(MAGIC);
         let format = FORMATS
             .iter()
             .find(|(_, has)| *has == (self.compressed, self.has_fields));
         let (format, _) = format.expect("all four are listed");
+        let format = format + file_list.map_or(0, |_| WITH_BLOBS);
         out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&self.table.to_le_bytes());
         out.extend_from_slice(&self.file_bytes.to_le_bytes());
-        for handle in [self.index, self.filter, self.props] {
+        for handle in [self.index, self.filter, self.props]
+            .into_iter()
+            .chain(file_list)
+        {
             out.extend_from_slice(&handle.offset.to_le_bytes());
             out.extend_from_slice(&handle.bytes.to_le_bytes());
         }
@@ -189,8 +203,27 @@ impl Footer {
         out
     }
 
-    /// Decodes and validates the footer of `table` from the last page of its file, which is `file_bytes` long.
+    /// Decodes and validates the footer of `table` from the last page of its file, which is `file_bytes` long. It
+    /// refuses a table that refers to blob files.
     pub fn decode(page: &[u8], table: u64, file_bytes: u64) -> Result<Footer, Corrupt> {
+        Footer::decode_up_to(WITH_BLOBS, page, table, file_bytes).map(|(footer, _)| footer)
+    }
+
+    /// Decodes the footer of any table, with the location of its list of blob files if it has one.
+    pub(crate) fn decode_any(
+        page: &[u8],
+        table: u64,
+        file_bytes: u64,
+    ) -> Result<(Footer, Option<BlockHandle>), Corrupt> {
+        Footer::decode_up_to(2 * WITH_BLOBS, page, table, file_bytes)
+    }
+
+    fn decode_up_to(
+        format_max: u64,
+        page: &[u8],
+        table: u64,
+        file_bytes: u64,
+    ) -> Result<(Footer, Option<BlockHandle>), Corrupt> {
         if page.len() != FOOTER_BYTES || !page.starts_with(MAGIC) {
             return Err(Corrupt("no table footer"));
         }
@@ -200,6 +233,8 @@ impl Footer {
         }
         let mut cursor = Cursor::new(&covered[MAGIC.len()..]);
         let format = cursor.u64()?;
+        let has_blobs = (WITH_BLOBS + 1..=format_max).contains(&format);
+        let format = format - if has_blobs { WITH_BLOBS } else { 0 };
         let known = FORMATS.into_iter().find(|(known, _)| *known == format);
         let (_, (compressed, has_fields)) = known.ok_or(UNKNOWN_FORMAT)?;
         let footer = Footer {
@@ -211,17 +246,22 @@ impl Footer {
             filter: handle(&mut cursor)?,
             props: handle(&mut cursor)?,
         };
+        let file_list = has_blobs.then(|| handle(&mut cursor)).transpose()?;
         if footer.table != table || footer.file_bytes != file_bytes {
             return Err(Corrupt("the footer of another file"));
         }
         let body_end = file_bytes.checked_sub(FOOTER_BYTES as u64);
         let is_contiguous = footer.index.end() == Some(footer.filter.offset)
             && footer.filter.end() == Some(footer.props.offset)
-            && footer.props.end().is_some_and(|end| Some(end) <= body_end);
+            && file_list.is_none_or(|list| footer.props.end() == Some(list.offset))
+            && file_list
+                .unwrap_or(footer.props)
+                .end()
+                .is_some_and(|end| Some(end) <= body_end);
         if !is_contiguous {
             return Err(Corrupt("the footer points outside the file"));
         }
-        Ok(footer)
+        Ok((footer, file_list))
     }
 }
 

@@ -31,6 +31,6 @@ impl Merge {
         let mut behind: Vec<_> = self.sources.iter_mut().filter(|it| is_behind(it)).collect();
         seek_all(&mut behind, &target.boundary).await?;
         self.update_all_heads();
-        Ok(())
+        self.break_tie().await
     }
 }

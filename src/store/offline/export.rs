@@ -11,12 +11,14 @@ use std::rc::Rc;
 use super::ShardFiles;
 use crate::base::record::Row;
 use crate::rt::Rt;
+use crate::store::blob::BlobDir;
 use crate::store::error::FileError;
 use crate::store::format::edit::LEVELS;
 use crate::store::format::table_name;
 use crate::store::levels::Levels;
 use crate::store::manifest::RecoveredManifest;
 use crate::store::memtable::{Memtable, MemtableCursor};
+use crate::store::merge::blobs::resolved;
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::table::Table;
 use crate::store::wal::replay::replay;
@@ -44,10 +46,18 @@ pub async fn rows(
         if heads.peek().is_some_and(|Reverse((next, _))| *next == key) {
             continue;
         }
-        let candidates = holders.iter().filter_map(|at| merges[*at].head());
-        let winner = candidates
-            .map(|(_, stored)| stored.entry)
-            .max_by(|a, b| a.order(b));
+        let mut candidates = Vec::new();
+        for at in &holders {
+            let value = merges[*at]
+                .read_blob()
+                .await
+                .map_err(with_data_dir(&trees[*at]))?;
+            candidates.extend(merges[*at].head().map(|(_, stored)| (stored.entry, value)));
+        }
+        let entries = candidates
+            .iter()
+            .map(|(entry, value)| resolved(*entry, value.as_ref()));
+        let winner = entries.max_by(|a, b| a.order(b));
         if winner.is_some_and(|entry| !on_row(Row { key: &key, entry })) {
             break;
         }
@@ -88,10 +98,11 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
             "rows were lost here to damage",
         ));
     }
-    let mut tables = Vec::new();
+    let (mut tables, shard) = (Vec::new(), tree.owner.shard);
+    let blob_dir = BlobDir::new(rt, &tree.path("sst"), shard);
     for (level, meta) in listed.into_values() {
         let path = tree.path("sst").join(table_name(meta.id));
-        let table = Table::open(rt, &path, tree.owner.shard, meta).await;
+        let table = Table::open_sharing(rt, &path, (shard, &blob_dir), meta).await;
         tables.push((level, table.map_err(with_data_dir(tree))?));
     }
     let mut log = Memtable::default();

@@ -3,6 +3,8 @@
 //! The merge advances in windows, each of which ends at the key where another table begins. Only the tables that
 //! overlap the current window are open, so memory does not grow with the data. An unreadable table is replaced by a
 //! copy of its readable entries, and the merge resumes after the last key that was written.
+//!
+//! Values in blob files are copied into the new tables. The compactions of a node may separate them again.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -14,6 +16,7 @@ use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::edit::TableMeta;
 use crate::store::format::{TMP_SUFFIX, table_name};
+use crate::store::merge::blobs::resolved;
 use crate::store::merge::{Merge, Source};
 use crate::store::table::writer::{TablePolicy, TableWriter};
 use crate::store::table::{Table, successor_key};
@@ -82,6 +85,11 @@ impl TableFactory {
 }
 
 impl MergeInput {
+    /// Returns true if the table is open, and a read of it or of one of its blobs has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.table.as_ref().is_some_and(|table| table.is_suspect())
+    }
+
     /// Describes a temporary table that was written only for a merge.
     pub(super) fn temporary(path: PathBuf, shard: u16, meta: TableMeta) -> MergeInput {
         MergeInput {
@@ -240,8 +248,9 @@ impl<'a> MergeInputs<'a> {
         damages: &mut Vec<Damage>,
     ) -> Result<(), FileError> {
         let name = error.file.file_name().and_then(|name| name.to_str());
-        let is_bad =
-            |input: &MergeInput| !input.is_temporary && Some(&*table_name(input.meta.id)) == name;
+        let is_bad = |input: &MergeInput| {
+            !input.is_temporary && (input.has_failed() || Some(&*table_name(input.meta.id)) == name)
+        };
         let Some(at) = self.inputs.iter().position(is_bad) else {
             // A table that was just written is unreadable, so the destination disk is at fault.
             return Err(error);
@@ -280,7 +289,12 @@ impl MergeOutput {
             if end.is_some_and(|end| key >= end) {
                 break;
             }
-            self.add(factory, key, stored.entry).await?;
+            let value = match merge.read_blob().await {
+                Ok(value) => value,
+                Err(error) => return Ok(Err(error)),
+            };
+            self.add(factory, key, resolved(stored.entry, value.as_ref()))
+                .await?;
             let stepped = match merge.step() {
                 Ok(false) => merge.advance().await,
                 stepped => stepped.map(|_| ()),

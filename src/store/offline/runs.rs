@@ -11,6 +11,7 @@ use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::{shard_dir, table_name};
 use crate::store::merge::Merge;
+use crate::store::merge::blobs::resolved;
 
 /// The maximum number of tables that a merge has open. Each needs about 1 MiB for its index, its filter and two reads.
 pub(super) const FAN_IN_MAX: usize = 32;
@@ -100,7 +101,8 @@ pub(super) async fn for_each_row(
             if next.as_deref().is_some_and(|end| key >= end) {
                 break;
             }
-            let entry = stored.entry;
+            let value = merge.read_blob().await.map_err(located)?;
+            let entry = resolved(stored.entry, value.as_ref());
             on_row(Row { key, entry }).await?;
             if !merge.step().map_err(located)? {
                 merge.advance().await.map_err(located)?;
@@ -110,16 +112,18 @@ pub(super) async fn for_each_row(
     Ok(())
 }
 
-/// Replaces the file name in a table's error with its full path. The error has only the shard and the table id, which
-/// do not say whether the table holds data, hints or a temporary run.
+/// Replaces the file name in the error of a table or its blob with the full path. The error has only the shard and the
+/// file id, which do not say whether the table holds data, hints or a temporary run.
 fn with_full_path(error: FileError, tables: &[MergeInput]) -> FileError {
     let is_named = |table: &&MergeInput| {
         let sst = Path::new(&shard_dir(table.shard)).join("sst");
-        error.file == sst.join(table_name(table.meta.id))
+        table.has_failed() || error.file == sst.join(table_name(table.meta.id))
     };
     match tables.iter().find(is_named) {
         Some(table) => FileError {
-            file: table.path.clone(),
+            file: table
+                .path
+                .with_file_name(error.file.file_name().unwrap_or_default()),
             ..error
         },
         None => error,

@@ -2,6 +2,8 @@
 //!
 //! If the index is intact, the separators of a corrupt block and of its successor bound the keys that are lost. If the
 //! index is corrupt, blocks are found by their own lengths and checksums, so the index's loss costs no entries.
+//!
+//! Values in blob files are read and verified too. A corrupt one costs its own row.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -16,15 +18,17 @@ use crate::base::injected_bugs::Bug;
 use crate::base::limits::{STORED_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
+use crate::store::blob::BlobDir;
 use crate::store::error::FileError;
 use crate::store::format::Corrupt;
+use crate::store::format::blob::{BlobRef, with_value};
 use crate::store::format::block::{Block, BlockCursor, StoredEntry};
 use crate::store::format::edit::TableMeta;
 use crate::store::format::table::{
-    BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT, decode_props, unseal, unseal_data,
+    BlockType, FOOTER_BYTES, Footer, decode_props, unseal, unseal_data,
 };
 use crate::store::table::writer::TableWriter;
-use crate::store::table::{Table, successor_key};
+use crate::store::table::{Table, damaged_file, successor_key};
 
 /// The initial size of the window in which a block is searched for when there is no index. The window doubles until it
 /// is twice as large as the largest block.
@@ -52,12 +56,15 @@ pub(super) async fn read(
         None => read_meta(rt, &path, listed.id).await,
     };
     let mut meta = meta_result.as_ref().ok().cloned();
+    let blob_dir = BlobDir::new(rt, &tree.path("sst"), tree.owner.shard);
     let opened = match meta_result {
-        Ok(meta) => Table::open(rt, &path, tree.owner.shard, meta).await,
+        Ok(meta) => Table::open_sharing(rt, &path, (tree.owner.shard, &blob_dir), meta).await,
         Err(error) => Err(error),
     };
     let mut sink = EntrySink {
         writer,
+        blob_dir,
+        lost_blobs: Vec::new(),
         count: 0,
         first: None,
         last: Vec::new(),
@@ -86,14 +93,32 @@ pub(super) async fn read(
         let lost = Lost::Entries { keys, count };
         damages.push(tree.damage(&tree.table(listed.id), gap.offset, gap.why, lost));
     }
+    let entries = sink.count - sink.lost_blobs.len() as u64;
+    damages.extend(
+        sink.lost_blobs
+            .into_iter()
+            .map(|(key, error)| lost_blob(tree, &key, error)),
+    );
     let seen = sink.first.map(|from| KeyRange {
         from,
         to: Bound::Included(sink.last),
     });
     Ok(TableSummary {
-        entries: sink.count,
+        entries,
         keys: meta.as_ref().map(KeyRange::of).or(seen),
     })
+}
+
+fn lost_blob(tree: &ShardFiles, key: &[u8], error: FileError) -> Damage {
+    Damage {
+        file: tree.below.join(error.file),
+        offset: error.offset,
+        why: error.why,
+        lost: Lost::Entries {
+            keys: KeyRange::one(key),
+            count: Some(1),
+        },
+    }
 }
 
 /// Reads a table's metadata from its own footer and properties block.
@@ -104,7 +129,7 @@ pub(super) async fn read_meta(rt: &Rt, path: &Path, id: u64) -> Result<TableMeta
     let block = block.map_err(FileError::io(path))?;
     unseal(&block, BlockType::Props, id, at.offset)
         .and_then(|payload| decode_props(payload, &footer))
-        .map_err(|why| damaged(path, at.offset, why))
+        .map_err(|why| damaged_file(path, at.offset, why))
 }
 
 /// Opens a table and reads its footer.
@@ -112,19 +137,15 @@ pub(super) async fn footer(rt: &Rt, path: &Path, id: u64) -> Result<(File, Foote
     let file = rt.open(path, Mode::Read).await;
     let file = file.map_err(FileError::io(path))?;
     let Some(footer_at) = file.len().checked_sub(FOOTER_BYTES as u64) else {
-        return Err(damaged(path, 0, Corrupt("too short for a table")));
+        return Err(damaged_file(path, 0, Corrupt("too short for a table")));
     };
     let page = file.read_at(footer_at, FOOTER_BYTES).await;
     let page = page.map_err(FileError::io(path))?;
-    let footer = Footer::decode(&page, id, file.len());
-    Ok((file, footer.map_err(|why| damaged(path, footer_at, why))?))
-}
-
-fn damaged(path: &Path, offset: u64, why: Corrupt) -> FileError {
-    match why {
-        UNKNOWN_FORMAT => FileError::from_newer_version(path, why.0),
-        Corrupt(why) => FileError::corrupt(path, offset, why),
-    }
+    let footer = Footer::decode_any(&page, id, file.len()).map(|(footer, _)| footer);
+    Ok((
+        file,
+        footer.map_err(|why| damaged_file(path, footer_at, why))?,
+    ))
 }
 
 /// An unreadable part of a table, and the keys that it may have held.
@@ -160,6 +181,10 @@ impl KeyRange {
 /// Receives the entries that are read. It checks their order, counts them, and passes them to the optional writer.
 struct EntrySink<'a> {
     writer: Option<&'a mut TableWriter>,
+    blob_dir: Rc<BlobDir>,
+    /// The keys whose values cannot be read from their blob files.
+    lost_blobs: Vec<(Vec<u8>, FileError)>,
+    /// The number of entries received, including those in `lost_blobs`.
     count: u64,
     first: Option<Vec<u8>>,
     /// The last key that was received. It is empty before the first entry.
@@ -167,7 +192,8 @@ struct EntrySink<'a> {
 }
 
 impl EntrySink<'_> {
-    fn push(&mut self, key: &[u8], stored: StoredEntry<'_>) -> Result<(), Corrupt> {
+    /// Counts the key of the next entry, and checks its order.
+    fn accept_key(&mut self, key: &[u8]) -> Result<(), Corrupt> {
         if self.first.is_none() {
             self.first = Some(key.to_vec());
         } else if key <= self.last.as_slice() {
@@ -176,10 +202,34 @@ impl EntrySink<'_> {
         self.count += 1;
         self.last.clear();
         self.last.extend_from_slice(key);
-        if let Some(writer) = &mut self.writer {
-            writer.add(key, stored.entry, stored.late);
-        }
         Ok(())
+    }
+
+    /// Passes an entry to the writer, with its value in place of a reference.
+    async fn push(
+        &mut self,
+        key: &[u8],
+        stored: StoredEntry<'_>,
+        is_reference: bool,
+    ) -> Result<(), FileError> {
+        let value;
+        let mut entry = stored.entry;
+        if is_reference {
+            let blob = BlobRef::of(&entry);
+            value = match self.blob_dir.file(blob.file).read(blob).await {
+                Ok(value) => value,
+                Err(error) if is_access_error(&error) => return Err(error),
+                Err(error) => {
+                    self.lost_blobs.push((key.to_vec(), error));
+                    return Ok(());
+                }
+            };
+            entry = with_value(entry, &value);
+        }
+        if let Some(writer) = &mut self.writer {
+            writer.add(key, entry, stored.late);
+        }
+        self.drain().await
     }
 
     async fn drain(&mut self) -> Result<(), FileError> {
@@ -244,14 +294,12 @@ async fn read_from(
         return Ok(Err(error));
     }
     while let Some((key, stored)) = cursor.head() {
-        if let Err(why) = sink.push(key, stored) {
+        if let Err(why) = sink.accept_key(key) {
             return Ok(Err(table.damaged_at(key, why)));
         }
+        sink.push(key, stored, cursor.blob().is_some()).await?;
         let stepped = match cursor.advance_in_block() {
-            Ok(false) => {
-                sink.drain().await?;
-                cursor.advance().await
-            }
+            Ok(false) => cursor.advance().await,
             stepped => stepped.map(|_| ()),
         };
         if stepped.is_err() {
@@ -287,17 +335,15 @@ async fn read_block_by_block(
         let block = window.block(found_block);
         match found_block.kind {
             BlockType::Data => {
-                let taken = for_each_entry(block, table, at, |key, stored| {
+                let on_key = |key: &[u8]| {
                     if let Some((offset, from)) = gap.take() {
                         let to = Bound::Excluded(key.to_vec());
                         gaps.push(Gap::new(offset, why, KeyRange { from, to }));
                     }
-                    sink.push(key, stored)
-                });
-                if taken.is_err() {
+                };
+                if !read_block(block, table, at, sink, on_key).await? {
                     gap = Some((at, sink.next()));
                 }
-                sink.drain().await?;
             }
             BlockType::Index | BlockType::Filter => {}
             BlockType::Props => {
@@ -321,21 +367,31 @@ async fn read_block_by_block(
     Ok(props)
 }
 
-/// Verifies and decodes a data block, and passes each of its entries to the callback.
-fn for_each_entry(
+/// Verifies and decodes a data block, and passes each key to `on_key` and each entry to the sink. Returns false if the
+/// block is corrupt.
+async fn read_block(
     block: &[u8],
     table: u64,
     at: u64,
-    mut on_entry: impl FnMut(&[u8], StoredEntry<'_>) -> Result<(), Corrupt>,
-) -> Result<(), Corrupt> {
-    let payload = unseal_data(block, table, at)?;
-    let mut cursor = BlockCursor::new(Rc::new(Block::new(payload.into())?));
-    while cursor.step()? {
-        if let Some((key, stored)) = cursor.head() {
-            on_entry(key, stored)?;
+    sink: &mut EntrySink<'_>,
+    mut on_key: impl FnMut(&[u8]),
+) -> Result<bool, FileError> {
+    let Ok(block) = unseal_data(block, table, at).and_then(|payload| Block::new(payload.into()))
+    else {
+        return Ok(false);
+    };
+    let mut cursor = BlockCursor::new(Rc::new(block));
+    loop {
+        let stepped = cursor.step();
+        let (Ok(true), Some((key, stored))) = (stepped, cursor.head()) else {
+            return Ok(stepped.is_ok());
+        };
+        on_key(key);
+        if sink.accept_key(key).is_err() {
+            return Ok(false);
         }
+        sink.push(key, stored, cursor.is_reference()).await?;
     }
-    Ok(())
 }
 
 /// The part of a table file in which the next block is searched for.

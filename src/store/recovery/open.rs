@@ -14,10 +14,12 @@ use std::rc::Rc;
 use super::gaps::Gaps;
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::store::blob::BlobDir;
+use crate::store::blob::live::LiveBlobs;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::error::FileError;
 use crate::store::format::edit::TableMeta;
-use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, shard_dir, table_id, table_name};
+use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, blob_id, shard_dir, table_id, table_name};
 use crate::store::levels::Levels;
 use crate::store::manifest::{Contents, RecoveredManifest};
 use crate::store::memtable::Memtable;
@@ -58,10 +60,10 @@ impl Store {
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
-        let tables = open_tables(rt, &dir, &options, &listed).await?;
+        let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
+        let tables = open_tables(rt, &dir, (options.shard, &blob_dir), &listed).await?;
         let tables_done = rt.now();
-        let next_table_id =
-            (largest_table_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
+        let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
         let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes);
@@ -93,6 +95,7 @@ impl Store {
             feed: RefCell::default(),
             dir,
             shared: Rc::clone(shared),
+            blob_dir,
             state: RefCell::new(state),
             cleanup: RefCell::default(),
             next_table_id: Cell::new(next_table_id),
@@ -121,7 +124,10 @@ impl State {
             .with_levels()
             .map(|(_, table)| table.meta().max_version)
             .max();
+        let mut blobs = LiveBlobs::default();
+        levels.with_levels().for_each(|(_, table)| blobs.add(table));
         State {
+            blobs,
             active: Rc::new(RefCell::new(Memtable::default())),
             frozen: VecDeque::new(),
             promises: RefCell::new(promises),
@@ -150,14 +156,15 @@ impl State {
 async fn open_tables(
     rt: &Rt,
     dir: &Path,
-    options: &Options,
+    shard: (u16, &Rc<BlobDir>),
     listed: &BTreeMap<u64, (u8, TableMeta)>,
 ) -> Result<Vec<(u8, Rc<Table>)>, FileError> {
     check_levels_disjoint(dir, listed)?;
     let mut tables = Vec::new();
     for (level, meta) in listed.values() {
         let path = dir.join("sst").join(table_name(meta.id));
-        let table = Table::open(rt, &path, options.shard, meta.clone()).await?;
+        let table = Table::open_sharing(rt, &path, shard, meta.clone()).await?;
+        table.open_blob_files().await?;
         tables.push((*level, table));
     }
     Ok(tables)
@@ -184,12 +191,13 @@ fn check_levels_disjoint(
     }
 }
 
-async fn largest_table_id(rt: &Rt, dir: &Path) -> Result<u64, FileError> {
+async fn largest_file_id(rt: &Rt, dir: &Path) -> Result<u64, FileError> {
     let sst = dir.join("sst");
     let names = match rt.list(&sst).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(FileError::io(&sst))?,
     };
-    let id = |name: &String| table_id(name.strip_suffix(TMP_SUFFIX).unwrap_or(name));
+    let id =
+        |name: &String| table_id(name.strip_suffix(TMP_SUFFIX).unwrap_or(name)).or(blob_id(name));
     Ok(names.iter().filter_map(id).max().unwrap_or(0))
 }

@@ -6,6 +6,8 @@
 //!                                                                        └─ twice the same wrong bytes ─▶ copy, gaps
 //! ```
 //!
+//! The blobs that the table refers to are read with it. A corrupt blob costs one row, and leaves a gap of one key.
+//!
 //! If the wrong bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or
 //! the memory is at fault. Nothing is given up then, and the table is scrubbed again later.
 //!
@@ -14,10 +16,13 @@
 //!
 //! Fetching the lost rows, and deciding when a gap may be closed, is done in `node/repair/range_repair.rs`.
 
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::gaps;
+use crate::base::version::Version;
 use crate::store::compaction::job::JobError;
 use crate::store::compaction::new_tables::NewTables;
 use crate::store::compaction::pace::Pace;
@@ -25,7 +30,7 @@ use crate::store::error::FileError;
 use crate::store::format::block::{Block, BlockCursor};
 use crate::store::format::edit::{Edit, GAPS, TableMeta};
 use crate::store::format::table::BlockHandle;
-use crate::store::format::{DAMAGED_SUFFIX, table_name};
+use crate::store::format::{DAMAGED_SUFFIX, blob_name, table_name};
 use crate::store::table::Table;
 use crate::store::{Page, ReadError, Store};
 
@@ -34,11 +39,19 @@ const REREAD_DELAY: Duration = Duration::from_secs(1);
 /// How long a block that fails with an I/O error may take to become readable before it is given up.
 const IO_ERROR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A block that cannot be read.
-struct BadBlock {
+/// A block or a blob that cannot be read.
+struct BadPart {
     error: FileError,
-    /// The checksum of the bytes that were read, or `None` if the read failed.
+    /// The checksum of the bytes that were read, or `None` if the disk has refused the read.
     checksum: Option<u32>,
+    /// The row of a blob, or `None` for a block.
+    blob_row: Option<BlobRow>,
+}
+
+struct BlobRow {
+    key: Vec<u8>,
+    version: Version,
+    file: u64,
 }
 
 impl Store {
@@ -54,7 +67,7 @@ impl Store {
         let Some((level, table)) = tables.find(|(_, table)| table.meta().id == id) else {
             return Ok(());
         };
-        let damage = self.find_bad_blocks(table, pace).await?;
+        let damage = self.find_bad_parts(table, pace).await?;
         let Some(first) = damage.first() else {
             table.mark_healthy();
             return Ok(());
@@ -68,82 +81,132 @@ impl Store {
             // The lane does not wait here. It retries the job after its backoff.
             return Err(JobError::Damaged(first.error.to_string()));
         }
-        let damage: Vec<FileError> = damage.into_iter().map(|bad| bad.error).collect();
-        let copy = self
+        let (copy, intact_rows) = self
             .copy_intact_blocks(table, level, &damage, pace, new_tables)
             .await?;
-        self.replace_corrupt_table(table, level, &damage, copy)
+        self.replace_corrupt_table(table, level, &damage, (copy, intact_rows))
             .await
     }
 
-    /// Reads the whole table, and returns the blocks that cannot be read.
-    async fn find_bad_blocks(&self, table: &Table, pace: &Pace) -> Result<Vec<BadBlock>, JobError> {
+    /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next.
+    pub(crate) async fn verify(&self, id: u64, pace: &Pace) -> Result<(), JobError> {
+        self.scheduler.verification_due.set(None);
+        let levels = self.levels();
+        if let Some((_, table)) = levels
+            .with_levels()
+            .find(|(_, table)| table.meta().id == id)
+        {
+            self.find_bad_parts(table, pace).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the whole table with its blobs, and returns the parts that cannot be read.
+    async fn find_bad_parts(
+        &self,
+        table: &Rc<Table>,
+        pace: &Pace,
+    ) -> Result<Vec<BadPart>, JobError> {
         let mut damage = Vec::new();
-        for number in 0.. {
-            let Some(handle) = table.index().handle(number) else {
-                break;
-            };
-            match table.read(handle.offset, handle.bytes as usize).await {
-                Ok(bytes) => {
-                    damage.extend(parse_and_verify(table, handle, &bytes).err().map(|error| {
-                        BadBlock {
-                            error,
-                            checksum: Some(crc32fast::hash(&bytes)),
-                        }
-                    }))
-                }
-                Err(error) => damage.push(BadBlock {
-                    error,
-                    checksum: None,
-                }),
+        for handle in (0..).map_while(|number| table.index().handle(number)) {
+            let read = table.read(handle.offset, handle.bytes as usize).await;
+            match check(read, |bytes| parse_and_verify(table, handle, &bytes)) {
+                Ok(_) if table.blob_files().is_empty() => {}
+                Ok(block) => self.find_bad_blobs(table, block, &mut damage, pace).await?,
+                Err(bad) => damage.push(*bad),
             }
             self.yield_if_due(pace).await?;
         }
         Ok(damage)
     }
 
-    /// Writes a copy of the table without the corrupt blocks. Returns `None` if all blocks are corrupt.
+    /// Reads the blobs that one block refers to, and adds those that cannot be read to `damage`.
+    async fn find_bad_blobs(
+        &self,
+        table: &Rc<Table>,
+        block: Rc<Block>,
+        damage: &mut Vec<BadPart>,
+        pace: &Pace,
+    ) -> Result<(), JobError> {
+        let mut entries = BlockCursor::new(block);
+        while entries.step().unwrap_or(false)
+            && let Some((key, stored)) = entries.head()
+        {
+            if !entries.is_reference() {
+                continue;
+            }
+            let blob = table.blob(&stored.entry);
+            if let Err(bad) = check(blob.read_raw().await, |bytes| blob.unpack(bytes)) {
+                let blob_row = Some(BlobRow {
+                    key: key.to_vec(),
+                    version: stored.entry.version,
+                    file: blob.reference.file,
+                });
+                damage.push(BadPart { blob_row, ..*bad });
+            }
+            self.yield_if_due(pace).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a copy of the table without the corrupt blocks and the rows of corrupt blobs. Returns the copy, unless no
+    /// row is left, and the number of intact rows, which includes those that a cleanup removes.
     async fn copy_intact_blocks(
         &self,
         table: &Table,
         level: u8,
-        damage: &[FileError],
+        damage: &[BadPart],
         pace: &Pace,
         new_tables: &NewTables,
-    ) -> Result<Option<Rc<Table>>, JobError> {
-        let is_damaged = |handle: &BlockHandle| damage.iter().any(|of| of.offset == handle.offset);
+    ) -> Result<(Option<Rc<Table>>, u64), JobError> {
+        let is_damaged = |handle: &BlockHandle| {
+            damage
+                .iter()
+                .any(|bad| bad.blob_row.is_none() && bad.error.offset == handle.offset)
+        };
+        let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
+        let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
         let blocks = (0..).map_while(|number| table.index().handle(number));
-        let mut writer = None;
+        let (mut writer, mut intact_rows, is_cleaned_up) = (None, 0, self.cleanup_filter());
         for handle in blocks.filter(|handle| !is_damaged(handle)) {
             let bytes = table.read(handle.offset, handle.bytes as usize).await?;
             let mut entries = BlockCursor::new(parse_and_verify(table, handle, &bytes)?);
-            if writer.is_none() {
-                writer = Some(self.new_table(usize::from(level), new_tables).await?);
-            }
-            let Some(writer) = &mut writer else {
-                break;
-            };
             while entries.step().unwrap_or(false)
                 && let Some((key, stored)) = entries.head()
             {
+                if lost_keys.contains(key) {
+                    continue;
+                }
+                intact_rows += 1;
+                if is_cleaned_up(key) {
+                    continue;
+                }
+                let writer = match &mut writer {
+                    Some(writer) => writer,
+                    none => none.insert(self.new_table(level.into(), new_tables).await?),
+                };
                 // Level 0 is searched from the newest file to the oldest. The copy has a higher id than tables that
                 // were written after the original, so none of its entries may end a search.
-                writer.add(key, stored.entry, stored.late || level == 0);
+                let late = stored.late || level == 0;
+                match entries.is_reference() {
+                    true => writer.add_reference(key, stored.entry, late),
+                    false => writer.add(key, stored.entry, late),
+                }
             }
-            if writer.is_full() {
+            if let Some(writer) = writer.as_mut().filter(|writer| writer.is_full()) {
                 writer.drain().await.map_err(JobError::Disk)?;
             }
             self.yield_if_due(pace).await?;
         }
         let Some(writer) = writer else {
-            return Ok(None);
+            return Ok((None, intact_rows));
         };
         let meta = self
             .finish_table(writer, new_tables)
             .join()
             .await
             .map_err(JobError::Disk)?;
-        Ok(Some(self.open_table(meta).await?))
+        Ok((Some(self.open_table(meta).await?), intact_rows))
     }
 
     /// Replaces a corrupt table with the copy of its intact blocks, and with gaps for the others.
@@ -151,23 +214,15 @@ impl Store {
         &self,
         table: &Rc<Table>,
         level: u8,
-        damage: &[FileError],
-        copy: Option<Rc<Table>>,
+        damage: &[BadPart],
+        (copy, intact_rows): (Option<Rc<Table>>, u64),
     ) -> Result<(), JobError> {
         let meta = table.meta();
         // The first gap takes the id of the table, which tells recovery not to remove the table's file.
         let mut id = meta.id;
         let mut gaps = Vec::new();
-        for damage in damage.iter().filter_map(|error| table.corrupt_range(error)) {
-            gaps.push(TableMeta {
-                id,
-                bytes: 0,
-                smallest: damage.from,
-                largest: damage.upto.into(),
-                entries: 0,
-                tombstones: 0,
-                ..*meta
-            });
+        for gap in damage.iter().filter_map(|bad| bad.gap(table)) {
+            gaps.push(TableMeta { id, ..gap });
             id = self.next_table_id.get();
             self.next_table_id.set(id + 1);
         }
@@ -180,7 +235,7 @@ impl Store {
             ..self.empty_edit()
         };
         self.commit_edit(edit).await?;
-        let lost = meta.entries - copy.as_ref().map_or(0, |copy| copy.meta().entries);
+        let lost = meta.entries - intact_rows;
         let added = copy.into_iter().map(|copy| (level, copy)).collect();
         self.install_tables(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
@@ -190,14 +245,23 @@ impl Store {
         });
         table.erase_from(self.shared.cache());
         self.quarantine_table(meta.id).await;
+        let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
+        for file in lost_rows.map(|row| row.file).collect::<BTreeSet<u64>>() {
+            // The file stays in use for its other values. The second name keeps it from garbage collection.
+            let path = self.blob_dir.path_of(file);
+            self.rt.link(&path, &quarantined(&path)).await.ok();
+        }
         self.shared.log()(&format!(
             "shard {}: {} of {} rows of a table are lost here until other replicas have sent theirs: {}; the damaged \
              file is kept as {}{DAMAGED_SUFFIX}",
             self.options.shard,
             lost,
             meta.entries,
-            damage[0],
-            table_name(meta.id),
+            damage[0].error,
+            damage[0]
+                .blob_row
+                .as_ref()
+                .map_or(table_name(meta.id), |row| blob_name(row.file)),
         ));
         Ok(())
     }
@@ -206,9 +270,7 @@ impl Store {
     /// renames it.
     pub(crate) async fn quarantine_table(&self, table: u64) {
         let file = self.dir.join("sst").join(table_name(table));
-        let mut quarantined = file.clone().into_os_string();
-        quarantined.push(DAMAGED_SUFFIX);
-        self.rt.rename(&file, quarantined.as_ref()).await.ok();
+        self.rt.rename(&file, &quarantined(&file)).await.ok();
     }
 
     /// Returns the key ranges that this shard has lost. The `max_version` of each bounds the versions of the lost rows.
@@ -259,8 +321,60 @@ impl Store {
     }
 }
 
+impl BadPart {
+    /// Returns the gap that this part of `table` leaves, with the id of the table.
+    fn gap(&self, table: &Table) -> Option<TableMeta> {
+        let meta = table.meta();
+        let ((smallest, largest), (min_version, max_version)) = match &self.blob_row {
+            Some(row) => (
+                (row.key.clone(), row.key.clone()),
+                (row.version, row.version),
+            ),
+            None => {
+                let range = table.corrupt_range(&self.error)?;
+                (
+                    (range.from, range.upto.into()),
+                    (meta.min_version, meta.max_version),
+                )
+            }
+        };
+        Some(TableMeta {
+            bytes: 0,
+            smallest,
+            largest,
+            entries: 0,
+            tombstones: 0,
+            min_version,
+            max_version,
+            ..*meta
+        })
+    }
+}
+
+/// Parses the result of a read, or describes what is wrong with it.
+fn check<T>(
+    read: Result<Vec<u8>, FileError>,
+    parse: impl FnOnce(Vec<u8>) -> Result<T, FileError>,
+) -> Result<T, Box<BadPart>> {
+    let checksum = read.as_ref().map_or(0, |bytes| crc32fast::hash(bytes));
+    read.and_then(parse).map_err(|error| {
+        Box::new(BadPart {
+            checksum: error.io.is_none().then_some(checksum),
+            error,
+            blob_row: None,
+        })
+    })
+}
+
+/// Returns the name under which a corrupt file is kept.
+fn quarantined(file: &Path) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(DAMAGED_SUFFIX);
+    name.into()
+}
+
 /// Returns a hash of the offsets and contents of the bad blocks, to detect whether two scrubs have read the same.
-fn fingerprint(damage: &[BadBlock]) -> u32 {
+fn fingerprint(damage: &[BadPart]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     for bad in damage {
         hasher.update(&bad.error.offset.to_le_bytes());

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::store::Store;
 use crate::store::error::FileError;
-use crate::store::format::{DAMAGED_SUFFIX, TMP_SUFFIX, table_id};
+use crate::store::format::{DAMAGED_SUFFIX, TMP_SUFFIX, blob_id, table_id};
 use crate::store::space::footprint::first_bytes;
 use crate::store::space::reserve::is_out_of_space;
 use crate::store::wal::chunked_replay::UnappliedWal;
@@ -141,9 +141,9 @@ impl Store {
         log.map_err(FileError::io(&wal))
     }
 
-    /// Unlinks the files in `sst/` that the manifest does not list: leftovers of unfinished jobs, and corrupt tables
-    /// whose gaps are closed. It may run only before the first job. A failure is harmless, because the next open tries
-    /// again.
+    /// Unlinks the files in `sst/` that neither the manifest nor a table lists: leftovers of unfinished jobs, and
+    /// corrupt files whose gaps are closed. It may run only before the first job. A failure is harmless, because the
+    /// next open tries again.
     async fn remove_orphans(&self) {
         let sst = self.dir.join("sst");
         let Ok(names) = self.rt.list(&sst).await else {
@@ -158,7 +158,9 @@ impl Store {
                 }
                 Some(id) => !self.state.borrow().references_table(id),
                 None => {
-                    name.ends_with(TMP_SUFFIX) || gaps.is_empty() && name.ends_with(DAMAGED_SUFFIX)
+                    blob_id(&name).is_some_and(|id| !self.state.borrow().blobs.contains(id))
+                        || name.ends_with(TMP_SUFFIX)
+                        || gaps.is_empty() && name.ends_with(DAMAGED_SUFFIX)
                 }
             };
             if orphan && self.rt.remove(&sst.join(name)).await.is_err() {

@@ -24,9 +24,16 @@ pub(crate) struct BlockId {
     pub offset: u64,
 }
 
-/// A cache of parsed blocks, with a capacity in bytes.
+#[derive(Clone)]
+enum Cached {
+    Block(Rc<Block>),
+    /// A value from a blob file. It is not erased with its file, but ages out.
+    Blob(Rc<Vec<u8>>),
+}
+
+/// A cache of parsed blocks and of values from blob files, with a capacity in bytes.
 pub(crate) struct Cache {
-    blocks: RefCell<unsync::Cache<BlockId, Rc<Block>, ByteWeighter, FixedState>>,
+    blocks: RefCell<unsync::Cache<BlockId, Cached, ByteWeighter, FixedState>>,
     hits: Cell<u64>,
     misses: Cell<u64>,
 }
@@ -37,9 +44,13 @@ pub(super) const BLOCK_BYTES_TYPICAL: u64 = 4 << 10;
 #[derive(Clone)]
 struct ByteWeighter;
 
-impl Weighter<BlockId, Rc<Block>> for ByteWeighter {
-    fn weight(&self, id: &BlockId, block: &Rc<Block>) -> u64 {
-        block.memory_bytes() + size_of_val(id) as u64
+impl Weighter<BlockId, Cached> for ByteWeighter {
+    fn weight(&self, id: &BlockId, cached: &Cached) -> u64 {
+        let bytes = match cached {
+            Cached::Block(block) => block.memory_bytes(),
+            Cached::Blob(value) => (value.capacity() + size_of::<(Vec<u8>, [usize; 2])>()) as u64,
+        };
+        bytes + size_of_val(id) as u64
     }
 }
 
@@ -62,6 +73,22 @@ impl Cache {
 
     /// Returns the block if it is cached, and counts a hit or a miss.
     pub(crate) fn get(&self, id: BlockId) -> Option<Rc<Block>> {
+        match self.get_any(id)? {
+            Cached::Block(block) => Some(block),
+            Cached::Blob(_) => None,
+        }
+    }
+
+    /// Like [`Cache::get`], for a value from a blob file.
+    pub(crate) fn get_blob(&self, id: BlockId) -> Option<Rc<Vec<u8>>> {
+        match self.get_any(id)? {
+            Cached::Blob(value) => Some(value),
+            Cached::Block(_) => None,
+        }
+    }
+
+    #[inline]
+    fn get_any(&self, id: BlockId) -> Option<Cached> {
         let block = self.blocks.borrow().get(&id).cloned();
         let counter = match block {
             Some(_) => &self.hits,
@@ -72,7 +99,11 @@ impl Cache {
     }
 
     pub(crate) fn insert(&self, id: BlockId, block: Rc<Block>) {
-        self.blocks.borrow_mut().insert(id, block);
+        self.blocks.borrow_mut().insert(id, Cached::Block(block));
+    }
+
+    pub(crate) fn insert_blob(&self, id: BlockId, value: Rc<Vec<u8>>) {
+        self.blocks.borrow_mut().insert(id, Cached::Blob(value));
     }
 
     pub(crate) fn erase(&self, id: BlockId) {

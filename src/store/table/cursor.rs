@@ -14,6 +14,7 @@
 use std::rc::Rc;
 
 use super::Table;
+use super::blobs::Blob;
 use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
 use crate::base::scan::Direction;
 use crate::base::version::Version;
@@ -210,6 +211,13 @@ impl TableCursor {
     #[inline]
     pub(crate) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         self.at.as_ref()?.head()
+    }
+
+    /// Returns the blob of the current entry if that entry is a reference.
+    #[inline]
+    pub(crate) fn blob(&self) -> Option<Blob> {
+        let (_, stored) = self.at.as_ref().filter(|at| at.is_reference())?.head()?;
+        Some(self.table.blob(&stored.entry))
     }
 
     /// The current key and version.

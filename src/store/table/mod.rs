@@ -11,8 +11,10 @@
 //! A table does not decide whether a version that it holds is the newest in the tree, and does not retry a corrupt
 //! block.
 
+pub(super) mod blobs;
 pub(super) mod cache;
 pub(super) mod cursor;
+pub(super) mod extents;
 mod liveness;
 pub(super) mod writer;
 
@@ -23,8 +25,10 @@ use std::rc::Rc;
 use self::cache::{BlockId, Cache};
 use self::cursor::TableCursor;
 use self::liveness::BlockExpiries;
+use super::blob::{BlobDir, BlobFile};
 use super::compaction::in_flight::InFlight;
 use super::error::FileError;
+use super::format::blob::decode_file_list;
 use super::format::block::Block;
 use super::format::bloom::Filter;
 use super::format::edit::TableMeta;
@@ -71,6 +75,10 @@ pub(crate) struct Table {
     index: SparseIndex,
     filter: Filter,
     expiries: BlockExpiries,
+    /// The blob files that the table refers to, by ascending id, each with the number of bytes referred to.
+    blob_files: Vec<(Rc<BlobFile>, u64)>,
+    /// For [`Table::meta_with_blobs`]. `None` if the table has no blobs.
+    meta_with_blobs: Option<Box<TableMeta>>,
     /// True if a read of this table has failed, so that it must be scrubbed.
     suspect: Cell<bool>,
     /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
@@ -80,22 +88,19 @@ pub(crate) struct Table {
 /// The length of the first read in `open`. It covers the footer and, for most tables, the index too.
 const TAIL_BYTES: u64 = 64 << 10;
 
-impl Table {
-    /// Opens `path`, which must be the file that `meta` describes. `shard` distinguishes the shards of a core in the
-    /// block cache.
-    pub(crate) async fn open(
-        rt: &Rt,
-        path: &Path,
-        shard: u16,
-        meta: TableMeta,
-    ) -> Result<Rc<Table>, FileError> {
-        let name = relative_path(shard, meta.id);
-        let failed = |error| FileError::io(&name)(error);
-        let damaged = |offset, why| match why {
-            UNKNOWN_FORMAT => FileError::from_newer_version(&name, why.0),
-            Corrupt(why) => FileError::corrupt(&name, offset, why),
-        };
-        let file = rt.open_reader(path).await.map_err(failed)?;
+/// The end of a table file: its footer, and the bytes from `start` to the footer, which include all but the data
+/// blocks.
+struct Tail {
+    footer: Footer,
+    file_list: Option<BlockHandle>,
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl Tail {
+    async fn read(file: &ReadHandle, meta: &TableMeta, name: &Path) -> Result<Tail, FileError> {
+        let failed = |error| FileError::io(name)(error);
+        let damaged = |offset, why| damaged_file(name, offset, why);
         let bytes = file.len();
         if bytes != meta.bytes || bytes < FOOTER_BYTES as u64 {
             return Err(damaged(
@@ -108,8 +113,8 @@ impl Table {
         let tail = file.read_at(tail_at, (bytes - tail_at) as usize).await;
         let mut tail = tail.map_err(failed)?;
         let page = tail.split_off((footer_at - tail_at) as usize);
-        let footer =
-            Footer::decode(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why))?;
+        let (footer, file_list) =
+            Footer::decode_any(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why))?;
         let start = footer.index.offset.min(tail_at);
         if start < tail_at {
             let head = file.read_at(start, (tail_at - start) as usize).await;
@@ -117,6 +122,52 @@ impl Table {
             head.append(&mut tail);
             tail = head;
         }
+        Ok(Tail {
+            footer,
+            file_list,
+            start,
+            bytes: tail,
+        })
+    }
+}
+
+/// Returns the error for a table file that cannot be opened.
+pub(super) fn damaged_file(file: &Path, offset: u64, why: Corrupt) -> FileError {
+    match why {
+        UNKNOWN_FORMAT => FileError::from_newer_version(file, why.0),
+        Corrupt(why) => FileError::corrupt(file, offset, why),
+    }
+}
+
+impl Table {
+    /// Opens `path`, which must be the file that `meta` describes. `shard` distinguishes the shards of a core in the
+    /// block cache.
+    pub(crate) async fn open(
+        rt: &Rt,
+        path: &Path,
+        shard: u16,
+        meta: TableMeta,
+    ) -> Result<Rc<Table>, FileError> {
+        let blob_dir = BlobDir::new(rt, path.parent().unwrap_or(path), shard);
+        Table::open_sharing(rt, path, (shard, &blob_dir), meta).await
+    }
+
+    /// Like [`Table::open`], but the table shares its blob files with the other tables of `blob_dir`.
+    pub(crate) async fn open_sharing(
+        rt: &Rt,
+        path: &Path,
+        (shard, blob_dir): (u16, &Rc<BlobDir>),
+        meta: TableMeta,
+    ) -> Result<Rc<Table>, FileError> {
+        let name = relative_path(shard, meta.id);
+        let damaged = |offset, why| damaged_file(&name, offset, why);
+        let file = rt.open_reader(path).await.map_err(FileError::io(&name))?;
+        let Tail {
+            footer,
+            file_list,
+            start,
+            bytes: tail,
+        } = Tail::read(&file, &meta, &name).await?;
         let payload = |handle: BlockHandle, kind| {
             let from = (handle.offset - start) as usize;
             let block = tail.get(from..from + handle.bytes as usize);
@@ -136,7 +187,25 @@ impl Table {
             let why = Corrupt("not the table that the manifest describes");
             return Err(damaged(footer.props.offset, why));
         }
+        let mut blob_files = Vec::new();
+        if let Some(list) = file_list {
+            let files = decode_file_list(payload(list, BlockType::Index)?)
+                .map_err(|why| damaged(list.offset, why))?;
+            blob_files.extend(
+                files
+                    .into_iter()
+                    .map(|(id, bytes)| (blob_dir.file(id), bytes)),
+            );
+        }
+        let bytes = meta.bytes + blob_files.iter().map(|(_, bytes)| bytes).sum::<u64>();
         Ok(Rc::new(Table {
+            meta_with_blobs: file_list.map(|_| {
+                Box::new(TableMeta {
+                    bytes,
+                    ..meta.clone()
+                })
+            }),
+            blob_files,
             rt: rt.clone(),
             file,
             shard,
@@ -173,6 +242,12 @@ impl Table {
 
     pub(crate) fn meta(&self) -> &TableMeta {
         &self.meta
+    }
+
+    /// Returns the metadata with a size that includes the blobs which the table refers to. Levels are sized by it, so
+    /// the tree has the same shape, and hides as few overwritten values, as it would without blob files.
+    pub(crate) fn meta_with_blobs(&self) -> &TableMeta {
+        self.meta_with_blobs.as_deref().unwrap_or(&self.meta)
     }
 
     /// Probes the Bloom filter. Returns false if the key is certainly not in this table.
@@ -218,7 +293,10 @@ impl Table {
 
     /// Bytes pinned in memory while the table is open.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.index.memory_bytes() + self.filter.memory_bytes() + self.expiries.memory_bytes()
+        self.index.memory_bytes()
+            + self.filter.memory_bytes()
+            + self.expiries.memory_bytes()
+            + size_of_val(&*self.blob_files) as u64
     }
 
     pub(super) fn index(&self) -> &SparseIndex {

@@ -14,20 +14,18 @@
 //! The writer does not rename the file, sync its directory or update the manifest. Nor does it remove the file after an
 //! error, or when it is dropped unfinished. All of that is left to the caller, which knows what the table is for.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::rc::Rc;
 
+use super::extents::Extents;
 use crate::base::hash::KeyHash;
-use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Entry;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::rt::file::{Buf, File, Mode};
+use crate::rt::file::Mode;
 use crate::store::compaction::expiry::ExpiryStats;
-use crate::store::compaction::in_flight::InFlight;
-use crate::store::format::block::BlockBuilder;
+use crate::store::format::blob::{BlobRef, FileList, encode_file_list};
+use crate::store::format::block::{BlockBuilder, StoredEntry};
 use crate::store::format::bloom::{BloomSize, Filter};
 use crate::store::format::compress::{Compression, Compressor};
 use crate::store::format::edit::TableMeta;
@@ -59,6 +57,9 @@ pub(crate) struct TableWriter {
     compressor: Option<Compressor>,
     /// Whether any block is compressed.
     compressed: bool,
+    blob_files: FileList,
+    /// The total length of the blobs that the table refers to.
+    blob_bytes: u64,
 }
 
 /// The number of keys that are added to the Bloom filter between two yields, which takes about 100 µs.
@@ -94,11 +95,26 @@ impl TableWriter {
             expiry_stats: ExpiryStats::default(),
             compressor: (policy.compression == Compression::Lz4).then(Compressor::default),
             compressed: false,
+            blob_files: FileList::new(),
+            blob_bytes: 0,
         })
     }
 
     /// Adds an entry. Panics unless keys are strictly ascending. For `late`, see `StoredEntry::late`.
     pub(crate) fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool) {
+        self.add_stored(key, entry, late, None);
+    }
+
+    /// Like [`TableWriter::add`], for an entry that holds a reference to a blob in place of its value.
+    pub(crate) fn add_reference(&mut self, key: &[u8], entry: Entry<'_>, late: bool) {
+        let blob = BlobRef::of(&entry);
+        *self.blob_files.entry(blob.file).or_default() += u64::from(blob.blob_bytes);
+        self.blob_bytes += u64::from(blob.blob_bytes);
+        self.add_stored(key, entry, late, Some(blob.blob_bytes));
+    }
+
+    #[inline]
+    fn add_stored(&mut self, key: &[u8], entry: Entry<'_>, late: bool, blob_bytes: Option<u32>) {
         if self.block.entries() >= self.policy.keys_per_block_max
             || self.block.bytes_with(key, &entry) > self.policy.block_bytes_max
         {
@@ -107,9 +123,10 @@ impl TableWriter {
         if self.block.entries() == 0 {
             self.index.open_block(self.block.last_key(), key);
         }
-        self.block.add(key, entry, late);
+        self.block
+            .add_stored(key, StoredEntry { entry, late }, blob_bytes.is_some());
         self.hashes.push(KeyHash::of(key));
-        self.expiry_stats.add(key, &entry);
+        self.expiry_stats.add(key, &entry, blob_bytes.unwrap_or(0));
         let meta = &mut self.meta;
         if meta.entries == 0 {
             meta.smallest = key.to_vec();
@@ -123,20 +140,18 @@ impl TableWriter {
 
     /// Returns true if full extents are waiting, in which case `drain` should be awaited before adding more.
     pub(crate) fn is_full(&self) -> bool {
-        !self.out.waiting.is_empty()
+        self.out.has_full_extents()
     }
 
     /// Starts to write each full extent once the previous one is written, and returns their total length. After an
     /// error the file is unusable, so the caller must drop the writer and remove the file.
     pub(crate) async fn drain(&mut self) -> io::Result<u64> {
-        let before = self.out.written;
-        self.out.drain().await?;
-        Ok(self.out.written - before)
+        self.out.drain().await
     }
 
-    /// Returns the size of all data blocks so far. The index and the filter are added at the end.
+    /// Returns the size of all data blocks so far, with their blobs. The index and the filter are added at the end.
     pub(crate) fn bytes(&self) -> u64 {
-        self.out.end + self.block.bytes() as u64
+        self.out.bytes() + self.block.bytes() as u64 + self.blob_bytes
     }
 
     /// Writes the rest and syncs the file. At least one entry must have been added (panics otherwise).
@@ -153,8 +168,10 @@ impl TableWriter {
         let mut payload = Vec::new();
         self.meta.encode(&mut payload);
         let props = self.append(payload, BlockType::Props);
+        let file_list = (!self.blob_files.is_empty())
+            .then(|| self.append(encode_file_list(&self.blob_files), BlockType::Index));
         self.out.pad_to_page();
-        self.meta.bytes = self.out.end + FOOTER_BYTES as u64;
+        self.meta.bytes = self.out.bytes() + FOOTER_BYTES as u64;
         let footer = Footer {
             table: self.meta.id,
             file_bytes: self.meta.bytes,
@@ -164,11 +181,8 @@ impl TableWriter {
             compressed: self.compressed,
             has_fields: self.meta.thins_ms.is_some(),
         };
-        self.out.append(&footer.encode());
-        self.out.close_extent();
-        self.out.drain().await?;
-        self.out.wait_for_write().await?;
-        self.out.file.sync().await?;
+        self.out.append(&footer.encode_with(file_list));
+        self.out.finish().await?;
         Ok(self.meta)
     }
 
@@ -190,7 +204,7 @@ impl TableWriter {
             return;
         }
         let mut block = self.block.finish();
-        let offset = self.out.end;
+        let offset = self.out.bytes();
         let (payload, table) = (&mut block.payload, self.meta.id);
         match &mut self.compressor {
             None => table::seal(payload, BlockType::Data, table, offset),
@@ -204,95 +218,12 @@ impl TableWriter {
     }
 
     fn append(&mut self, mut payload: Vec<u8>, kind: BlockType) -> BlockHandle {
-        let offset = self.out.end;
+        let offset = self.out.bytes();
         table::seal(&mut payload, kind, self.meta.id, offset);
         self.out.append(&payload);
         BlockHandle {
             offset,
             bytes: u32::try_from(payload.len()).expect("seal has checked the length"),
-        }
-    }
-}
-
-/// A buffer that writes a stream of bytes to a file in whole extents.
-struct Extents {
-    rt: Rt,
-    file: Rc<File>,
-    /// The write that is in flight.
-    writing: Option<InFlight<io::Result<()>>>,
-    waiting: VecDeque<Buf>,
-    filling: Option<Buf>,
-    filled: usize,
-    /// Bytes appended.
-    end: u64,
-    /// Bytes handed to the file.
-    written: u64,
-}
-
-const EXTENT_BYTES: usize = 256 << 10;
-
-impl Extents {
-    fn new(rt: &Rt, file: File) -> Extents {
-        Extents {
-            rt: rt.clone(),
-            file: Rc::new(file),
-            writing: None,
-            waiting: VecDeque::new(),
-            filling: None,
-            filled: 0,
-            end: 0,
-            written: 0,
-        }
-    }
-
-    fn append(&mut self, mut bytes: &[u8]) {
-        self.end += bytes.len() as u64;
-        while !bytes.is_empty() {
-            let buf = self
-                .filling
-                .get_or_insert_with(|| self.file.alloc(EXTENT_BYTES));
-            let (now, later) = bytes.split_at(bytes.len().min(EXTENT_BYTES - self.filled));
-            buf[self.filled..self.filled + now.len()].copy_from_slice(now);
-            self.filled += now.len();
-            bytes = later;
-            if self.filled == EXTENT_BYTES {
-                self.waiting.extend(self.filling.take());
-                self.filled = 0;
-            }
-        }
-    }
-
-    fn pad_to_page(&mut self) {
-        let pad = self.end.next_multiple_of(DISK_PAGE_BYTES as u64) - self.end;
-        self.append(&[0; DISK_PAGE_BYTES][..pad as usize]);
-    }
-
-    /// Queues the partly filled last extent, truncated to its content, which must be whole pages.
-    fn close_extent(&mut self) {
-        if let Some(buf) = self.filling.take() {
-            let mut last = self.file.alloc(self.filled);
-            last.copy_from_slice(&buf[..self.filled]);
-            self.waiting.push_back(last);
-            self.filled = 0;
-        }
-    }
-
-    async fn drain(&mut self) -> io::Result<()> {
-        while let Some(buf) = self.waiting.pop_front() {
-            self.wait_for_write().await?;
-            let (file, pos) = (Rc::clone(&self.file), self.written);
-            self.written += buf.len() as u64;
-            let write = async move { file.write_at(buf, pos).await };
-            self.writing = Some(InFlight::start(&self.rt, write));
-        }
-        Ok(())
-    }
-
-    /// Waits for the write that is in flight.
-    async fn wait_for_write(&mut self) -> io::Result<()> {
-        match self.writing.take() {
-            Some(writing) => writing.join().await,
-            None => Ok(()),
         }
     }
 }
@@ -395,6 +326,7 @@ mod tests {
     use crate::rt::sim::disk::Fault;
     use crate::store::format::golden;
     use crate::store::table::Table;
+    use crate::store::table::extents::EXTENT_BYTES;
 
     fn put(writer: &mut TableWriter, key: &[u8], value: &[u8]) {
         let version = Version { hlc: 9, origin: 1 };

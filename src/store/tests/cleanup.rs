@@ -1,11 +1,13 @@
 //! Tests of cleanup: the rows of slices that the node no longer replicates are removed permanently from the memtables
 //! and every level, and all other rows stay.
 
+use std::path::Path;
 use std::time::Duration;
 
-use super::{TestShard, options, world};
+use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::slices::{Slice, Slices};
+use crate::store::format::table_name;
 
 #[test]
 fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
@@ -45,4 +47,24 @@ fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
             }
         });
     }
+}
+
+#[test]
+fn cleanup_removes_the_rows_of_a_table_that_is_scrubbed_meanwhile() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options(), 0).await;
+        for n in 0..20 {
+            shard.write(&[(&format!("{n:02}"), Some("v"))]).await;
+        }
+        shard.store.flush().await;
+        let table = Path::new("/data/shards/0000/sst").join(table_name(1));
+        assert!(world.disk(1).flip(&table, 20, 1));
+        shard.shared.start_cleanup(&Slices::ALL);
+        rt.sleep(LONG_WAIT).await;
+        let stats = shard.store.stats();
+        assert_eq!(shard.store.cleanup_pending_bytes(), 0);
+        assert_eq!((stats.gaps, stats.tables), (1, 0));
+    });
 }

@@ -24,6 +24,7 @@ mod deletions;
 mod disk_faults;
 mod disk_footprint;
 mod full_disk;
+mod large_values;
 mod long_groups;
 mod offline_salvage;
 mod row_meta;

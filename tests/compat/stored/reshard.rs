@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::{
-    SETTINGS, assert_matches_listing, compare, for_each_format, lock_ports, members, write_more,
+    INTACT_SINGLE_NODES, SETTINGS, assert_matches_listing, compare, for_each_format, lock_ports,
+    members, write_more,
 };
 use crate::process::{Node, command, output};
 use crate::three_nodes::{get, wait_until};
@@ -28,7 +29,7 @@ fn reshard_members(dir: &Path) {
 
 #[test]
 fn single_nodes_keep_their_rows_and_versions() {
-    for name in ["one-stopped", "one-compressed", "one-fields", "one-killed"] {
+    for name in INTACT_SINGLE_NODES {
         for_each_format(name, |dir, mut rows| {
             let cwd = dir.join("1");
             reshard(&cwd, "5");

@@ -1,5 +1,6 @@
-# Makes block.txt, bloom.txt, table.txt and compressed.txt from the grammars in src/store/format/{block,bloom,index,table}.rs,
-# independently of the Rust code. Run in this folder: python3 table.py (needs python-xxhash).
+# Makes block.txt, bloom.txt, table.txt, compressed.txt and blob.txt from the grammars in
+# src/store/format/{blob,block,bloom,index,table}.rs, independently of the Rust code.
+# Run in this folder: python3 table.py (needs python-xxhash).
 import struct
 import zlib
 
@@ -34,11 +35,15 @@ def join(parts):
     return b"".join(raw for _, raw in parts)
 
 
+class Reference(bytes):
+    """What a table stores in place of a value that is in a blob file."""
+
+
 # A row is (key, (hlc, origin), value or None, text, late).
 def entry(row, base, shared):
     key, version, value, text, late = row
     other_origin = version[1] != base[1]
-    meta = (value is not None) | text << 1 | late << 2 | other_origin << 3
+    meta = (value is not None) | text << 1 | late << 2 | other_origin << 3 | isinstance(value, Reference) << 4
     delta = (version[0] - base[0] + (1 << 63)) % (1 << 64) - (1 << 63)
     raw = varint(shared) + varint(len(key) - shared) + varint(len(value or b"")) + bytes([meta])
     raw += varint((delta << 1 ^ delta >> 63) & MASK)
@@ -187,4 +192,46 @@ write(
         "Made by table.py. Zeros up to byte 4096 and from 4164 to 8188 left out.",
     ],
     table(77, [rows[:2], rows[2:]], [row[0] for row in rows], compress=True),
+)
+
+
+def table_with_blobs():
+    meta = struct.pack("<BQ", 2 | 8, 5)
+    first, second = b"large", meta + b"marked"
+
+    def reference(prefix, offset, value):
+        return Reference(prefix + struct.pack("<QQIII", 2, offset, len(value), len(value), zlib.crc32(value)))
+
+    rows = [
+        (b"a", (258, 7), reference(b"", 0, first), True, False),
+        (b"b", (259, 7), b"1", True, False),
+        (b"c", (260, 7 | 1 << 31), reference(meta, len(first), second), False, False),
+    ]
+    parts = block(rows)
+    parts += [("trailer", trailer(join(parts), 1, 1, 0))]
+    index = struct.pack("<I", 1) + prefixed(b"") + prefixed(b"") + varint(len(join(parts))) + varint(3) + varint(0)
+    props = varint(3) + varint(0) + struct.pack("<QIQI", *rows[0][1], *rows[2][1])
+    handles = b""
+    for kind, title, payload in [
+        (2, "index: one block", index),
+        (3, "filter: one line", struct.pack("<I", 1) + bloom([row[0] for row in rows], 1)),
+        (4, "props: no value expires", props + prefixed(b"a") + prefixed(b"c") + varint(MASK)),
+        (2, "file list: 20 bytes of file 2", varint(2) + varint(len(first + second))),
+    ]:
+        at = len(join(parts))
+        end = trailer(payload, kind, 1, at)
+        handles += struct.pack("<QI", at, len(payload + end))
+        parts += [(title, payload), ("trailer", end)]
+    footer = b"KVTABLE\0" + struct.pack("<QQQ", 7, 1, 8192) + handles
+    crc = struct.pack("<I", zlib.crc32(footer.ljust(4092, b"\0")))
+    return [("the blob file", first + second)] + parts + [("footer", footer), ("its last four bytes: crc", crc)]
+
+
+write(
+    "blob.txt",
+    [
+        'Blob file 2, and then table 1: "a" = "large" and "c" = "marked" (with row metadata) are in the blob file.',
+        "Made by table.py. Zeros to the end of the blob file, up to byte 4096 of the table and in its footer left out.",
+    ],
+    table_with_blobs(),
 )

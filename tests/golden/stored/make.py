@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format7
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format8
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -239,6 +239,21 @@ def one_compressed(place):
     return "one node, one shard, with compressed tables in its lower levels", lines
 
 
+def one_blobs(place):
+    node = Node(f"{place}/1", {"KVSTORE_SHARDS": "1", "BLOB_THRESHOLD": "512", "COMPRESSION": "lz4"})
+    wanted, rng, client = fill([node.port], random.Random(13), "one", 200), random.Random(14), Client(node.port)
+    for at in range(400):
+        key = f"blob:{rng.randrange(40)}".encode()
+        wanted[key] = rng.randbytes(4) * 20 + rng.randbytes(600) if at % 4 == 0 else text(rng, 3000)
+        client.write(key, wanted[key])
+    add_fields(node.port, wanted)
+    until("garbage is collected", lambda: node.metric("blob_collections") > 0)
+    lines = found(node.port, certain(wanted))
+    node.end(signal.SIGKILL)
+    assert max(table_formats(place)) > 4, table_formats(place)
+    return "one node, one shard, with plain and compressed values in blob files, ended by SIGKILL", lines
+
+
 def one_killed(place):
     node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
     wanted = certain(fill([node.port], random.Random(2), "one", 100))
@@ -374,7 +389,7 @@ if __name__ == "__main__":
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
-    ones = [one_stopped, one_damaged, one_compressed, one_fields, one_killed]
+    ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed]
     for make in [*ones, three_stopped, three_hints, three_moving, three_purging, three_restored]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):

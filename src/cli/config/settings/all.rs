@@ -12,6 +12,8 @@ pub(in crate::cli) struct AllSettings {
     pub(in crate::cli) released: Settings,
     /// The I/O backend. `None` selects io_uring if it is available, and epoll otherwise.
     pub(in crate::cli) io_backend: Option<Backend>,
+    /// The length from which values are stored in blob files. `None` keeps all values in tables.
+    pub(in crate::cli) blob_threshold: Option<usize>,
 }
 
 impl AllSettings {

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use super::addresses::{addresses, host_names, origins, peers, zones};
 use super::join::join;
-use super::parse::{boolean, compression, duration, integer, io_backend, path, size, token};
+use super::parse::{
+    blob_threshold, boolean, compression, duration, integer, io_backend, path, size, token,
+};
 use super::tls_settings::{self, TlsSettings};
 use crate::base::limits::SHARDS_MAX;
 use crate::store::format::compress::Compression;
@@ -384,6 +386,13 @@ pub const SETTINGS: &[Setting] = &[
         default: "off",
         help: "compression of tables in level 2 and deeper: off or lz4; applies only to newly written tables",
         set: |s, v| store_valid(&mut s.compression, compression(v)),
+    },
+    Setting {
+        env: "BLOB_THRESHOLD",
+        flag: None,
+        default: "4KB",
+        help: "size from which a value is stored in a blob file, which compactions do not rewrite; off moves all values back into tables",
+        set: |s, v| store_valid(&mut s.blob_threshold, blob_threshold(v)),
     },
     Setting {
         env: "GC_GRACE",

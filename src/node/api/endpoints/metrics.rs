@@ -33,6 +33,10 @@ const NAMES: [&str; METRICS] = [
     "l0_files",
     "sstables",
     "sstable_bytes",
+    "blob_files",
+    "blob_bytes",
+    "blob_garbage_bytes",
+    "blob_collections",
     "tombstones",
     "index_bytes",
     "memtable_bytes",
@@ -225,8 +229,28 @@ const FAMILIES: &[Family] = &[
     ),
     (
         "kvstore_sstable_bytes",
-        "Length of all tables.",
+        "Length of all tables and their blob files.",
         &[("", Metric::SstableBytes)],
+    ),
+    (
+        "kvstore_blob_files",
+        "Files that hold large values.",
+        &[("", Metric::BlobFiles)],
+    ),
+    (
+        "kvstore_blob_bytes",
+        "Length of all blob files.",
+        &[("", Metric::BlobBytes)],
+    ),
+    (
+        "kvstore_blob_garbage_bytes",
+        "Bytes in blob files that no table refers to any more.",
+        &[("", Metric::BlobGarbageBytes)],
+    ),
+    (
+        "kvstore_blob_collections_total",
+        "Garbage collections of blob files.",
+        &[("", Metric::BlobCollections)],
     ),
     (
         "kvstore_tombstones",

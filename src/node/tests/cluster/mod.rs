@@ -20,6 +20,7 @@ use crate::wire::proof::Secret;
 mod clocks;
 mod epoch_fence;
 mod fixture;
+mod large_values;
 mod membership;
 mod rebalance;
 mod repair;

@@ -1,0 +1,95 @@
+//! Reads that must wait for the disk or for memory, and the memory that they take from the budget of requests.
+
+use std::rc::Rc;
+
+use super::Shards;
+use crate::base::hash::KeyHash;
+use crate::base::limits::{BODY_COPIES, MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES_MAX};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::memory::MemoryUsage;
+use crate::node::shared::mesh::{Failure, PromiseCheck, Reply};
+use crate::store::read::Loaded;
+use crate::store::{Lookup, Store};
+
+/// The memory for a read of up to `bytes`. A large read must reserve it. A small one is only counted, until this value
+/// is dropped.
+struct ReadMemory {
+    usage: Rc<MemoryUsage>,
+    bytes: usize,
+    is_large: bool,
+}
+
+impl ReadMemory {
+    fn new(usage: &Rc<MemoryUsage>, bytes: usize) -> ReadMemory {
+        let is_large = bytes > SMALL_REQUEST_BYTES_MAX || usage.is_over_budget();
+        if !is_large {
+            usage.disk_reads.update(|sum| sum + bytes);
+        }
+        ReadMemory {
+            usage: Rc::clone(usage),
+            bytes,
+            is_large,
+        }
+    }
+}
+
+impl Drop for ReadMemory {
+    fn drop(&mut self) {
+        if !self.is_large {
+            self.usage.disk_reads.update(|sum| sum - self.bytes);
+        }
+    }
+}
+
+impl Shards {
+    /// Continues, in a task, a read that needs the disk or memory for a large value. `bytes` is the length of what is
+    /// missing. If that is a block which refers to a longer blob, the memory for the blob is reserved before it is
+    /// read.
+    pub(crate) fn read_later(
+        &self,
+        (store, bytes): (Rc<Store>, usize),
+        (key, hash): (Box<[u8]>, KeyHash),
+        promise_check: PromiseCheck,
+        reply_to: ReplyTo,
+    ) {
+        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let (mut memory, logger) = (ReadMemory::new(&self.memory, bytes), self.logger.clone());
+        let generation = Rc::clone(&self.generation);
+        self.rt.spawn(async move {
+            let _held = generation;
+            let mut loaded = Loaded::default();
+            let (got, _grant) = loop {
+                let reserved_bytes = (memory.bytes * BODY_COPIES) as u64;
+                let grant = match memory.is_large {
+                    true => {
+                        rt.memory_pool()
+                            .wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT)
+                            .await
+                    }
+                    false => None,
+                };
+                if memory.is_large && grant.is_none() {
+                    break (Err(Failure::Busy), None);
+                }
+                match store
+                    .get_within(&key, hash, &mut loaded, memory.bytes)
+                    .await
+                {
+                    Ok(Lookup::Disk(miss)) => memory = ReadMemory::new(&memory.usage, miss.bytes()),
+                    Ok(Lookup::Answer(entry)) => {
+                        let version = entry.as_ref().map(|entry| entry.version);
+                        break (
+                            promise_check.check(&store, &key, version).map(|()| entry),
+                            grant,
+                        );
+                    }
+                    Err(error) => break (Err(logger.unreadable(&error)), grant),
+                }
+            };
+            // The event loop takes all replies, and accounts for the memory that it keeps, before it starts another
+            // read.
+            mailbox.push((reply_to, Reply::Got(got)));
+            drop(memory);
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! Tests of anti-entropy and repair when values are in blob files.
+
+use super::replication::{read_local, wait_for_peer_state, write};
+use super::*;
+
+const KEYS: usize = 12;
+
+/// Returns the value of key `n`. Most are in blob files, and two of the longest exceed a page of anti-entropy.
+fn value(n: usize) -> String {
+    format!("{n:04}").repeat([1200, 0, 40_000, 1][n % 4])
+}
+
+/// Starts a cluster that flushes every large value at once, and compares its replicas every few seconds.
+fn start() -> TestCluster {
+    let mut cluster = TestCluster::new(0);
+    cluster.on_disk = true;
+    cluster.repair_every = Some(Duration::from_secs(5));
+    cluster.started()
+}
+
+fn write_all(cluster: &TestCluster, write_quorum: u8) {
+    for n in 0..KEYS {
+        write(
+            cluster,
+            A,
+            (&format!("k{n}"), Some(&value(n))),
+            write_quorum,
+        );
+    }
+    cluster.world.run_for(SETTLE_TIME);
+}
+
+/// Asserts that the node has every value, by reading them while the other nodes are down.
+fn assert_has_all(cluster: &TestCluster, node: u16) {
+    for other in [A, B, C].into_iter().filter(|other| *other != node) {
+        cluster.world.kill(ip_of(other));
+    }
+    for n in 0..KEYS {
+        let found = read_local(cluster, node, &format!("k{n}"));
+        assert!(found == format!("200 {}", value(n)), "k{n}: {found:.40}");
+    }
+}
+
+#[test]
+fn anti_entropy_sends_whole_large_values_and_reads_none_once_replicas_agree() {
+    let cluster = start();
+    cluster.world.kill(ip_of(C));
+    wait_for_peer_state(&cluster, A, C, "down");
+    write_all(&cluster, 2);
+    cluster.stop(A);
+    cluster.lose_hints(A);
+    cluster.boot(A);
+    cluster.boot(C);
+    cluster.world.run_for(3 * SETTLE_TIME);
+    let passes = cluster.metric(A, "repair_passes");
+    for node in [A, B, C] {
+        assert!(cluster.metric(node, "blob_bytes") > 3 * 160_000);
+        cluster.world.disk(ip_of(node)).rot_reads(".blob", 1);
+    }
+    cluster.world.run_for(SETTLE_TIME);
+    assert!(cluster.metric(A, "repair_passes") > passes);
+    for node in [A, B, C] {
+        assert_eq!(cluster.world.disk(ip_of(node)).rotten_reads(), 0);
+        cluster.world.disk(ip_of(node)).end_rot();
+    }
+    assert_has_all(&cluster, C);
+}
+
+#[test]
+fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
+    let cluster = start();
+    write_all(&cluster, 3);
+    let disk = cluster.world.disk(ip_of(B));
+    let mut files = disk.files().into_iter().map(|(path, _)| path);
+    let file = files.rfind(|path| path.extension() == Some("blob".as_ref()));
+    assert!(disk.flip(&file.expect("a blob file"), 100, 1));
+    for n in 0..KEYS {
+        let found = read_local(&cluster, B, &format!("k{n}"));
+        assert!(found == format!("200 {}", value(n)), "k{n}: {found:.40}");
+    }
+    cluster.world.run_for(2 * SETTLE_TIME);
+    assert!(cluster.logged(B, "1 of ") && cluster.logged(B, ".blob.damaged"));
+    assert_eq!(cluster.metric(B, "gaps"), 0);
+    assert_has_all(&cluster, B);
+}

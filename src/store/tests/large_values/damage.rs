@@ -1,0 +1,144 @@
+//! Tests of corrupt and missing blob files, in a running shard and in the offline tools.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
+use crate::base::row_meta::RowMeta;
+use crate::rt::sim::World;
+use crate::store::format::Owner;
+use crate::store::offline::{self, Layout, Lost, ShardFiles};
+use crate::store::options::Options;
+use crate::store::tests::TestShard;
+use crate::store::{ScanRange, Store};
+
+/// Writes ten keys twice, and flips a bit in the newer value of key 1. The older value stays in the tree.
+async fn fill_and_flip(world: &World, shard: &mut TestShard) -> Model {
+    let mut model = shard.fill_with_values(100).await;
+    if shard.store.stats().l0_files > 0 {
+        shard.put_values(&mut model, 0..1, RowMeta::default()).await;
+        shard.settle().await;
+    }
+    shard
+        .put_values(&mut model, 0..10, RowMeta::default())
+        .await;
+    shard.settle().await;
+    let (newest, _) = blob_files(&world.disk(1)).pop().unwrap();
+    assert!(world.disk(1).flip(&newest, 9000, 4));
+    model
+}
+
+fn files_in(dir: &str) -> ShardFiles {
+    ShardFiles {
+        dir: dir.into(),
+        below: PathBuf::new(),
+        owner: Owner { node: 7, shard: 0 },
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_a_blob_costs_one_value_until_it_is_repaired() {
+    with_shard(async |rt, world, mut shard| {
+        let model = fill_and_flip(world, &mut shard).await;
+        let mut range = ScanRange {
+            apart: true,
+            ..ScanRange::default()
+        };
+        range.after = shard.store.scan(&range, 100, 1 << 20).await.unwrap().resume;
+        assert_eq!(range.after.as_deref(), Some(&key(0)[..]));
+        let error = shard.store.scan(&range, 100, 1 << 20).await.unwrap_err();
+        assert!(error.file.ends_with(".blob") && error.upto.as_deref() == Some(&key(1)[..]));
+        for _ in 0..2 {
+            for (at, (key, entry)) in model.iter().enumerate() {
+                let found = shard.entry(key).await.ok();
+                assert!(found == (at != 1).then(|| Some(entry.clone())), "key {at}");
+            }
+            let from_key_1 = ScanRange {
+                from: Some(key(1).into()),
+                ..ScanRange::default()
+            };
+            assert!(shard.store.scan(&from_key_1, 100, 1 << 20).await.is_err());
+            rt.sleep(Duration::from_secs(10)).await;
+        }
+        let [gap] = &shard.store.gaps()[..] else {
+            panic!("{:?}", shard.store.gaps());
+        };
+        assert_eq!((&gap.smallest, &gap.largest), (&key(1), &key(1)));
+        assert!(shard.try_store(&key(1), model[&key(1)].as_entry()).await);
+        shard.store.close_gap(gap.id).await.unwrap();
+        shard.settle().await;
+        shard.assert_holds(&model).await;
+    });
+}
+
+#[test]
+fn a_corrupt_blob_is_found_although_nobody_reads_it() {
+    with_shard(async |rt, world, mut shard| {
+        shard.fill_with_values(10).await;
+        assert!(world.disk(1).flip(&blob_files(&world.disk(1))[0].0, 0, 1));
+        rt.sleep(Duration::from_secs(400)).await;
+        assert_eq!(shard.store.gaps().len(), 1);
+    });
+}
+
+#[test]
+fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
+    with_shard(async |rt, world, mut shard| {
+        let mut model = fill_and_flip(world, &mut shard).await;
+        shard.store.close().await;
+        let (from, to, mut damages) = (files_in("/data"), files_in("/new"), Vec::new());
+        offline::check(rt, &from, &mut |damage| damages.push(damage))
+            .await
+            .unwrap();
+        let layout = Layout {
+            keys_per_block_max: 16,
+            bloom: 10,
+        };
+        offline::salvage(rt, &from, &to, layout, &mut |damage| damages.push(damage))
+            .await
+            .unwrap();
+        assert!(
+            damages.len() == 2 && damages[0] == damages[1],
+            "{damages:?}"
+        );
+        let Lost::Entries {
+            keys,
+            count: Some(1),
+        } = &damages[0].lost
+        else {
+            panic!("{damages:?}");
+        };
+        assert!(model.keys().filter(|key| keys.holds(key)).eq([&key(1)]));
+        let mut exported = Vec::new();
+        let export = offline::rows(rt, &[from], b"", &mut |row| {
+            exported.push(row.entry.to_owned());
+            true
+        })
+        .await;
+        assert!(export.is_err() && exported == [model[&key(0)].clone()]);
+        let options = Options {
+            dir: "/new".into(),
+            ..large_options()
+        };
+        let salvaged = open_with(rt, options, Some(THRESHOLD)).await;
+        let older = salvaged.entry(&key(1)).await.unwrap().unwrap();
+        assert!(older.version < model.insert(key(1), older.clone()).unwrap().version);
+        salvaged.assert_holds(&model).await;
+    });
+}
+
+#[test]
+fn a_shard_with_a_missing_blob_file_does_not_open_and_check_names_its_keys() {
+    with_shard(async |rt, world, mut shard| {
+        shard.fill_with_values(10).await;
+        shard.store.close().await;
+        assert!(world.disk(1).remove(&blob_files(&world.disk(1))[0].0));
+        let opened = Store::open(rt, large_options(), &shard.shared).await;
+        assert!(opened.is_err_and(|error| error.0.contains(".blob")));
+        let mut lost = 0;
+        offline::check(rt, &files_in("/data"), &mut |_| lost += 1)
+            .await
+            .unwrap();
+        assert_eq!(lost, 10);
+    });
+}
