@@ -35,8 +35,8 @@
 //! epoch fence      the oldest epoch whose requests a member still serves
 //! ```
 //!
-//! This module does not use sockets, frames or clocks. Liveness ([`PeerState`]) never changes which nodes are replicas;
-//! it only decides which replicas are sent requests.
+//! This module does not use sockets, frames or clocks. Liveness ([`PeerState`]) and latency never change which nodes
+//! are replicas; they only decide which replicas are sent requests.
 
 pub mod anti_entropy;
 pub mod bootstrap;
@@ -48,6 +48,7 @@ pub mod epoch;
 pub mod epoch_rpc;
 pub mod failure_detector;
 pub mod hints;
+pub(crate) mod latency;
 pub(crate) mod live_merge;
 pub mod merge;
 pub mod placement;

@@ -5,7 +5,7 @@
 //!
 //! 1. A [`Plan`] is drawn from the seed, and the nodes start.
 //! 2. Clients send HTTP requests over the simulated network, and every response is recorded. Meanwhile the nemesis
-//!    injects faults, and the operator changes the membership.
+//!    injects faults, links and disks become slow, and the operator changes the membership.
 //! 3. All faults are healed. After a wait, every key is read at every node, before and after a read of all replicas.
 //! 4. Some seeds continue with a rolling restart under load, and some with exhausted memory and disks.
 //! 5. The checker validates the recorded history.
@@ -27,6 +27,7 @@ pub mod plan;
 mod recorder;
 mod released;
 pub mod scenarios;
+mod slowness;
 mod watcher;
 
 use std::rc::Rc;
@@ -39,6 +40,7 @@ use self::operator::Operator;
 use self::plan::Plan;
 use self::recorder::Recorder;
 pub use self::recorder::Report;
+use self::slowness::Slowness;
 use crate::base::consistency::ConsistencyLevel;
 use crate::checker::history::ReadKind;
 use crate::checker::request::{ClientRequest, Operation, Rows};
@@ -113,13 +115,16 @@ fn run_phases(
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     let mut nemesis = Nemesis::new(plan);
+    let mut slowness = Slowness::of(plan);
     let mut operator = Operator::new(cluster, plan, recorder);
     until_idle(cluster, recorder, |cluster| {
         nemesis.tick(cluster, recorder);
+        slowness.iter_mut().for_each(|it| it.tick(cluster));
         operator
             .iter_mut()
             .for_each(|operator| operator.tick(cluster));
     })?;
+    slowness.iter().for_each(|it| it.end(cluster));
     cluster.heal();
     let healed_ms = wall_ms_at(cluster.world.now());
     let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;

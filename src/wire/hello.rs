@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 5       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 6       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
@@ -51,8 +51,10 @@ pub const PROTOCOL_VERSION_WATCH: u16 = 3;
 pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
 /// The first protocol version with the messages of `wire::extension`.
 pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
+/// The first protocol version whose members skip a slow proposer, and refuse a `Decide` that is meant for a successor.
+pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SCAN_OPTIONS;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SUCCESSORS;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

@@ -110,7 +110,7 @@ pub(crate) struct ClusterState {
     /// The deadlines of pending requests, with their tickets. All requests have the same timeout, so a FIFO queue stays
     /// sorted.
     deadlines: VecDeque<(Instant, u64)>,
-    /// The times at which reads and quorum queries send hedged requests, with their tickets.
+    /// The times at which reads and quorum queries send hedged requests, with their tickets, in ascending order.
     hedges: VecDeque<(Instant, u64)>,
     /// Picks the reads with R = 1 that also compare all replicas.
     rng: fastrand::Rng,

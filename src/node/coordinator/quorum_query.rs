@@ -5,8 +5,8 @@
 //!
 //! - Before a write to a majority, `Order::Newest` finds the newest version, and the write gets a higher one. A later
 //!   write therefore wins regardless of the clocks. This query normally touches no disk, and is sent together with the
-//!   loop iteration's other messages for that member. It goes to a bare majority, and to the other replicas only if one
-//!   of those fails or is slow.
+//!   loop iteration's other messages for that member. It goes to the fastest bare majority, and to the other replicas
+//!   only if one of those fails or is late.
 //! - In a Paxos round, `Order::Promise` is the prepare phase. It goes to all replicas, and yields the newest of their
 //!   rows.
 //!
@@ -113,11 +113,10 @@ impl QueryReplies {
 impl Coordinator {
     /// The initial state of a query for this key, or `None` on a standalone node.
     fn new_query(&self, hash: KeyHash) -> Option<QueryReplies> {
-        let (placement, me, mut targets) =
-            (self.placement()?, self.me(), [NO_TARGET; REPLICAS_MAX]);
+        let (placement, mut targets) = (self.placement()?, [NO_TARGET; REPLICAS_MAX]);
         let count = self.targets(hash, &mut targets).len();
-        // This order picks the same member for most keys, so that the queries of one loop iteration are sent together.
-        targets[..count].sort_unstable_by_key(|it| (Some(it.node) < me, it.node));
+        let peers = &self.cluster.as_ref()?.members.peers;
+        peers.latencies.sort(&mut targets[..count]);
         let quorum = placement.quorum(
             Slice::of(hash.token()),
             &targets[..count],
@@ -181,19 +180,22 @@ impl Coordinator {
         );
     }
 
-    /// Sends the query to the replicas that were left out. The ticket must belong to a quorum query.
-    pub(super) fn widen_query(&mut self, ticket: u64) {
+    /// Sends the query to the replicas that were left out, and returns true if there were any. The ticket must belong
+    /// to a quorum query.
+    pub(super) fn widen_query(&mut self, ticket: u64) -> bool {
         let Some(Pending::QuorumQuery(mut query)) = self.pending.take(ticket) else {
-            return;
+            return false;
         };
+        let queried_before = query.replies.queried;
         if let QueryPurpose::Write(request) = &query.purpose {
             self.send_version_query((ticket, &mut query.replies), request, true);
         }
-        let is_decided = query.replies.is_decided();
+        let (is_decided, queried) = (query.replies.is_decided(), query.replies.queried);
         self.pending.put_back(ticket, Pending::QuorumQuery(query));
         if is_decided {
             self.finish_query(ticket);
         }
+        queried != queried_before
     }
 
     fn send_version_query(
@@ -303,11 +305,15 @@ impl Coordinator {
 
     fn await_quorum(&mut self, ticket: u64, query: QuorumQuery) {
         let is_decided = query.replies.is_decided();
+        let (queried, nodes) = (query.replies.queried, query.replies.replicas.0);
+        let asked = (0..REPLICAS_MAX)
+            .filter(|at| queried >> at & 1 == 1)
+            .map(|at| nodes[at]);
         self.pending
             .put_back(ticket, Pending::QuorumQuery(Box::new(query)));
         match is_decided {
             true => self.finish_query(ticket),
-            false => self.set_hedged_deadline(ticket),
+            false => self.set_hedged_deadline(ticket, self.now(), asked),
         }
     }
 

@@ -36,7 +36,7 @@ use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
 
 /// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
-/// checks them. The other reads ask one replica.
+/// checks them. The same share of all reads does so while a replica is slow, because no other read reaches it.
 const CHECK_ONE_IN: u32 = 16;
 
 /// A read over replicas that is in flight.
@@ -294,7 +294,7 @@ impl Coordinator {
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));
         };
-        let members = &cluster.members;
+        let (members, now) = (&mut cluster.members, self.shards.rt.now());
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let (slice, placement) = (Slice::of(hash.token()), Rc::clone(&members.placement));
         let (count, bootstrapping) = members.read_targets(slice, &mut targets);
@@ -310,6 +310,11 @@ impl Coordinator {
         // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
         // all replicas.
         let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
+        let latencies = &mut members.peers.latencies;
+        let may_check = quorum.is_one() || latencies.has_slow(&targets[..count]);
+        let check_all = quorum.is_one() && is_sampled
+            || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
+            || latencies.take_probe(now, &targets[..count], needed.count);
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
         let plan = read::ReadPlan {
             targets: &targets[..count],
@@ -318,12 +323,12 @@ impl Coordinator {
             after,
             own: has_local_replica.then_some(me),
             partial: bootstrapping,
-            check_all: quorum.is_one() && (is_sampled || cluster.rng.u32(..CHECK_ONE_IN) == 0),
+            check_all,
         };
         let state_machine = Read::with_quorum(&plan, quorum, &mut actions);
 
         let ticket = self.pending.reserve();
-        self.set_hedged_deadline(ticket);
+        self.set_hedged_deadline(ticket, now, actions.iter().filter_map(replica_read_by));
         let pending = Box::new(PendingRead {
             state_machine,
             _placement: placement,
@@ -375,8 +380,11 @@ impl Coordinator {
         else {
             return;
         };
-        let mut actions = Vec::new();
+        let (mut actions, is_hedge) = (Vec::new(), matches!(event, read::Event::Hedge));
         self.apply_read_event(&mut pending, event, &mut actions);
+        if is_hedge && actions.iter().any(|it| replica_read_by(it).is_some()) {
+            self.count_hedge();
+        }
         self.run_read_actions(ticket, pending, actions);
     }
 
@@ -547,6 +555,14 @@ impl Coordinator {
             false => read::Event::RepairFailed(me),
         };
         self.on_read_event(ticket, event);
+    }
+}
+
+/// Returns the replica that an action asks for its row or digest.
+fn replica_read_by(action: &read::Action) -> Option<NodeId> {
+    match *action {
+        read::Action::Full(node) | read::Action::Digest(node) => Some(node),
+        _ => None,
     }
 }
 

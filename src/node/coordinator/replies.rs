@@ -258,6 +258,7 @@ impl Coordinator {
                 self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
             }
             RequestKind::Cas => self.on_forwarded_response(ticket, response),
+            RequestKind::SuccessorSearch => self.on_successor_response(node, &response),
             RequestKind::Write => self.on_write_event(ticket, write::event_of(node, &response)),
             RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
                 self.on_peer_read(ticket, (node, kind), response);

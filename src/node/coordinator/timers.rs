@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Coordinator, Pending};
+use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::{read, write};
 use crate::node::peer::link::state::PeerResponse;
+use crate::node::shared::counters::Metric;
 use crate::node::shared::deadlines::pop_due;
 use crate::node::shared::mailbox::ReplyTo;
 
-/// The time after which an unanswered read or quorum query is also sent to further replicas.
-const HEDGE_AFTER: Duration = Duration::from_millis(20);
 /// The delay before a request is retried that failed only because this node has just started.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -86,7 +86,11 @@ impl Coordinator {
             .and_then(|cluster| pop_due(&mut cluster.hedges, now))
         {
             match self.pending.get(ticket) {
-                Some(Pending::QuorumQuery(_)) => self.widen_query(ticket),
+                Some(Pending::QuorumQuery(_)) => {
+                    if self.widen_query(ticket) {
+                        self.count_hedge();
+                    }
+                }
                 _ => self.on_read_event(ticket, read::Event::Hedge),
             }
         }
@@ -107,14 +111,29 @@ impl Coordinator {
         }
     }
 
-    /// Like [`Coordinator::set_deadline`], and also schedules a hedged request after `HEDGE_AFTER`.
-    pub(super) fn set_hedged_deadline(&mut self, ticket: u64) {
-        let now = self.now();
+    /// Like [`Coordinator::set_deadline`], and also schedules a hedged request for when the replicas `asked` are late.
+    pub(super) fn set_hedged_deadline(
+        &mut self,
+        ticket: u64,
+        now: Instant,
+        asked: impl Iterator<Item = NodeId>,
+    ) {
+        let Some(cluster) = &mut self.cluster else {
+            return;
+        };
+        let timeout = cluster.members.config.timeout;
+        cluster.deadlines.push_back((now + timeout, ticket));
+        let delay = cluster.members.peers.latencies.start_request(asked);
+        let due = now + delay.min(timeout / 2);
+        let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
+        cluster.hedges.insert(place, (due, ticket));
+    }
+
+    /// Counts a hedged request that has been sent.
+    pub(super) fn count_hedge(&mut self) {
+        self.shards.counters.count(Metric::Hedges);
         if let Some(cluster) = &mut self.cluster {
-            cluster
-                .deadlines
-                .push_back((now + cluster.members.config.timeout, ticket));
-            cluster.hedges.push_back((now + HEDGE_AFTER, ticket));
+            cluster.members.peers.latencies.on_hedge();
         }
     }
 

@@ -80,6 +80,8 @@ pub(crate) enum Metric {
     CertificateExpiry,
     /// 1 while a file of tokens or certificates cannot be used.
     ReloadFailed,
+    /// Reads and version queries that were also sent to a further replica, because a reply was late.
+    Hedges,
     /// Requests handed to another core.
     Forwarded,
     /// Rows that a replica has missed, and for which this node has stored a hint.

@@ -41,6 +41,8 @@ pub(super) struct Exec {
     trace: Cell<u64>,
     tasks: RefCell<Map<u64, Task>>,
     serial: Cell<u64>,
+    /// False if the network and the disks never stall at random.
+    pub(super) has_stalls: Cell<bool>,
     ready: Arc<Ready>,
     alarms: RefCell<BTreeMap<AlarmKey, Alarm>>,
 }
@@ -109,6 +111,7 @@ impl Exec {
             trace: Cell::new(seed),
             tasks: RefCell::default(),
             serial: Cell::new(0),
+            has_stalls: Cell::new(true),
             ready: Arc::default(),
             alarms: RefCell::default(),
         }
@@ -126,6 +129,14 @@ impl Exec {
     /// Draws from the world's random numbers. `draw` must not call this again.
     pub(super) fn with_rng<T>(&self, draw: impl FnOnce(&mut fastrand::Rng) -> T) -> T {
         draw(&mut self.rng.borrow_mut())
+    }
+
+    /// Draws the duration of a delivery or a disk operation: usually microseconds, and occasionally a stall.
+    pub(super) fn draw_latency(&self, usual_ns_max: u64, stall_ns_max: u64) -> Duration {
+        Duration::from_nanos(self.with_rng(|rng| match rng.u8(..32) {
+            0 if self.has_stalls.get() => rng.u64(1_000_000..stall_ns_max),
+            _ => rng.u64(5_000..usual_ns_max),
+        }))
     }
 
     /// Mixes a value into the trace hash.

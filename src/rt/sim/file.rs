@@ -12,7 +12,6 @@ use std::cell::Cell;
 use std::future::pending;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::Process;
 use super::disk::{Drive, Fault, Link, Op, PendingWrite, parent};
@@ -85,11 +84,8 @@ impl Process {
 
     /// Waits for the simulated device latency: usually microseconds, and occasionally a stall.
     async fn device_latency(&self) {
-        let pause_ns = self.shared.exec.with_rng(|rng| match rng.u8(..32) {
-            0 => rng.u64(1_000_000..20_000_000),
-            _ => rng.u64(5_000..200_000),
-        });
-        let pause = Duration::from_nanos(pause_ns) + self.drive(|drive| drive.slowness);
+        let usual = self.shared.exec.draw_latency(200_000, 20_000_000);
+        let pause = usual + self.drive(|drive| drive.slowness);
         Sleep::lasting(&self.shared.exec, pause).await;
         self.halt_if_dead().await;
     }

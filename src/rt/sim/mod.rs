@@ -299,6 +299,21 @@ impl World {
         self.shared.net.borrow_mut().partition(from, to);
     }
 
+    /// Delays everything that `from` sends to `to` from now on. [`World::heal`] does not end the delay.
+    pub(crate) fn delay_link(&self, from: u16, to: u16, delay: Duration) {
+        self.shared
+            .net
+            .borrow_mut()
+            .delays
+            .insert((from, to), delay);
+    }
+
+    /// Ends the random stalls of the network and the disks, so that latencies can be compared.
+    #[cfg(test)]
+    pub(crate) fn end_stalls(&self) {
+        self.shared.exec.has_stalls.set(false);
+    }
+
     /// Enlarges the socket buffers to megabytes, like those of Linux on loopback.
     pub fn widen_sockets(&self) {
         self.shared.net.borrow_mut().wide = true;

@@ -11,6 +11,7 @@
 //!   `ConnectionRefused`.
 //! - Closing with bytes unread, writing to a closed end, and the death of a process send RST. An arriving RST may, by
 //!   chance, discard what was not read yet.
+//! - A link may have a lasting delay, which each packet waits for before its random delay. It costs no throughput.
 //! - Readiness is level-triggered and reported in random order.
 //!
 //! Not modelled: loss, duplication and reordering (TCP hides them), half-open connections after a power loss.
@@ -24,6 +25,7 @@ use std::time::Duration;
 use super::World;
 use super::exec::{Alarm, Exec};
 use crate::base::hash::Map;
+use crate::base::time::Instant;
 use crate::rt::net::{Event, Token};
 
 /// Bytes one direction of a connection holds before `write` blocks.
@@ -64,6 +66,8 @@ pub(super) struct Network {
     /// By receiving end. A pipe may outlive both ends.
     pub(super) pipes: BTreeMap<u64, Pipe>,
     partitions: BTreeSet<(u16, u16)>,
+    /// The lasting delay from one node to another.
+    pub(super) delays: BTreeMap<(u16, u16), Duration>,
     /// See [`crate::rt::sim::World::widen_sockets`].
     pub(super) wide: bool,
     pub(super) ports_used: u16,
@@ -102,7 +106,8 @@ pub(super) struct Endpoint {
 pub(super) struct Pipe {
     pub(super) from: u16,
     pub(super) to: u16,
-    pub(super) queue: VecDeque<Packet>,
+    /// Each packet, with the time at which the lasting delay of the link is over for it.
+    pub(super) queue: VecDeque<(Instant, Packet)>,
     pub(super) bytes: usize,
     /// True if a timer is set for the first packet.
     pub(super) is_scheduled: bool,
@@ -220,7 +225,9 @@ impl Network {
         if let Packet::Bytes(bytes) = &packet {
             pipe.bytes += bytes.len();
         }
-        pipe.queue.push_back(packet);
+        let delay = self.delays.get(&(pipe.from, pipe.to)).copied();
+        pipe.queue
+            .push_back((exec.now() + delay.unwrap_or_default(), packet));
         self.start(to, exec);
     }
 
@@ -229,18 +236,14 @@ impl Network {
         let Some(pipe) = self.pipes.get_mut(&to) else {
             return;
         };
-        if pipe.is_scheduled
-            || pipe.queue.is_empty()
-            || self.partitions.contains(&(pipe.from, pipe.to))
-        {
+        let Some((arrives, _)) = pipe.queue.front() else {
+            return;
+        };
+        if pipe.is_scheduled || self.partitions.contains(&(pipe.from, pipe.to)) {
             return;
         }
         pipe.is_scheduled = true;
-        let delay_ns = exec.with_rng(|rng| match rng.u8(..32) {
-            0 => rng.u64(1_000_000..30_000_000),
-            _ => rng.u64(5_000..300_000),
-        });
-        let due = exec.now() + Duration::from_nanos(delay_ns);
+        let due = exec.now().max(*arrives) + exec.draw_latency(300_000, 30_000_000);
         exec.set_alarm(due, Alarm::Net(Signal(to)));
     }
 
@@ -253,7 +256,7 @@ impl Network {
         if self.partitions.contains(&(pipe.from, pipe.to)) {
             return;
         }
-        let Some(packet) = pipe.queue.pop_front() else {
+        let Some((arrives, packet)) = pipe.queue.pop_front() else {
             return;
         };
         exec.record(to << 32 | self.counters.bytes);
@@ -267,7 +270,7 @@ impl Network {
                 let rest = bytes.split_off(taken);
                 pipe.bytes -= taken;
                 if !rest.is_empty() {
-                    pipe.queue.push_front(Packet::Bytes(rest));
+                    pipe.queue.push_front((arrives, Packet::Bytes(rest)));
                 }
                 Packet::Bytes(bytes)
             }

@@ -63,6 +63,7 @@ const NAMES: [&str; METRICS] = [
     "memory_waits",
     "certificate_end",
     "reload_failed",
+    "hedged_requests",
     "forwarded",
     "hints_kept",
     "hints_replayed",
@@ -126,6 +127,11 @@ const FAMILIES: &[Family] = &[
         "kvstore_failed_writes_total",
         "Accepted puts, deletions and batches that failed; a false condition (412) is not a failure.",
         &[("", Metric::WritesFailed)],
+    ),
+    (
+        "kvstore_hedged_requests_total",
+        "Reads and version queries that were also sent to a further replica, because a reply was late.",
+        &[("", Metric::Hedges)],
     ),
     (
         "kvstore_forwarded_total",

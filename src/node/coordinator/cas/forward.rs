@@ -6,27 +6,25 @@
 //! - A plain write that was preempted by a promise, with `Condition::Missed`.
 //! - A read that was preempted by a promise, with `Condition::Never`.
 //!
-//! A request goes to the core that owns its key, and from there to the first replica that is up. If that replica
-//! refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only after a
-//! definite refusal, because it could otherwise be applied twice.
+//! A request goes to the core that owns its key, and from there to the proposer that `choice` finds. If that
+//! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only
+//! after a definite refusal, because it could otherwise be applied twice.
 
+use super::choice::RemoteProposer;
 use crate::base::condition::{Condition, Proposal};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
-use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
-use crate::base::slices::Slice;
 use crate::base::version::Version;
+use crate::cluster::majority;
 use crate::cluster::quorum::RequiredAcks;
-use crate::cluster::{PeerState, majority};
 use crate::node::coordinator::outcome::Denied;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::message::RefusalReason;
 
 /// When Paxos promises have preempted a plain write, the proposer confirms or rewrites each of its rows. This is the
 /// maximum number of rows of one write that the proposer works on at a time.
@@ -36,8 +34,7 @@ const CONCURRENT_RESOLUTIONS_MAX: usize = 64;
 pub(in crate::node::coordinator) struct ForwardedCas {
     reply_to: ReplyTo,
     cas: CasRequest,
-    /// The position of that member among the key's replicas.
-    proposer: usize,
+    proposer: RemoteProposer,
 }
 
 /// A plain write that enough replicas have stored, but too few of them without a higher promise. For each row, the
@@ -121,45 +118,30 @@ impl Coordinator {
         }
     }
 
-    /// The first replica at or after position `from` that is up, with its position. `None` if there is none, or
-    /// if it is this node.
-    fn find_proposer(&self, hash: KeyHash, from: usize) -> Option<(usize, NodeId)> {
-        let members = &self.cluster.as_ref()?.members;
-        let replicas = members
-            .placement
-            .replicas(Slice::of(hash.token()))
-            .iter()
-            .copied();
-        let proposer = replicas
-            .enumerate()
-            .skip(from)
-            .find(|(_, node)| members.peers.state(*node) == PeerState::Up);
-        proposer.filter(|(_, node)| !self.is_me(*node))
-    }
-
-    /// Sends the request to the first usable replica at or after position `from`, or else queues it on this
-    /// node.
+    /// Sends the request to the best proposer at or after position `from`, or else queues it on this node. A request
+    /// that another member has forwarded is queued or refused, but never forwarded again.
     fn forward_cas(&mut self, reply_to: ReplyTo, cas: CasRequest, from: usize) {
         let hash = KeyHash::of(&cas.key);
-        let Some((proposer, node)) = self
-            .find_proposer(hash, from)
-            .filter(|_| cas.forwarded_by.is_none())
-        else {
+        self.search_successor(&cas, hash, from);
+        if let Some(sender) = cas.forwarded_by {
+            return match self.accept_forwarded(hash, sender) {
+                true => self.enqueue_cas(reply_to, cas),
+                false => self.reply(
+                    reply_to,
+                    failure_reply(cas.proposal.condition, Failure::Busy),
+                ),
+            };
+        }
+        let Some(proposer) = self.find_proposer(hash, from) else {
             return self.enqueue_cas(reply_to, cas);
         };
-        let message = Message::Order(PaxosMessage::Decide {
-            key: &cas.key,
-            condition: cas.proposal.condition,
-            needed: cas.proposal.needed,
-            change: cas.proposal.change.as_entry(),
-        });
         let ticket = self.pending.reserve();
         if self
-            .send(node, Some(hash), (ticket, RequestKind::Cas), &message)
+            .send_cas(proposer.node, (ticket, RequestKind::Cas), &cas)
             .is_err()
         {
             self.pending.free(ticket);
-            return self.forward_cas(reply_to, cas, proposer + 1);
+            return self.forward_cas(reply_to, cas, proposer.position + 1);
         }
         let forwarded = Box::new(ForwardedCas {
             reply_to,
@@ -185,6 +167,9 @@ impl Coordinator {
             cas,
             proposer,
         } = *forwarded;
+        if proposer.is_successor {
+            self.on_successor_response(proposer.node, &response);
+        }
         if let PeerResponse::CasResult { version, .. } = response {
             // The client's next write through this node must get a higher version, whatever its consistency level.
             self.shards.observe(version);
@@ -192,7 +177,7 @@ impl Coordinator {
         let outcome = match response {
             PeerResponse::Got(row) => return self.reply(reply_to, Reply::Got(Ok(row))),
             _ if cas.proposal.condition == Condition::Never => {
-                return self.forward_cas(reply_to, cas, proposer + 1);
+                return self.forward_cas(reply_to, cas, proposer.position + 1);
             }
             PeerResponse::CasResult {
                 done: true,
@@ -201,7 +186,7 @@ impl Coordinator {
             PeerResponse::CasResult { version, .. } => Err(Failure::ConditionFailed(version)),
             PeerResponse::Refused(RefusalReason::Contended) => Err(Failure::Contended),
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
-                return self.forward_cas(reply_to, cas, proposer + 1);
+                return self.forward_cas(reply_to, cas, proposer.position + 1);
             }
             _ => Err(Failure::Undecided),
         };

@@ -22,6 +22,7 @@ use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::{CasQueue, CasResult};
+use crate::cluster::latency::proposer::Successors;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
 
@@ -46,6 +47,7 @@ pub(in crate::node::coordinator) struct CasQueues {
     pub held: VecDeque<WriteRequest>,
     /// The time of the last check for abandoned promises.
     last_sweep: Instant,
+    pub(super) successors: Successors,
 }
 
 /// The proposer's state for one key.

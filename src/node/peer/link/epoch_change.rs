@@ -32,6 +32,8 @@ impl Peers {
         );
         self.member_table.adopt(epoch, role);
         let (now, me) = (self.rt.now(), self.config.me);
+        let zone_of = |name: &str| epoch.member(name).map(|member| &member.zone);
+        let own_zone = zone_of(self.member_table.name(me));
         let mut joiners = Vec::new();
         for node in self.member_table.nodes().filter(|node| *node != me) {
             let name = self.member_table.name(node);
@@ -40,6 +42,7 @@ impl Peers {
                     .push(Peer::new(self.config.addresses.enter(name), now));
                 self.detector.add_member(node, now);
             }
+            self.latencies.set_member(node, zone_of(name) != own_zone);
             let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
             if self.member_table.others.contains(&node)
                 && (!others.contains(&node) || since(&before) != since(epoch))

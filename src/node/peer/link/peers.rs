@@ -37,6 +37,7 @@ use crate::base::time::Instant;
 use crate::cluster::clock::SkewDetector;
 use crate::cluster::failure_detector;
 use crate::cluster::failure_detector::{DOWN_AFTER, FailureDetector, PING_INTERVAL};
+use crate::cluster::latency::{Latencies, Measured};
 use crate::node::peer::config::ClusterConfig;
 use crate::node::peer::log_messages;
 use crate::node::peer::log_messages::LogLine;
@@ -84,6 +85,8 @@ pub(crate) struct Peers {
     /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     in_flight_bytes_max: usize,
     pub(in crate::node::peer) detector: FailureDetector,
+    /// The measured response times of the peers.
+    pub(crate) latencies: Latencies,
     /// When this core began to connect to its peers.
     pub(in crate::node::peer) started: Instant,
     /// The estimated offsets of the peers' wall clocks.
@@ -100,8 +103,11 @@ pub(crate) struct Peers {
 
 /// An outstanding request: it has been queued or sent, and has no response yet.
 struct OutstandingRequest {
-    /// The caller's ticket. For a ping, this is the time at which it was sent.
+    /// The caller's ticket.
     ticket: u64,
+    /// When the request was queued.
+    sent: Instant,
+    measures: Option<Measured>,
     /// The socket on which the request was sent. A link id would not do, because a link can move to another position.
     token: Token,
     kind: RequestKind,
@@ -149,6 +155,7 @@ impl Peers {
             // All cores together may have half of the memory budget for requests outstanding to one member.
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
             detector: FailureDetector::new(members, config.me, now),
+            latencies: Latencies::new(members, config.me),
             started: now,
             clocks: SkewDetector::new(members),
             to_flush: Vec::new(),
@@ -207,14 +214,17 @@ impl Peers {
         if link.requests >= PEER_REQUESTS_MAX || peer.in_flight_bytes >= self.in_flight_bytes_max {
             return Err(NotSent::Busy);
         }
+        let sent = self.rt.now();
         if link.requests == 0
             && let LinkState::Open { last_received, .. } = &mut link.state
         {
             // An idle link has nothing to receive, so its silence is counted from this request.
-            *last_received = self.rt.now();
+            *last_received = sent;
         }
         let id = self.requests.insert(OutstandingRequest {
             ticket,
+            sent,
+            measures: kind.measures(message),
             token,
             kind,
             bytes: 0,
@@ -308,8 +318,10 @@ impl Peers {
         }
         if now >= self.pinged_at + PING_INTERVAL {
             self.pinged_at = now;
+            self.measure_overdue_requests(now);
             self.ping_all();
         }
+        self.latencies.tick(now);
         let mut lines = Vec::new();
         for change in self.detector.tick(now) {
             let name = self.member_table.name(change.node);
@@ -389,6 +401,22 @@ impl Peers {
         }
     }
 
+    /// Counts the age of each request that has been outstanding for a whole ping interval towards its peer's latency.
+    fn measure_overdue_requests(&mut self, now: Instant) {
+        for id in self
+            .requests
+            .tickets(|request| now.since(request.sent) >= PING_INTERVAL)
+        {
+            if let Some(request) = self.requests.get(id)
+                && let Some((kind, link_id)) =
+                    request.measures.zip(self.by_token.get(&request.token))
+            {
+                self.latencies
+                    .add_sample(link_id.node, kind, now.since(request.sent));
+            }
+        }
+    }
+
     /// Sends a ping on every open link. The peer would otherwise close an unused link as silent, possibly just as the
     /// first request is sent on it.
     fn ping_all(&mut self) {
@@ -404,10 +432,14 @@ impl Peers {
     }
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
-        let request = (self.rt.now().0, RequestKind::Ping);
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(link_id, request, &Message::Ping, Extension::None)
-            .ok();
+        self.send_on(
+            link_id,
+            (0, RequestKind::Ping),
+            &Message::Ping,
+            Extension::None,
+        )
+        .ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -491,6 +523,13 @@ impl Peers {
                 _ => failure_detector::Event::Heard,
             };
             self.detector.on(now, link_id.node, event);
+            // A refusal comes at once, and would make an overloaded peer look fast.
+            if let Some(kind) = request.measures
+                && !matches!(frame.message, Message::Refused { .. })
+            {
+                self.latencies
+                    .on_response(now, link_id.node, kind, now.since(request.sent));
+            }
             if request.kind != RequestKind::Ping {
                 self.responses.push(ReceivedResponse {
                     ticket: request.ticket,
@@ -504,8 +543,8 @@ impl Peers {
                 lacks: missing_slices,
             } = frame.message
             {
-                let sent = Instant(request.ticket);
-                self.clocks.record_pong(link_id.node, sent, now, wall_ms);
+                self.clocks
+                    .record_pong(link_id.node, request.sent, now, wall_ms);
                 self.peers[link_id.node.index()].missing_slices = missing_slices;
                 if let Some(has_pending) = has_pending {
                     let node = link_id.node;

@@ -11,6 +11,7 @@ use crate::base::rows::Rows;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::latency::Measured;
 use crate::cluster::read::Digest;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
@@ -164,6 +165,8 @@ pub(crate) enum RequestKind {
     QuorumQuery,
     /// A compare-and-set request that the peer is to execute as proposer.
     Cas,
+    /// A forwarded read that asks whether the peer has taken over from this node as the proposer of a key.
+    SuccessorSearch,
     /// Rows that are streamed to the peer because it replicates them from this epoch on.
     Streaming,
 }
@@ -210,6 +213,19 @@ pub(crate) enum PeerResponse {
     /// The link closed before the response arrived, or the response was not understood. The outcome of the request is
     /// unknown.
     Lost,
+}
+
+impl RequestKind {
+    /// Returns what the response time of this request measures. Other requests do too variable an amount of work.
+    pub(super) fn measures(self, message: &Message<'_>) -> Option<Measured> {
+        match (self, message) {
+            (RequestKind::Ping, _) => Some(Measured::Ping),
+            (RequestKind::FullRow | RequestKind::Digest, _) => Some(Measured::Read),
+            (RequestKind::Write, _) => Some(Measured::Write),
+            (_, Message::Order(PaxosMessage::Newest { .. })) => Some(Measured::Query),
+            _ => None,
+        }
+    }
 }
 
 impl Peer {

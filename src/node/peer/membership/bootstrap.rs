@@ -148,7 +148,7 @@ impl Membership {
         self.serving.state != ServingState::Serving && self.bootstrap.is_fresh()
     }
 
-    /// Fills `out` with the replicas for a read, like [`Membership::targets`], except that other members with an
+    /// Fills `out` with the replicas for a read, in the order in which they are asked. Other members with an
     /// incomplete replica count as `Down`. Returns their number, and whether the local replica is incomplete.
     pub(crate) fn read_targets(
         &self,
@@ -156,6 +156,7 @@ impl Membership {
         out: &mut [Target; REPLICAS_MAX],
     ) -> (usize, bool) {
         let count = self.targets(slice, out);
+        self.peers.latencies.sort(&mut out[..count]);
         let mut is_local_incomplete = false;
         for target in &mut out[..count] {
             if self.is_incomplete(slice, target.node) {

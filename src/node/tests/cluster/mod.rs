@@ -21,6 +21,7 @@ mod clocks;
 mod epoch_fence;
 mod fixture;
 mod large_values;
+mod latency;
 mod membership;
 mod rebalance;
 mod repair;

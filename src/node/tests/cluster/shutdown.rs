@@ -206,7 +206,7 @@ fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
     }
 }
 
-/// B forwards the conditional writes to the first replica of each key. A shuts down while some of them are in flight.
+/// B forwards the conditional writes to the proposer of each key. A shuts down while some of them are in flight.
 #[test]
 fn conditional_writes_through_other_nodes_succeed_during_a_shutdown() {
     for seed in 0..60 {

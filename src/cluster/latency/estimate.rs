@@ -1,0 +1,104 @@
+//! Pure. The moving estimate of one peer's response time for one kind of request.
+//!
+//! The samples of each window are averaged, so a peer that stalls in every window has a high estimate even if most of
+//! its responses are fast. The estimate is the median of the last windows, so a single stall does not change it.
+
+use std::time::Duration;
+
+use crate::base::time::{Instant, nanos};
+
+/// The number of windows with samples that an estimate remembers.
+const WINDOWS_KEPT: usize = 5;
+/// The number of windows with samples that an estimate needs.
+const WINDOWS_MIN: usize = 3;
+/// An estimate is forgotten when it has had no sample for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(3);
+/// A difference in latency that is too small to change the choice of replicas.
+pub(super) const MARGIN: Duration = Duration::from_micros(500);
+/// The excess over the fastest peer from which a window counts as evidence that a slow peer should not propose.
+const EVIDENCE_EXCESS_MIN: Duration = Duration::from_millis(2);
+/// The evidence at which a slow peer stops being a proposer. Each such window adds 1, and any other takes 2 away.
+const EVIDENCE_NEEDED: u8 = 8;
+
+/// The recent response times of one peer for one kind of request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Estimate {
+    /// The sum and the number of the samples in the current window.
+    sum_ns: u64,
+    samples: u64,
+    /// The means of the last `windows` windows that had samples, the newest first.
+    means: [Duration; WINDOWS_KEPT],
+    windows: usize,
+    /// When the newest window with samples was closed.
+    updated: Instant,
+    /// The median of `means`, once there are enough of them.
+    typical: Option<Duration>,
+    is_slow: bool,
+    /// Grows while windows are slow, and stays at `EVIDENCE_NEEDED` for as long as the peer is slow.
+    evidence: u8,
+}
+
+impl Estimate {
+    pub(super) fn add(&mut self, took: Duration) {
+        self.sum_ns = self.sum_ns.saturating_add(nanos(took));
+        self.samples += 1;
+    }
+
+    /// Ends the current window, and returns the new estimate.
+    pub(super) fn close_window(&mut self, now: Instant) -> Option<Duration> {
+        if let Some(mean_ns) = self.sum_ns.checked_div(self.samples) {
+            self.means.rotate_right(1);
+            self.means[0] = Duration::from_nanos(mean_ns);
+            self.windows = WINDOWS_KEPT.min(self.windows + 1);
+            (self.sum_ns, self.samples, self.updated) = (0, 0, now);
+            let mut sorted = self.means;
+            sorted[..self.windows].sort_unstable();
+            self.typical = (self.windows >= WINDOWS_MIN).then_some(sorted[self.windows / 2]);
+        } else if now.since(self.updated) >= FORGET_AFTER {
+            *self = Estimate::default();
+        }
+        self.typical
+    }
+
+    /// Decides whether the peer is slow, given the lowest estimate of all peers. A peer becomes slow when its remembered
+    /// windows took more than twice as long as that, plus [`MARGIN`]. It stays slow until they are within half of that
+    /// distance, so that a peer near the threshold does not change sides all the time. Among [`WINDOWS_KEPT`] windows,
+    /// one exception is allowed in either case.
+    pub(super) fn compare_with(&mut self, fastest: Option<Duration>, now: Instant) {
+        let Some(fastest) = fastest.filter(|_| self.typical.is_some()) else {
+            (self.is_slow, self.evidence) = (false, 0);
+            return;
+        };
+        let (distance, exceptions) = (fastest + MARGIN, self.windows / WINDOWS_KEPT);
+        let above = |limit| {
+            self.means[..self.windows]
+                .iter()
+                .filter(|mean| **mean > limit)
+                .count()
+        };
+        self.is_slow = match self.is_slow {
+            true => above(fastest + distance / 2) > exceptions,
+            false => above(fastest + distance) + exceptions >= self.windows,
+        };
+        if self.updated == now && !self.is_persistently_slow() {
+            self.evidence = match self.means[0] > fastest + distance.max(EVIDENCE_EXCESS_MIN) {
+                true => EVIDENCE_NEEDED.min(self.evidence + 1),
+                false => self.evidence.saturating_sub(2),
+            };
+        }
+    }
+
+    /// The estimated response time, or `None` if there are too few recent samples.
+    pub(super) fn typical(&self) -> Option<Duration> {
+        self.typical
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
+    /// True if the peer has been slow in so many windows that chance is very unlikely to be the cause.
+    pub(super) fn is_persistently_slow(&self) -> bool {
+        self.is_slow && self.evidence == EVIDENCE_NEEDED
+    }
+}

@@ -1,0 +1,214 @@
+//! Pure. The measured latency of each peer, and the choices that follow from it: which replicas a request asks first,
+//! when a read also asks the others, and when a hedged request is sent.
+//!
+//! - `estimate` turns the response times of one kind of request into an estimate, and decides when a peer is slow.
+//! - `hedge` has the delay and the budget of hedged requests.
+//! - `proposer` chooses the proposer of a key, so that all nodes converge on the same one.
+//!
+//! Each core measures for itself, from the responses to requests that it sends anyway. A peer is compared only with the
+//! other peers, and only on requests of the same kind. Latency changes the order in which replicas are asked, but never
+//! which replicas count or how many must reply, so a wrong estimate cannot break a guarantee.
+
+mod estimate;
+mod hedge;
+pub(crate) mod proposer;
+
+use std::time::Duration;
+
+use self::estimate::{Estimate, MARGIN};
+use self::hedge::{Budget, Tail};
+use super::{PeerState, Target};
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+
+/// The length of the windows in which response times are averaged. The order of the peers changes at most this often.
+const WINDOW: Duration = Duration::from_millis(100);
+/// The minimum time between two reads that ask all replicas in order to measure them.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A kind of request whose response time is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Measured {
+    /// A ping, which takes the time of the network and of the peer's queue.
+    Ping,
+    /// A read of a row or digest, which may also wait for the peer's disk.
+    Read,
+    /// A write, which waits for the sync of the peer's log.
+    Write,
+    /// The version query before a write, which needs no disk and is therefore compared with pings.
+    Query,
+}
+
+/// The number of estimates for each peer.
+const ESTIMATES: usize = 3;
+
+/// What one core has measured of all peers.
+#[derive(Debug)]
+pub(crate) struct Latencies {
+    me: NodeId,
+    /// Indexed by [`NodeId`]. This node's own entry stays empty.
+    peers: Vec<PeerLatency>,
+    window_ends: Instant,
+    next_probe: Instant,
+    /// True if the reads of some peer take so long that another peer could be much faster.
+    has_long_reads: bool,
+    budget: Budget,
+}
+
+/// What one core has measured of one peer.
+#[derive(Clone, Debug, Default)]
+struct PeerLatency {
+    /// The estimates for the round trip, for reads and for writes.
+    estimates: [Estimate; ESTIMATES],
+    tail: Tail,
+    /// 0 unless the peer is slow. Otherwise it grows with the logarithm of the peer's latency.
+    slowness: u32,
+    is_in_other_zone: bool,
+}
+
+impl Latencies {
+    pub(crate) fn new(members: usize, me: NodeId) -> Latencies {
+        Latencies {
+            me,
+            peers: vec![PeerLatency::default(); members],
+            window_ends: Instant::default(),
+            next_probe: Instant::default(),
+            has_long_reads: false,
+            budget: Budget::default(),
+        }
+    }
+
+    /// Records whether a member, which may be new, is in another zone than this node.
+    pub(crate) fn set_member(&mut self, node: NodeId, is_in_other_zone: bool) {
+        let len = self.peers.len().max(node.index() + 1);
+        self.peers.resize_with(len, PeerLatency::default);
+        self.peers[node.index()].is_in_other_zone = is_in_other_zone;
+    }
+
+    /// Records the time from a request to its response.
+    pub(crate) fn on_response(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        kind: Measured,
+        took: Duration,
+    ) {
+        self.tick(now);
+        self.add_sample(node, kind, took);
+        if matches!(kind, Measured::Read | Measured::Query) {
+            self.peers[node.index()].tail.add(took);
+        }
+    }
+
+    /// Adds a sample to a peer's estimate. The age of an overdue request is a sample too, because a peer whose disk
+    /// hangs still answers pings, and would otherwise never be found slow.
+    pub(crate) fn add_sample(&mut self, node: NodeId, kind: Measured, took: Duration) {
+        let [round_trip, read, write] = &mut self.peers[node.index()].estimates;
+        match kind {
+            Measured::Ping | Measured::Query => round_trip.add(took),
+            Measured::Read => read.add(took),
+            Measured::Write => write.add(took),
+        }
+    }
+
+    /// Closes the current window if it has ended, and decides again which peers are slow.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        if now < self.window_ends {
+            return;
+        }
+        self.window_ends = now + WINDOW;
+        for kind in 0..ESTIMATES {
+            let estimates = self.peers.iter_mut().map(|peer| &mut peer.estimates[kind]);
+            let fastest = estimates.filter_map(|it| it.close_window(now)).min();
+            for peer in &mut self.peers {
+                peer.estimates[kind].compare_with(fastest, now);
+            }
+        }
+        self.has_long_reads = false;
+        for peer in &mut self.peers {
+            let micros = peer.slow_latency().map(|latency| latency.as_micros());
+            peer.slowness = micros.map_or(0, |micros| micros.max(2).ilog2());
+            let [round_trip, read, _] = peer.estimates.each_ref().map(Estimate::typical);
+            peer.tail.limit(round_trip.max(read));
+            self.has_long_reads |= read > Some(MARGIN);
+        }
+    }
+
+    /// True if the peer answers some kind of request much later than the fastest peer does.
+    pub(crate) fn is_slow(&self, node: NodeId) -> bool {
+        self.peers[node.index()].slowness > 0
+    }
+
+    /// True if the peer has been slow for long enough to justify a change of proposers. During such a change, two
+    /// proposers may preempt each other.
+    pub(crate) fn is_persistently_slow(&self, node: NodeId) -> bool {
+        let estimates = &self.peers[node.index()].estimates;
+        estimates.iter().any(Estimate::is_persistently_slow)
+    }
+
+    pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
+        self.peers[node.index()].is_in_other_zone
+    }
+
+    /// Sorts replicas in the order in which they are asked: this node, then the peers that are not slow, with those of
+    /// this node's zone first, and then the slow peers from the fastest to the slowest.
+    ///
+    /// Among equals, the peer whose id follows this node's comes first. Most requests of a core therefore go to one
+    /// peer and leave in one write, while different nodes prefer different peers.
+    pub(crate) fn sort(&self, targets: &mut [Target]) {
+        targets.sort_unstable_by_key(|&Target { node, .. }| {
+            let peer = &self.peers[node.index()];
+            (
+                node != self.me,
+                peer.slowness,
+                peer.is_in_other_zone,
+                node < self.me,
+                node,
+            )
+        });
+    }
+
+    /// True if one of these replicas is slow, and could be asked.
+    pub(crate) fn has_slow(&self, targets: &[Target]) -> bool {
+        let mut usable = targets.iter().filter(|it| it.state != PeerState::Down);
+        usable.any(|it| self.is_slow(it.node))
+    }
+
+    /// Decides whether a read that needs `needed` of its replicas is a probe, which asks all of them. Probes show that
+    /// a slow replica has recovered, or that another replica reads faster than the preferred one. Probes for the second
+    /// purpose use the budget of hedged requests.
+    pub(crate) fn take_probe(&mut self, now: Instant, targets: &[Target], needed: u16) -> bool {
+        let is_probe = now >= self.next_probe
+            && targets.len() > usize::from(needed)
+            && (self.has_slow(targets) || self.has_long_reads && self.budget.spend_if_ample());
+        if is_probe {
+            self.next_probe = now + PROBE_INTERVAL;
+        }
+        is_probe
+    }
+
+    /// Counts a request that has been sent to the replicas `asked`, and returns the delay of its hedged request.
+    pub(crate) fn start_request(&mut self, asked: impl Iterator<Item = NodeId>) -> Duration {
+        let peers = asked.filter(|node| *node != self.me);
+        let delay = peers
+            .map(|node| self.peers[node.index()].tail.delay())
+            .max();
+        self.budget.admit(delay.unwrap_or(Tail::default().delay()))
+    }
+
+    /// Counts a hedged request that has been sent.
+    pub(crate) fn on_hedge(&mut self) {
+        self.budget.spend();
+    }
+}
+
+impl PeerLatency {
+    /// The highest latency among the kinds of request for which the peer is slow, or `None` if it is not slow.
+    fn slow_latency(&self) -> Option<Duration> {
+        let slow = self.estimates.iter().filter(|it| it.is_slow());
+        slow.filter_map(Estimate::typical).max()
+    }
+}
+
+#[cfg(test)]
+mod tests;

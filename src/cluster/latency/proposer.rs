@@ -1,0 +1,267 @@
+//! Pure. Chooses the proposer for the conditional writes of a key. Any choice is safe, but two proposers of one key
+//! preempt each other, so all nodes should make the same choice.
+//!
+//! The proposer is the first replica in ring order that is up. Slow replicas are skipped if the others are a majority.
+//!
+//! A node cannot measure that it is slow itself, so it learns that from its peers. While it gets requests to propose,
+//! it periodically asks the later replicas of a key whether they have taken over. A replica that regards itself as the
+//! key's proposer confirms that, and becomes the *successor* of the node that asked. That node then forwards its own
+//! requests to the successor and refuses those of others, until the successor refuses a request or forwards one to it.
+
+use std::time::Duration;
+
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+
+/// How long a peer counts as a successor after it has last served a request as one.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum time between two searches for a successor.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// One replica of a key, as this core sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate {
+    pub node: NodeId,
+    pub is_up: bool,
+    pub is_slow: bool,
+    /// True if the replica has recently confirmed that it proposes in place of this node.
+    pub is_successor: bool,
+}
+
+/// The node that is to propose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proposer {
+    /// This node, which need not be a replica.
+    Local,
+    /// The replica at this position.
+    Peer(usize),
+    /// The replica at this position, which has taken over from this node.
+    Successor(usize),
+}
+
+/// Chooses the proposer among the replicas of a key, which are in ring order. Those before position `from` have refused
+/// the request or have been skipped.
+pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Proposer {
+    if replicas.iter().take(from).any(|it| it.node == me) {
+        return Proposer::Local;
+    }
+    let fast = replicas.iter().filter(|it| it.is_up && !it.is_slow).count();
+    let skips_slow = 2 * fast > replicas.len();
+    let is_usable = |it: &Candidate| it.is_up && !(skips_slow && it.is_slow);
+    let mut usable = replicas
+        .iter()
+        .enumerate()
+        .skip(from)
+        .filter(|(_, it)| is_usable(it));
+    match usable.next() {
+        Some((at, first)) if first.node != me => Proposer::Peer(at),
+        _ => usable
+            .find(|(_, it)| it.is_successor)
+            .map_or(Proposer::Local, |(at, _)| Proposer::Successor(at)),
+    }
+}
+
+/// True if this node proposes a request that `sender` has forwarded to it. Otherwise the sender tries the next replica,
+/// and finally proposes the request itself.
+pub(crate) fn accepts(replicas: &[Candidate], me: NodeId, sender: NodeId) -> bool {
+    let Some(own) = replicas.iter().position(|it| it.node == me) else {
+        return true;
+    };
+    // A sender that precedes this node relies on this node having taken over. Any other sender has found the earlier
+    // replicas unusable, so this node does not consider them either.
+    let sender_precedes = replicas[..own].iter().any(|it| it.node == sender);
+    match choose(replicas, me, if sender_precedes { 0 } else { own }) {
+        Proposer::Local => true,
+        Proposer::Successor(at) => replicas[at].node == sender,
+        Proposer::Peer(_) => false,
+    }
+}
+
+/// True if a request makes this node a proposer of the key, unless a later replica has taken over. `from` is as for
+/// [`choose`], and `sender` is the node that has forwarded the request, if any.
+pub(crate) fn may_have_successor(
+    replicas: &[Candidate],
+    me: NodeId,
+    from: usize,
+    sender: Option<NodeId>,
+) -> bool {
+    let position = |node| replicas.iter().position(|it| it.node == node);
+    let is_fallback =
+        sender.is_some_and(|sender| position(sender).is_none_or(|at| Some(at) > position(me)));
+    let has_later = position(me).is_some_and(|at| at + 1 < replicas.len());
+    has_later && (is_fallback || !matches!(choose(replicas, me, from), Proposer::Peer(_)))
+}
+
+/// The peers that have confirmed that they propose in place of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Successors {
+    /// Each successor, with the time of its last confirmation.
+    confirmed: Vec<(NodeId, Instant)>,
+    next_search: Instant,
+}
+
+impl Successors {
+    pub(crate) fn contains(&self, node: NodeId, now: Instant) -> bool {
+        let mut confirmed = self.confirmed.iter();
+        confirmed.any(|(it, at)| *it == node && now.since(*at) < SUCCESSOR_TIMEOUT)
+    }
+
+    pub(crate) fn confirm(&mut self, node: NodeId, now: Instant) {
+        self.remove(node);
+        self.confirmed.push((node, now));
+    }
+
+    pub(crate) fn remove(&mut self, node: NodeId) {
+        self.confirmed.retain(|(it, _)| *it != node);
+    }
+
+    /// Returns true, at most once per interval, if this node may ask its peers whether they have taken over.
+    pub(crate) fn take_search(&mut self, now: Instant) -> bool {
+        let is_due = now >= self.next_search;
+        if is_due {
+            self.next_search = now + SEARCH_INTERVAL;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses replicas such as `0s,1!,2+`: `s` is slow, `!` is not up, and `+` is a successor.
+    fn replicas(list: &str) -> Vec<Candidate> {
+        let candidate = |word: &str| Candidate {
+            node: NodeId(word[..1].parse().expect("a digit")),
+            is_up: !word.contains('!'),
+            is_slow: word.contains('s'),
+            is_successor: word.contains('+'),
+        };
+        list.split(',').map(candidate).collect()
+    }
+
+    #[test]
+    fn the_first_replica_proposes_unless_a_fast_majority_can_do_without_it() {
+        for (list, me, from, expected) in [
+            ("0,1,2", 2, 0, Proposer::Peer(0)),
+            ("0,1,2", 0, 0, Proposer::Local),
+            ("0s,1,2", 2, 0, Proposer::Peer(1)),
+            ("0s,1,2", 1, 0, Proposer::Local),
+            ("0s,1s,2", 2, 0, Proposer::Peer(0)),
+            ("0s,1!,2", 2, 0, Proposer::Peer(0)),
+            ("0,1,2", 9, 2, Proposer::Peer(2)),
+            ("0,1,2", 9, 3, Proposer::Local),
+            ("0,1,2+", 0, 0, Proposer::Successor(2)),
+            ("0,1s+,2", 0, 0, Proposer::Local),
+            ("0,1s+,2s", 0, 0, Proposer::Successor(1)),
+            ("0,1+!,2", 0, 0, Proposer::Local),
+            ("0,1+,2+", 0, 2, Proposer::Local),
+            ("0,1,2+", 1, 0, Proposer::Peer(0)),
+        ] {
+            let chosen = choose(&replicas(list), NodeId(me), from);
+            assert_eq!(chosen, expected, "{list} at {me} from {from}");
+        }
+    }
+
+    #[test]
+    fn a_forwarded_request_is_refused_only_if_another_replica_should_propose() {
+        for (list, me, sender, expected) in [
+            ("0,1,2", 0, 2, true),
+            ("0,1,2", 1, 2, true),
+            ("0,1,2", 1, 9, true),
+            ("0,1,2", 1, 0, false),
+            ("0s,1,2", 1, 0, true),
+            ("0s,1,2", 2, 0, false),
+            ("0,1+,2", 0, 2, false),
+            ("0,1+,2", 0, 1, true),
+        ] {
+            let accepted = accepts(&replicas(list), NodeId(me), NodeId(sender));
+            assert_eq!(accepted, expected, "{list} at {me} from {sender}");
+        }
+    }
+
+    #[test]
+    fn only_a_node_that_would_propose_searches_for_a_successor() {
+        for (me, from, sender, expected) in [
+            (0, 0, None, true),
+            (1, 0, None, false),
+            (1, 1, None, true),
+            (1, 0, Some(2), true),
+            (1, 0, Some(0), false),
+            (2, 2, None, false),
+            (9, 3, None, false),
+        ] {
+            let searches =
+                may_have_successor(&replicas("0,1,2"), NodeId(me), from, sender.map(NodeId));
+            assert_eq!(searches, expected, "{me} {from} {sender:?}");
+        }
+    }
+
+    #[test]
+    fn a_successor_is_forgotten_unless_it_keeps_serving() {
+        let (mut successors, node, start) = (Successors::default(), NodeId(1), Instant(0));
+        successors.confirm(node, start);
+        assert!(successors.contains(node, start) && !successors.contains(NodeId(2), start));
+        assert!(!successors.contains(node, start + SUCCESSOR_TIMEOUT));
+        successors.confirm(node, start + SEARCH_INTERVAL);
+        assert!(successors.contains(node, start + SUCCESSOR_TIMEOUT));
+        assert!(successors.take_search(start) && !successors.take_search(start));
+        assert!(successors.take_search(start + SEARCH_INTERVAL));
+    }
+
+    /// Nodes are spread over two sites at random, and each regards the other site as slow.
+    #[test]
+    fn the_nodes_of_two_sites_converge_on_one_proposer() {
+        const NODES: u16 = 7;
+        let mut contested = 0;
+        for seed in 0..500 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let sites: Vec<bool> = (0..NODES).map(|_| rng.bool()).collect();
+            let mut ring: Vec<NodeId> = (0..NODES).map(NodeId).collect();
+            rng.shuffle(&mut ring);
+            ring.truncate(rng.usize(1..=6));
+            let view = |me: NodeId, successors: &[(NodeId, NodeId)]| -> Vec<Candidate> {
+                let candidate = |node: &NodeId| Candidate {
+                    node: *node,
+                    is_up: true,
+                    is_slow: sites[node.index()] != sites[me.index()],
+                    is_successor: successors.contains(&(me, *node)),
+                };
+                ring.iter().map(candidate).collect()
+            };
+            let proposer_of = |me: NodeId, successors: &[(NodeId, NodeId)]| {
+                let mut from = 0;
+                while let Proposer::Peer(at) | Proposer::Successor(at) =
+                    choose(&view(me, successors), me, from)
+                {
+                    if accepts(&view(ring[at], successors), ring[at], me) {
+                        return ring[at];
+                    }
+                    from = at + 1;
+                }
+                me
+            };
+            let mut successors = Vec::new();
+            for round in 0.. {
+                let nodes = (0..NODES).map(NodeId);
+                let mut proposers: Vec<NodeId> =
+                    nodes.map(|me| proposer_of(me, &successors)).collect();
+                proposers.sort_unstable();
+                proposers.dedup();
+                if proposers.len() == 1 {
+                    break;
+                }
+                assert!(round < ring.len(), "seed {seed}: {proposers:?}");
+                contested += usize::from(round == 0);
+                for me in proposers {
+                    for later in ring.iter().skip_while(|it| **it != me).skip(1) {
+                        if accepts(&view(*later, &successors), *later, me) {
+                            successors.push((me, *later));
+                        }
+                    }
+                }
+            }
+        }
+        assert!(contested > 20, "{contested}");
+    }
+}

@@ -1,0 +1,388 @@
+//! Tests of how replicas and proposers are chosen when one member is distant or overloaded. All times are virtual.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use super::replication::read_local;
+use super::*;
+use crate::base::version::Version;
+use crate::http::request::Method;
+use crate::node::tests::client::POLL_PAUSE_MIN;
+
+/// The round trip to a distant member, and the additional time of each operation of a slow disk.
+const DELAY: Duration = Duration::from_millis(40);
+/// The time within which the others notice that a member is slow, or has recovered.
+const NOTICE_TIME: Duration = Duration::from_secs(3);
+const KEYS: usize = 200;
+
+/// The way in which a member is slow.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Cause {
+    Distance,
+    Disk,
+    /// The process runs for a tenth of the time.
+    Cpu,
+}
+
+/// A cluster with W = R = 2 and some keys, and the member that is slow, if any.
+struct Scene {
+    cluster: TestCluster,
+    slow: Option<(u16, Cause)>,
+    /// The origins of the versions in all responses.
+    origins: Rc<RefCell<BTreeSet<u32>>>,
+    /// True while two proposers may compete for a key.
+    allows_unknown: bool,
+}
+
+/// Builds the request with this number.
+type Request = fn(u64) -> String;
+
+fn read(n: u64) -> String {
+    get(&format!("/get?key=k{}", n % KEYS as u64))
+}
+
+fn write(n: u64) -> String {
+    put(&format!("w{n}"), "v")
+}
+
+fn create(n: u64) -> String {
+    put_with("if=absent", &format!("c{n}"), "v")
+}
+
+fn others(node: u16) -> [u16; 2] {
+    [(node + 1) % NODES, (node + 2) % NODES]
+}
+
+/// Sends a request. Returns the response, the time until its head arrived, and the version in that head.
+async fn timed(client: &mut Client, request: &str) -> (String, Duration, Option<Version>) {
+    let start = client.rt.now();
+    client.send(request.as_bytes()).await;
+    client
+        .net
+        .set_interest(client.token, true, false)
+        .expect("a socket");
+    while !client.input.windows(4).any(|it| it == b"\r\n\r\n") {
+        client
+            .net
+            .park(None, &mut |_| false)
+            .await
+            .expect("a network");
+        client.receive();
+    }
+    let took = client.rt.now().since(start);
+    let head = String::from_utf8_lossy(&client.input);
+    let version = head
+        .lines()
+        .find_map(|line| Version::parse(line.strip_prefix("X-KV-Version: ")?.as_bytes()));
+    let response = client.read_response(Method::Get).await;
+    (response, took, version)
+}
+
+impl Scene {
+    fn of(cluster: TestCluster) -> Scene {
+        Scene {
+            cluster,
+            slow: None,
+            origins: Rc::default(),
+            allows_unknown: false,
+        }
+    }
+
+    fn new(seed: u64, on_disk: bool) -> Scene {
+        let mut cluster = with_majorities(seed);
+        cluster.on_disk = on_disk;
+        cluster.world.end_stalls();
+        let cluster = cluster.started();
+        fill(&cluster, A, "w=3", KEYS);
+        Scene::of(cluster)
+    }
+
+    fn set_slow(&mut self, slow: Option<(u16, Cause)>) {
+        self.slow = slow;
+        let delay = |node, cause| DELAY * u32::from(slow == Some((node, cause)));
+        let world = &self.cluster.world;
+        for node in [A, B, C] {
+            world.disk(ip_of(node)).slow_down(delay(node, Cause::Disk));
+            for other in others(node) {
+                let round_trip = delay(node, Cause::Distance) + delay(other, Cause::Distance);
+                world.delay_link(ip_of(node), ip_of(other), round_trip / 2);
+            }
+        }
+    }
+
+    /// Runs one client at each of `nodes` for `span`, with a pause after each request. Returns the sorted latencies at
+    /// each node.
+    fn load(
+        &self,
+        nodes: &[u16],
+        request: Request,
+        span: Duration,
+        pause: Duration,
+    ) -> Vec<Vec<Duration>> {
+        let (world, results) = (&self.cluster.world, Rc::new(RefCell::new(Vec::new())));
+        let (until, seed) = (world.now() + span, world.seed());
+        for &node in nodes {
+            let (rt, results) = (self.cluster.client.clone(), Rc::clone(&results));
+            let (origins, allows_unknown) = (Rc::clone(&self.origins), self.allows_unknown);
+            self.cluster.client.spawn(async move {
+                let (mut client, mut times) =
+                    (Client::connect(&rt, address(node), seed), Vec::new());
+                while rt.now() < until {
+                    let request = request(rt.entropy());
+                    let (response, took, version) = timed(&mut client, &request).await;
+                    let is_expected = response.starts_with("200 ")
+                        || allows_unknown && response.contains("outcome: unknown");
+                    assert!(is_expected, "SEED={seed}: {request}: {response}");
+                    origins.borrow_mut().extend(version.map(|it| it.origin));
+                    times.push(took);
+                    rt.sleep(pause).await;
+                }
+                times.sort_unstable();
+                results.borrow_mut().push(times);
+            });
+        }
+        while results.borrow().len() < nodes.len() {
+            if let Some((node, Cause::Cpu)) = self.slow {
+                world.pause(ip_of(node));
+                world.run_for(Duration::from_millis(63));
+                world.resume(ip_of(node));
+            }
+            world.run_for(Duration::from_millis(7));
+        }
+        results.take()
+    }
+
+    /// Returns the highest median and the highest 90th percentile of the latencies at these nodes, once the nodes have
+    /// had time to notice a change.
+    fn percentiles(&self, nodes: &[u16], request: Request) -> [Duration; 2] {
+        if self.slow.is_some() {
+            self.load(nodes, request, NOTICE_TIME, Duration::from_millis(20));
+        }
+        let all = self.load(
+            nodes,
+            request,
+            Duration::from_millis(400),
+            Duration::from_millis(5),
+        );
+        [50, 90].map(|percent| {
+            let each = all.iter().map(|times| times[times.len() * percent / 100]);
+            each.max().expect("a node")
+        })
+    }
+
+    /// Returns the share of the reads through `node` that reach `replica`. It needs a cluster that reads from disk.
+    fn share_of_reads(&self, node: u16, replica: u16) -> f64 {
+        let misses = || [replica, node].map(|it| self.cluster.metric(it, "cache_misses"));
+        let before = misses();
+        self.load(
+            &[node],
+            read,
+            Duration::from_secs(1),
+            Duration::from_millis(2),
+        );
+        let after = misses();
+        (after[0] - before[0]) as f64 / (after[1] - before[1]) as f64
+    }
+}
+
+fn assert_others_are_not_slowed(cause: Cause) {
+    for slow in [A, B, C] {
+        for (name, request) in [
+            ("read", read as Request),
+            ("write", write),
+            ("create", create),
+        ] {
+            let mut scene = Scene::new(slow.into(), name == "read");
+            let healthy = scene.percentiles(&others(slow), request);
+            scene.set_slow(Some((slow, cause)));
+            let degraded = scene.percentiles(&others(slow), request);
+            assert!(
+                (0..2).all(|at| degraded[at] <= healthy[at] * 3 / 2),
+                "{name} with node {slow} slow: {degraded:?} instead of {healthy:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_distant_member_does_not_slow_requests_through_the_others() {
+    assert_others_are_not_slowed(Cause::Distance);
+}
+
+#[test]
+fn a_member_with_a_slow_disk_does_not_slow_requests_through_the_others() {
+    assert_others_are_not_slowed(Cause::Disk);
+}
+
+#[test]
+fn a_member_with_a_throttled_cpu_does_not_slow_requests_through_the_others() {
+    assert_others_are_not_slowed(Cause::Cpu);
+}
+
+#[test]
+fn scans_avoid_a_distant_member() {
+    for slow in [A, B, C] {
+        let mut scene = Scene::new(slow.into(), false);
+        scene.set_slow(Some((slow, Cause::Distance)));
+        let [_, p90] = scene.percentiles(&others(slow), |_| get("/scan?limit=1"));
+        assert!(p90 < DELAY / 2, "node {slow}: {p90:?}");
+    }
+}
+
+#[test]
+fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
+    for cause in [Cause::Distance, Cause::Disk] {
+        let mut scene = Scene::new(1, true);
+        for (slow, expected) in [
+            (None, 0.95..1.05),
+            (Some((B, cause)), 0.02..0.2),
+            (None, 0.95..1.05),
+        ] {
+            scene.set_slow(slow);
+            scene.load(&[A], read, NOTICE_TIME, Duration::from_millis(20));
+            let share = scene.share_of_reads(A, B);
+            assert!(expected.contains(&share), "{cause:?}, {slow:?}: {share}");
+        }
+    }
+}
+
+#[test]
+fn reads_avoid_a_member_whose_disk_hangs() {
+    let scene = Scene::new(1, true);
+    scene
+        .cluster
+        .world
+        .disk(ip_of(B))
+        .slow_down(Duration::from_secs(60));
+    scene.load(&[A], read, 2 * NOTICE_TIME, Duration::from_millis(20));
+    let [_, p90] = scene.percentiles(&[A], read);
+    assert!(p90 < Duration::from_millis(5), "{p90:?}");
+}
+
+/// The simulated network and disks stall at random, for up to 30 ms. With the distance, every reply takes longer.
+#[test]
+fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
+    for (seed, round_trip) in [(0, Duration::ZERO), (1, Duration::ZERO), (2, DELAY)] {
+        let cluster = with_majorities(seed).started();
+        fill(&cluster, A, "w=3", KEYS);
+        for (from, to) in [A, B, C]
+            .into_iter()
+            .flat_map(|it| others(it).map(|to| (it, to)))
+        {
+            cluster
+                .world
+                .delay_link(ip_of(from), ip_of(to), round_trip / 2);
+        }
+        let scene = Scene::of(cluster);
+        for request in [read as Request, write] {
+            scene.load(
+                &[A; 4],
+                request,
+                Duration::from_secs(1),
+                Duration::from_millis(2),
+            );
+            let before = scene.cluster.metric(A, "hedged_requests");
+            let times = scene.load(
+                &[A; 4],
+                request,
+                NOTICE_TIME + 200 * round_trip,
+                Duration::from_millis(2),
+            );
+            let requests = times.concat().len() as u64;
+            let hedged = scene.cluster.metric(A, "hedged_requests") - before;
+            assert!(
+                requests > 400 && hedged * 20 <= requests,
+                "SEED={seed}: {hedged} of {requests}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_sudden_stall_of_the_preferred_peer_costs_a_read_about_a_millisecond() {
+    let scene = Scene::new(1, false);
+    scene.percentiles(&[A], read);
+    scene.cluster.world.pause(ip_of(B));
+    let times = scene
+        .load(&[A], read, Duration::from_millis(10), POLL_PAUSE_MIN)
+        .concat();
+    assert!(
+        times.iter().all(|it| *it < Duration::from_millis(5)),
+        "{times:?}"
+    );
+    assert!(scene.cluster.metric(A, "hedged_requests") > 0);
+}
+
+#[test]
+fn a_slow_member_gets_every_write_and_answers_from_its_own_replica() {
+    let mut scene = Scene::new(2, false);
+    scene.set_slow(Some((C, Cause::Disk)));
+    scene.percentiles(&[A, B, C], write);
+    let cluster = &scene.cluster;
+    for n in 0..20 {
+        assert_eq!(cluster.request(A, &put(&format!("a{n}"), "v")), "200 OK");
+        let (key, start) = (format!("c{n}"), cluster.world.now());
+        assert_eq!(cluster.request(C, &put_with("w=1", &key, "v")), "200 OK");
+        assert!(
+            cluster.world.now().since(start) >= DELAY,
+            "the write waits for the local disk"
+        );
+        assert_eq!(read_local(cluster, C, &key), "200 v");
+    }
+    cluster.world.run_for(NOTICE_TIME);
+    assert_eq!(cluster.metric(A, "hints_kept"), 0);
+    [A, B]
+        .into_iter()
+        .for_each(|node| cluster.world.pause(ip_of(node)));
+    for n in 0..20 {
+        assert_eq!(read_local(cluster, C, &format!("a{n}")), "200 v");
+    }
+}
+
+#[test]
+fn read_repair_reaches_a_distant_member() {
+    let mut scene = Scene::new(3, false);
+    let cluster = &scene.cluster;
+    cluster.stop(C);
+    for n in 0..4 {
+        assert_eq!(cluster.request(A, &put(&format!("k{n}"), "new")), "200 OK");
+    }
+    cluster.world.run_for(NOTICE_TIME);
+    cluster.stop(A);
+    cluster.lose_hints(A);
+    scene.set_slow(Some((C, Cause::Distance)));
+    let cluster = &scene.cluster;
+    [A, C].into_iter().for_each(|node| cluster.boot(node));
+    cluster.world.run_for(SETTLE_TIME);
+    scene.load(
+        &[B],
+        |n| read(n % 4),
+        Duration::from_secs(1),
+        POLL_PAUSE_MIN,
+    );
+    cluster.world.run_for(NOTICE_TIME);
+    [A, B]
+        .into_iter()
+        .for_each(|node| cluster.world.pause(ip_of(node)));
+    for n in 0..4 {
+        assert_eq!(read_local(cluster, C, &format!("k{n}")), "200 new");
+    }
+}
+
+/// Clients at all nodes write one key. The origin of a version shows which core has proposed it.
+#[test]
+fn all_nodes_converge_on_one_proposer_whichever_member_is_distant() {
+    let update: Request = |_| put_with("if=present", "k0", "v");
+    for slow in [A, B, C] {
+        let mut scene = Scene::new(slow.into(), false);
+        for slow in [Some((slow, Cause::Distance)), None] {
+            scene.set_slow(slow);
+            for allows_unknown in [true, false] {
+                scene.allows_unknown = allows_unknown;
+                scene.origins.take();
+                scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(30));
+            }
+            assert_eq!(scene.origins.take().len(), 1, "{slow:?}");
+        }
+    }
+}
