@@ -106,6 +106,8 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     wait_for_element_text(browser, "#sentence", "All 3 members are up");
     wait_for_element_text(browser, "#ring", "<u>a</u> 33 % east 67 %");
     wait_for_element_text(browser, "tbody", &format!("{c} zone <u>a</u>"));
+    wait_for_element_text(browser, "tbody", "round trip ");
+    wait_for_element_text(browser, "tbody", "B sent to other zones");
     assert_no_overflow(browser);
     third.kill();
     put(&first, "/put", "a", "1");
@@ -171,6 +173,8 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"l0_files":99}"#, "c:1 writes faster than it compacts"),
     (r#"{"dirty_slices":5}"#, "c:1 is sending writes that others have missed"),
     (r#"{"version":"9.0.0"}"#, "and 9.0.0: finish the upgrade"),
+    (r#"{"slow_peers":[{"name":"b:1","latency_us":40200}]}"#, "b:1 is slow (40 ms), so the others avoid it: check its disk"),
+    (r#"{"zone":"west","slow_peers":[{"name":"a:1","latency_us":9000},{"name":"b:1","latency_us":8000}]}"#, "a:1 and b:1 are slow (9 ms) for other zones"),
     (r#"{"age_ms":9000}"#, "No figures come from c:1"),
     (r#"{"certificate_seconds":3000000}"#, "All 3 members are up"),
 ];

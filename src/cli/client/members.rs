@@ -371,18 +371,33 @@ fn table(cluster: &Value) -> String {
             cluster["w"], cluster["r"], cluster["virtual_nodes"]
         ),
     };
-    let mut rows = vec![["MEMBER", "STATE", "COPIES", "DATA", "ZONE", ""].map(str::to_owned)];
-    rows.extend(members.iter().map(member_row));
+    let headings = [
+        "MEMBER",
+        "STATE",
+        "COPIES",
+        "DATA",
+        "ZONE",
+        "LATENCY",
+        "CROSS-ZONE",
+        "",
+    ];
+    let mut rows = vec![headings.map(str::to_owned)];
+    rows.extend(members.iter().map(|member| member_row(member, members)));
     // The minimum widths keep the columns in place while states and sizes change.
-    for line in text_table::align(&rows, [0, 8, 0, 9, 8, 0]) {
+    for line in text_table::align(&rows, [0, 8, 0, 9, 8, 8, 0, 0]) {
         out.push_str(&line);
         out.push('\n');
     }
     out
 }
 
-/// Returns the cells of the columns MEMBER, STATE, COPIES, DATA and ZONE, and the remark.
-fn member_row(member: &Value) -> [String; 6] {
+/// Returns the cells of the columns MEMBER, STATE, COPIES, DATA, ZONE, LATENCY and CROSS-ZONE, and the remark.
+fn member_row(member: &Value, members: &[Value]) -> [String; 8] {
+    let latency = member["latency_us"].as_u64().map(show_latency);
+    let cross_zone = member["cross_zone_bytes"]
+        .as_u64()
+        .filter(|bytes| *bytes > 0)
+        .map(show_bytes);
     let data = member["data_bytes"].as_u64().map(show_bytes);
     let zone = Some(text(&member["zone"])).filter(|zone| !zone.is_empty());
     [
@@ -391,12 +406,26 @@ fn member_row(member: &Value) -> [String; 6] {
         member["copies"].to_string(),
         data.unwrap_or_else(|| "-".to_owned()),
         zone.unwrap_or_else(|| "-".to_owned()),
-        note(member),
+        latency.unwrap_or_else(|| "-".to_owned()),
+        cross_zone.unwrap_or_else(|| "-".to_owned()),
+        note(member, members),
     ]
 }
 
+fn show_latency(micros: u64) -> String {
+    format!("{:.1} ms", micros as f64 / 1e3)
+}
+
+/// Returns the highest latency for which a member that is up reports `member` as slow, in microseconds.
+fn slow_latency(member: &Value, members: &[Value]) -> Option<u64> {
+    let up = members.iter().filter(|it| it["state"] == "up");
+    let reports = up.flat_map(|it| elements(&it["slow_peers"]));
+    let reports = reports.filter(|it| it["name"] == member["name"]);
+    reports.filter_map(|it| it["latency_us"].as_u64()).max()
+}
+
 /// Returns the remark in the last column of a member's table row.
-fn note(member: &Value) -> String {
+fn note(member: &Value, members: &[Value]) -> String {
     match (text(&member["role"]), text(&member["why"])) {
         (_, why) if member["state"] != "up" && !why.is_empty() => why,
         (role, _) if role != "member" => role,
@@ -406,6 +435,38 @@ fn note(member: &Value) -> String {
         _ if member["cleaning_bytes"].as_u64() > Some(0) => {
             "removes rows that it no longer keeps".to_owned()
         }
-        _ => String::new(),
+        _ => slow_latency(member, members).map_or_else(String::new, |micros| {
+            format!(
+                "is avoided by members that wait {} for it",
+                show_latency(micros)
+            )
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shows_latencies_and_the_member_that_others_avoid() {
+        let cluster = serde_json::json!({"me": "a:1", "members": [
+            {"name": "a:1", "state": "up", "role": "member", "knows_epochs": true, "copies": 4096, "zone": "east",
+             "latency_us": null, "cross_zone_bytes": 45_000_000, "slow_peers": [{"name": "c:1", "latency_us": 52_000}]},
+            {"name": "c:1", "state": "up", "role": "member", "knows_epochs": true, "copies": 4096, "latency_us": 40_210},
+        ]});
+        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(
+            table(&cluster)
+                .lines()
+                .skip(1)
+                .map(words)
+                .collect::<Vec<_>>(),
+            [
+                "MEMBER STATE COPIES DATA ZONE LATENCY CROSS-ZONE",
+                &format!("a:1 up 4096 - east - {}", show_bytes(45_000_000)),
+                "c:1 up 4096 - - 40.2 ms - is avoided by members that wait 52.0 ms for it",
+            ]
+        );
     }
 }

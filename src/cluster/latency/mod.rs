@@ -42,6 +42,26 @@ pub(crate) enum Measured {
 /// The number of estimates for each peer.
 const ESTIMATES: usize = 3;
 
+/// A slow peer is reported to the operator only if it takes at least this long.
+const REPORTED_SLOW_MIN: Duration = Duration::from_millis(5);
+
+/// What an operator is shown of one peer's latency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LatencyReport {
+    /// The time of a request that needs no disk, or `None` if the peer has not answered recently.
+    pub round_trip: Option<Duration>,
+    /// The time of the requests for which the peer is slow, or `None` if it is not slow.
+    pub slow: Option<Duration>,
+}
+
+impl LatencyReport {
+    /// Merges another core's report into this one, keeping the worse of the two in each respect.
+    pub(crate) fn merge_worst(&mut self, other: LatencyReport) {
+        self.round_trip = self.round_trip.max(other.round_trip);
+        self.slow = self.slow.max(other.slow);
+    }
+}
+
 /// What one core has measured of all peers.
 #[derive(Debug)]
 pub(crate) struct Latencies {
@@ -148,6 +168,18 @@ impl Latencies {
 
     pub(crate) fn is_in_other_zone(&self, node: NodeId) -> bool {
         self.peers[node.index()].is_in_other_zone
+    }
+
+    /// Returns the report on each node, in the order of [`NodeId`].
+    pub(crate) fn reports(&self) -> Vec<LatencyReport> {
+        let report = |peer: &PeerLatency| {
+            let [round_trip, ..] = &peer.estimates;
+            LatencyReport {
+                round_trip: round_trip.typical(),
+                slow: peer.slow_latency().filter(|it| *it >= REPORTED_SLOW_MIN),
+            }
+        };
+        self.peers.iter().map(report).collect()
     }
 
     /// Sorts replicas in the order in which they are asked: this node, then the peers that are not slow, with those of

@@ -18,6 +18,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::SLICES;
 use crate::base::time::Instant;
 use crate::cluster::epoch::MemberConfig;
+use crate::cluster::latency::LatencyReport;
 use crate::cluster::placement::Placement;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::peer::membership::Membership;
@@ -35,6 +36,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct ClusterStatusQuery {
     /// This node's status.
     local: Value,
+    /// What this node has measured of each member, by [`NodeId`].
+    latencies: Vec<LatencyReport>,
     /// The latest status of each member, and when it arrived.
     reports: Map<NodeId, (Instant, Value)>,
     queried_at: Option<Instant>,
@@ -52,6 +55,7 @@ impl ClusterStatusQuery {
     ) {
         let now = core.shards.rt.now();
         self.local = status_report(local);
+        self.latencies.clone_from(&local.sum.peers);
         self.clients.push(client);
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)
             && self
@@ -149,12 +153,17 @@ impl ClusterStatusQuery {
                 Some(next) if next.member(&member.name).is_none() => "leaving",
                 _ => "member",
             };
+            let round_trip = self
+                .latencies
+                .get(node.index())
+                .and_then(|it| it.round_trip);
             let seen = json!({
                 "name": member.name,
                 "role": role,
                 "state": if is_me(node) { "up" } else { view.of(node).as_str() },
                 "why": members.peers.last_error(node),
                 "zone": member.zone,
+                "latency_us": round_trip.map(|it| it.as_micros() as u64),
                 "copies": placement.slices_of(node).len(),
                 "knows_epochs": is_me(node) || members.peers.supports_epochs(node),
             });

@@ -47,6 +47,7 @@ impl AdminContext<'_> {
         let mut snapshot = self.shards.snapshot();
         snapshot.busy[WorkClass::Background as usize] = self.shards.rt.task_time();
         if let Some(cluster) = &self.cluster {
+            cluster.members.peers.add_to(&mut snapshot);
             cluster.repair.add_to(&mut snapshot);
             cluster.reconfig.add_to(&mut snapshot);
         }

@@ -118,6 +118,11 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
     others.iter().for_each(|other| writes.merge(other));
     let (within_us, counts): (Vec<u64>, Vec<u64>) = writes.cumulative().unzip();
     let expiry = Some(status.sum.get(Metric::CertificateExpiry)).filter(|expiry| *expiry > 0);
+    let peers = status.members.iter().flat_map(|members| &members.names);
+    let slow_peers = peers.filter_map(|(node, name)| {
+        let latency_us = status.sum.latency_of(*node).slow?.as_micros() as u64;
+        Some(json!({"name": name, "latency_us": latency_us}))
+    });
     json!({
         "status": status.state_name(),
         "version": env!("CARGO_PKG_VERSION"),
@@ -130,6 +135,8 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "reads_failed": sum(&[Metric::ReadsFailed]),
         "writes_failed": sum(&[Metric::WritesFailed]),
         "write_times": {"within_us": within_us, "counts": counts, "count": writes.count()},
+        "slow_peers": slow_peers.collect::<Value>(),
+        "cross_zone_bytes": sum(&[Metric::CrossZoneBytes]),
         "hint_bytes": sum(&[Metric::HintBytes]),
         "dirty_slices": sum(&[Metric::DirtySlices]),
         "epoch": sum(&[Metric::Epoch]),

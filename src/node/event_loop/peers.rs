@@ -108,12 +108,29 @@ impl EventLoop<'_> {
 
     fn close_inbound_link(&mut self, token: Token, reason: &LinkClosed) {
         self.net.close(token);
+        self.count_reply_bytes();
         if let Some(link) = self.inbound_links.remove(&token)
             && let LinkClosed::ProtocolError(why) = reason
         {
             let line = format!("link of peer {}: {why}", link.name());
             let logger = &self.coordinator.shards.logger;
             logger.warn_once_a_minute(&line, &line);
+        }
+    }
+
+    /// Adds what the inbound links have sent to the metrics. This is done periodically, because it looks up names.
+    fn count_reply_bytes(&mut self) {
+        let Some(cluster) = &mut self.coordinator.cluster else {
+            return;
+        };
+        let peers = &mut cluster.members.peers;
+        for link in self.inbound_links.values_mut() {
+            let bytes = std::mem::take(&mut link.uncounted_bytes);
+            if bytes > 0
+                && let Some(node) = peers.member_table.find(link.name())
+            {
+                peers.count_sent(node, bytes);
+            }
         }
     }
 
@@ -210,6 +227,7 @@ impl EventLoop<'_> {
         }
         self.share_view();
         self.poll_handoffs();
+        self.count_reply_bytes();
         let silent = |link: &InboundLink| self.now.since(link.last_frame_at) > INBOUND_IDLE_TIMEOUT;
         let gone = self.inbound_links.iter().filter(|(_, link)| silent(link));
         let gone: Vec<Token> = gone.map(|(token, _)| *token).collect();

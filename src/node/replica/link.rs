@@ -57,6 +57,8 @@ pub(crate) struct InboundLink {
     interest: (bool, bool),
     /// The maximum number of bytes of replies that the peer may leave unread.
     unsent_bytes_max: usize,
+    /// The bytes that have been sent and not yet counted in the metrics.
+    pub uncounted_bytes: usize,
     /// When the last complete frame arrived.
     pub last_frame_at: Instant,
     /// The number of pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
@@ -132,6 +134,7 @@ impl InboundLink {
             peer,
             interest: (true, false),
             unsent_bytes_max: PEER_UNSENT_BYTES_MAX.min(memory_budget as usize / 8),
+            uncounted_bytes: 0,
             last_frame_at: now,
             pongs: 0,
             epochs: (0, 0),
@@ -228,8 +231,10 @@ impl InboundLink {
     /// Sends the buffered output. Stops reading requests while the peer is slow to read its replies.
     pub(crate) fn flush(&mut self, net: &mut Net) -> Result<(), LinkClosed> {
         let out = &mut self.peer.unsent;
+        let queued = out.len();
         out.send(net, self.token)
             .map_err(|_| LinkClosed::Disconnected)?;
+        self.uncounted_bytes += queued - out.len();
         if self.state == LinkState::Closing && out.is_empty() {
             self.state = LinkState::Closed;
             net.shutdown_write(self.token);

@@ -7,6 +7,8 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use crate::base::histogram::LatencyHistogram;
+use crate::base::member::NodeId;
+use crate::cluster::latency::LatencyReport;
 use crate::store::Stats;
 use crate::store::blob::live::BlobStats;
 use crate::store::space::disk_space::DiskSpace;
@@ -82,6 +84,8 @@ pub(crate) enum Metric {
     ReloadFailed,
     /// Reads and version queries that were also sent to a further replica, because a reply was late.
     Hedges,
+    /// The bytes sent to members in other zones, as requests and as replies.
+    CrossZoneBytes,
     /// Requests handed to another core.
     Forwarded,
     /// Rows that a replica has missed, and for which this node has stored a hint.
@@ -215,6 +219,7 @@ impl Counters {
             reads: self.reads.get(),
             wal_syncs: LatencyHistogram::default(),
             busy: self.busy.each_ref().map(Cell::get),
+            peers: Vec::new(),
         }
     }
 }
@@ -231,6 +236,8 @@ pub(crate) struct Snapshot {
     pub wal_syncs: LatencyHistogram,
     /// The time that each [`WorkClass`] has taken.
     pub busy: [Duration; WORK_CLASSES],
+    /// The latency of each node, by [`NodeId`]. Of several cores, this is the worst that any has measured.
+    pub peers: Vec<LatencyReport>,
 }
 
 impl Snapshot {
@@ -259,6 +266,13 @@ impl Snapshot {
         }
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
+        for (mine, theirs) in self.peers.iter_mut().zip(&other.peers) {
+            mine.merge_worst(*theirs);
+        }
+    }
+
+    pub(crate) fn latency_of(&self, node: NodeId) -> LatencyReport {
+        self.peers.get(node.index()).copied().unwrap_or_default()
     }
 
     /// Adds what one shard reports about itself.

@@ -64,6 +64,7 @@ const NAMES: [&str; METRICS] = [
     "certificate_end",
     "reload_failed",
     "hedged_requests",
+    "cross_zone_bytes",
     "forwarded",
     "hints_kept",
     "hints_replayed",
@@ -132,6 +133,11 @@ const FAMILIES: &[Family] = &[
         "kvstore_hedged_requests_total",
         "Reads and version queries that were also sent to a further replica, because a reply was late.",
         &[("", Metric::Hedges)],
+    ),
+    (
+        "kvstore_cross_zone_sent_bytes_total",
+        "Bytes of requests and replies sent to members in other zones, without the overhead of TCP and TLS.",
+        &[("", Metric::CrossZoneBytes)],
     ),
     (
         "kvstore_forwarded_total",
@@ -402,6 +408,7 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
     put_node(out, status);
     if let Some(members) = &status.members {
         put_members(out, members);
+        put_latencies(out, members, &status.sum);
         put_purging(out, members, status.wall_ms);
     }
     if let Some(usage) = &status.usage {
@@ -477,6 +484,24 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
     let peers = peers.iter().map(|(label, up)| (&**label, *up));
     let help = "1 while this member is up or suspect.";
     put(out, "kvstore_peer_up", help, peers);
+}
+
+fn put_latencies(out: &mut Vec<u8>, members: &MembersStatus, sum: &Snapshot) {
+    let peers = members
+        .names
+        .iter()
+        .map(|(node, name)| (label("peer", name), sum.latency_of(*node)));
+    let peers: Vec<_> = peers.collect();
+    let measured = peers
+        .iter()
+        .filter_map(|(label, it)| Some((&**label, it.round_trip?.as_secs_f64())));
+    let help = "Round trip to this member, including its queue. A member that does not answer has no series.";
+    put(out, "kvstore_peer_latency_seconds", help, measured);
+    let slow = peers
+        .iter()
+        .map(|(label, it)| (&**label, f64::from(u8::from(it.slow.is_some()))));
+    let help = "1 while this member is avoided because it answers much later than another.";
+    put(out, "kvstore_peer_slow", help, slow);
 }
 
 fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {

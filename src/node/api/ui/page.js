@@ -28,6 +28,7 @@ const count = (n, thing) => `${digits(n)} ${thing}${n === 1 ? "" : "s"}`;
 const percent = (share) => `${Math.round(share * 100)}\u00a0%`;
 const listed = (words) => new Intl.ListFormat("en").format(words.length > 4 ? [...words.slice(0, 3), `${words.length - 3} more`] : words);
 const micros = (us) => (us < 1e3 ? `${us} µs` : us < 1e6 ? `${us / 1e3} ms` : `${us / 1e6} s`);
+const millis = (us) => `${digits(us / 1e3)}\u00a0ms`;
 
 function size(bytes) {
   const power = Math.max(0, Math.floor(Math.log2(bytes) / 10));
@@ -141,6 +142,25 @@ function* ofAbsent(cluster) {
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
 
+/** Reports the members that others avoid as slow. Between zones the cause may be distance, which needs no remedy. */
+function* ofSlow({ members }) {
+  const reports = members.filter(isFresh).flatMap((by) => (by.slow_peers ?? []).map((it) => ({ ...it, zone: by.zone })));
+  const slow = members.filter((it) => it.state === "up").map(({ name, zone }) => {
+    const all = reports.filter((it) => it.name === name);
+    const near = all.filter((it) => it.zone === zone);
+    return { name, isNear: near.length > 0, us: Math.max(...(near.length ? near : all).map((it) => it.latency_us)) };
+  });
+  for (const isNear of [true, false]) {
+    const some = slow.filter((it) => it.us > 0 && it.isNear === isNear);
+    if (!some.length) continue;
+    const [is, it, its] = some.length > 1 ? ["are", "them", "their"] : ["is", "it", "its"];
+    const what = `${listed(some.map(nameOf))} ${is} slow (${millis(Math.max(...some.map(({ us }) => us)))})`;
+    yield isNear
+      ? ["warn", `${what}, so the others avoid ${it}: check ${its} disk, CPU and network.`]
+      : ["note", `${what} for other zones, which avoid ${it}: unless that is the distance, check ${its} disk, CPU and network.`];
+  }
+}
+
 const isBehind = (member) => member.l0_files > L0_PER_SHARD_MAX * member.shards;
 const isDamaged = (member) => member.gaps + member.shards_closed > 0;
 const owes = (member) => member.hint_bytes + member.dirty_slices > 0;
@@ -201,7 +221,7 @@ function findings(cluster) {
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();
   if (versions.length > 1) all.push(["note", `Members run versions ${listed(versions)}: finish the upgrade, one node at a time.`]);
-  all.push(...ofPurging(cluster));
+  all.push(...ofPurging(cluster), ...ofSlow(cluster));
   if (!all.length) all.push(["good", members.length > 1 ? `All ${members.length} members are up, and nothing needs doing.` : "The node is up, and nothing needs doing."]);
   const distinct = new Map(all.map((finding) => [finding.map((part) => part.textContent ?? part).join(), finding]));
   return [...distinct.values()].sort(([a], [b]) => TONES.indexOf(a) - TONES.indexOf(b));
@@ -289,6 +309,8 @@ function tiles() {
 
 function who(member, at) {
   return [line(nameOf(member), `name ${colour(at)}`), member.zone && small(`zone ${member.zone}`),
+    member.latency_us > 0 && small(`round trip ${millis(member.latency_us)}`),
+    member.cross_zone_bytes > 0 && small(`${size(member.cross_zone_bytes)} sent to other zones`),
     hasTold(member) && small(member.version, isFresh(member) && ` · up ${span(member.uptime_ms / 1000)}`)];
 }
 

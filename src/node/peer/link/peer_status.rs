@@ -9,6 +9,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
+use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
     PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS,
@@ -82,6 +83,19 @@ impl Peers {
     /// Returns the last error of a link to the member. It is empty once a link is open.
     pub(crate) fn last_error(&self, node: NodeId) -> &str {
         &self.peers[node.index()].last_error
+    }
+
+    /// Counts bytes that have been written to a link with this member.
+    pub(crate) fn count_sent(&mut self, node: NodeId, bytes: usize) {
+        if self.latencies.is_in_other_zone(node) {
+            self.cross_zone_bytes += bytes as u64;
+        }
+    }
+
+    /// Adds the latency of each peer, and the bytes sent to other zones, to this core's metrics.
+    pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+        snapshot.add(Metric::CrossZoneBytes, self.cross_zone_bytes);
+        snapshot.peers = self.latencies.reports();
     }
 
     /// Records the protocol version that a member has reported. Returns true if it has changed.

@@ -87,6 +87,8 @@ pub(crate) struct Peers {
     pub(in crate::node::peer) detector: FailureDetector,
     /// The measured response times of the peers.
     pub(crate) latencies: Latencies,
+    /// The bytes that this core has sent to members in other zones.
+    pub(super) cross_zone_bytes: u64,
     /// When this core began to connect to its peers.
     pub(in crate::node::peer) started: Instant,
     /// The estimated offsets of the peers' wall clocks.
@@ -156,6 +158,7 @@ impl Peers {
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
             detector: FailureDetector::new(members, config.me, now),
             latencies: Latencies::new(members, config.me),
+            cross_zone_bytes: 0,
             started: now,
             clocks: SkewDetector::new(members),
             to_flush: Vec::new(),
@@ -452,9 +455,13 @@ impl Peers {
         let Some(token) = link.state.token() else {
             return;
         };
+        let queued = link.out.len();
         if let Err(error) = link.out.send(net, token) {
             return self.drop_link(net, link_id, &error.to_string());
         }
+        let sent = queued - link.out.len();
+        self.count_sent(link_id.node, sent);
+        let link = self.link(link_id);
         let blocked = !link.out.is_empty();
         if blocked != link.blocked {
             link.blocked = blocked;

@@ -49,6 +49,8 @@ pub(super) struct TestCluster {
     /// Overrides the default `GC_GRACE` of one hour.
     pub(super) gc_grace: Option<Duration>,
     pub(super) secret: Option<Secret>,
+    /// The zone of each node.
+    pub(super) zones: [&'static str; NODES as usize],
     pub(super) nodes: Vec<NodeSetup>,
 }
 
@@ -88,6 +90,7 @@ impl TestCluster {
             repair_every: None,
             gc_grace: None,
             secret: None,
+            zones: [""; NODES as usize],
             nodes: (0..NODES).map(setup).collect(),
         };
         for node in 0..NODES {
@@ -125,9 +128,9 @@ impl TestCluster {
     }
 
     pub(super) fn config(&self, node: u16) -> Config {
-        let member = |name: &&str| Member {
-            name: (*name).to_owned(),
-            zone: String::new(),
+        let member = |node: u16| Member {
+            name: NAMES[usize::from(node)].to_owned(),
+            zone: self.zones[usize::from(node)].to_owned(),
         };
         let setup = self.setup(node);
         let waits = node >= self.members;
@@ -136,13 +139,12 @@ impl TestCluster {
         } else {
             0..self.members
         };
-        let names = listed.map(|node| &NAMES[usize::from(node)]);
         for (other, name) in (0..).zip(NAMES) {
             setup
                 .address_cache
                 .set(setup.address_cache.enter(name), vec![address(other)]);
         }
-        let topology = Topology::new(names.map(member).collect(), self.replication_factor, 10);
+        let topology = Topology::new(listed.map(member).collect(), self.replication_factor, 10);
         let mut config = config(setup.shards.get());
         config.store.node_uuid = setup.uuid.get();
         config.listen = vec![address(node)];

@@ -386,3 +386,69 @@ fn all_nodes_converge_on_one_proposer_whichever_member_is_distant() {
         }
     }
 }
+
+#[test]
+fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
+    let mut cluster = with_majorities(1);
+    cluster.zones = ["east", "west", "east"];
+    cluster.world.end_stalls();
+    let cluster = cluster.started();
+    let value = "v".repeat(50_000);
+    // Returns how many values each node has sent to another zone for this request.
+    let values_sent = |node: u16, request: &str| {
+        let sent = || [A, B, C].map(|it| cluster.metric(it, "cross_zone_bytes"));
+        let before = sent();
+        assert!(cluster.request(node, request).starts_with("200 "));
+        cluster.world.run_for(Duration::from_secs(1));
+        let after = sent();
+        [0, 1, 2].map(|at| (after[at] - before[at]) / 50_000)
+    };
+    assert_eq!(values_sent(A, &put("k0", &value)), [1, 0, 0]);
+    assert_eq!(values_sent(B, &put("k0", &value)), [0, 2, 0]);
+    assert_eq!(values_sent(A, &get("/scan")), [0, 0, 0]);
+    assert_eq!(
+        values_sent(B, &get("/scan")),
+        [1, 0, 0],
+        "replies count too"
+    );
+    assert_eq!(cluster.request(A, &put("k0", "v")), "200 OK");
+    let before = cluster.metric(A, "cross_zone_bytes");
+    let scene = Scene::of(cluster);
+    let reads = scene.load(
+        &[A],
+        |_| read(0),
+        Duration::from_millis(300),
+        POLL_PAUSE_MIN,
+    );
+    let sent = scene.cluster.metric(A, "cross_zone_bytes") - before;
+    assert!(
+        sent < 10 * reads[0].len() as u64,
+        "{sent} bytes for {} reads",
+        reads[0].len()
+    );
+}
+
+#[test]
+fn every_node_shows_the_latency_of_its_peers_and_which_member_is_slow() {
+    let mut scene = Scene::new(0, false);
+    scene.set_slow(Some((C, Cause::Distance)));
+    let cluster = &scene.cluster;
+    cluster.world.run_for(2 * NOTICE_TIME);
+    let page = cluster.request(B, &get("/metrics?format=prometheus"));
+    for line in [
+        "kvstore_peer_latency_seconds{peer=\"a:1\"} 0.00",
+        "kvstore_peer_latency_seconds{peer=\"c:1\"} 0.04",
+        "kvstore_peer_slow{peer=\"a:1\"} 0\nkvstore_peer_slow{peer=\"c:1\"} 1\n",
+    ] {
+        assert!(page.contains(line), "{line} is not in {page}");
+    }
+    let status = cluster.request(C, &get("/cluster"));
+    let status: serde_json::Value = serde_json::from_str(&status["200 ".len()..]).expect("JSON");
+    let [a, c] = [0, 2].map(|at| &status["members"][at]);
+    assert_eq!(a["latency_us"].as_u64().map(|it| it / 2_000), Some(20));
+    assert_eq!(a["slow_peers"][0]["name"], "c:1");
+    assert!(
+        c["latency_us"].is_null() && c["slow_peers"][0].is_null(),
+        "{c}"
+    );
+}
