@@ -127,16 +127,8 @@ fn run_phases(
     slowness.iter().for_each(|it| it.end(cluster));
     cluster.heal();
     let healed_ms = wall_ms_at(cluster.world.now());
-    let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;
-    while operator
-        .as_mut()
-        .is_some_and(|operator| !operator.conclude(cluster))
-    {
-        if cluster.world.now() > until {
-            return Err(Violation("the members do not come to rest".to_owned()));
-        }
-        advance(cluster, TICK)?;
-        recorder.check()?;
+    if let Some(operator) = &mut operator {
+        until_concluded(cluster, operator, recorder)?;
     }
     recorder.stable_members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
@@ -165,6 +157,23 @@ fn run_phases(
     }
     if plan.has_shortage() {
         scenarios::exhaustion::run(plan, recorder)?;
+    }
+    Ok(())
+}
+
+/// Runs the cluster until the operator's last membership change has ended.
+fn until_concluded(
+    cluster: &mut SimCluster,
+    operator: &mut Operator,
+    recorder: &Recorder,
+) -> Result<(), Violation> {
+    let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;
+    while !operator.conclude(cluster) {
+        if cluster.world.now() > until {
+            return Err(Violation("the members do not come to rest".to_owned()));
+        }
+        advance(cluster, TICK)?;
+        recorder.check()?;
     }
     Ok(())
 }

@@ -60,10 +60,10 @@ impl Estimate {
         self.typical
     }
 
-    /// Decides whether the peer is slow, given the lowest estimate of all peers. A peer becomes slow when its remembered
-    /// windows took more than twice as long as that, plus [`MARGIN`]. It stays slow until they are within half of that
-    /// distance, so that a peer near the threshold does not change sides all the time. Among [`WINDOWS_KEPT`] windows,
-    /// one exception is allowed in either case.
+    /// Decides whether the peer is slow, given the lowest estimate of all peers. A peer becomes slow when its
+    /// remembered windows took more than twice as long as that, plus [`MARGIN`]. It stays slow until they are within
+    /// half of that distance, so that a peer near the threshold does not change sides all the time. Among
+    /// [`WINDOWS_KEPT`] windows, one exception is allowed in either case.
     pub(super) fn compare_with(&mut self, fastest: Option<Duration>, now: Instant) {
         let Some(fastest) = fastest.filter(|_| self.typical.is_some()) else {
             (self.is_slow, self.evidence) = (false, 0);
