@@ -12,6 +12,7 @@ use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::{ConnAction, Context};
 use crate::node::api::conn::pipeline::Slot;
+use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric};
@@ -27,6 +28,7 @@ pub(super) struct Clients {
     pub conns: Map<Token, Box<Conn>>,
     pub access_policy: AccessPolicy,
     pub encoder: Encoder,
+    scan_queue: ScanQueue,
     /// When the connections are next checked for timeouts.
     pub sweep_at: Option<Instant>,
     /// The responses of the connection that is being served.
@@ -55,6 +57,7 @@ impl Clients {
                 now_ms: wall_ms,
                 counters: Rc::clone(counters),
             },
+            scan_queue: ScanQueue::default(),
             sweep_at: None,
             out: Vec::new(),
             spare_queues: Vec::new(),
@@ -135,6 +138,13 @@ impl EventLoop<'_> {
         }
     }
 
+    /// Wakes the connections whose scans need not wait any longer.
+    pub(super) fn wake_waiting_scans(&mut self) {
+        let places = self.coordinator.scans_to_admit();
+        let admitted = self.clients.scan_queue.first(places);
+        self.coordinator.writable.extend(admitted);
+    }
+
     /// Runs `serve` on one connection, updates the memory accounting, and removes the connection if it has ended.
     pub(super) fn serve_connection(
         &mut self,
@@ -151,6 +161,7 @@ impl EventLoop<'_> {
             out: &mut self.clients.out,
             encoder: &self.clients.encoder,
             policy: &self.clients.access_policy,
+            scan_queue: &mut self.clients.scan_queue,
             now: self.now,
             is_bulk_step: false,
             connectivity: self.startup.connectivity,

@@ -179,6 +179,7 @@ impl<'r> EventLoop<'r> {
                 self.serve_small_work()?;
             }
         }
+        self.wake_waiting_scans();
         worked |= !(self.messages.is_empty() && self.coordinator.writable.is_empty());
         self.coordinator.shards.memory.report();
         self.clients.shrink_buffer();

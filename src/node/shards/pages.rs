@@ -80,6 +80,11 @@ impl Shards {
         });
     }
 
+    /// True if any page waits for its turn.
+    pub(crate) fn has_queued_pages(&self) -> bool {
+        self.pages.queued.iter().any(|queue| !queue.is_empty())
+    }
+
     /// True if a page of this length is queued, and the limit of concurrent reads lets it start.
     pub(crate) fn can_read_page(&self, length: PageLength) -> bool {
         !self.pages.queued[length as usize].is_empty()

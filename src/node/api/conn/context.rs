@@ -3,6 +3,7 @@
 
 use std::io;
 
+use super::scan_queue::ScanQueue;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::node::api::auth::access_policy::AccessPolicy;
@@ -10,7 +11,7 @@ use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::rt::net::Net;
+use crate::rt::net::{Net, Token};
 
 /// The core's shared state, which the event loop passes to one connection at a time.
 pub(crate) struct Context<'a> {
@@ -21,6 +22,7 @@ pub(crate) struct Context<'a> {
     /// is served.
     pub out: &'a mut Vec<u8>,
     pub policy: &'a AccessPolicy,
+    pub scan_queue: &'a mut ScanQueue,
     pub now: Instant,
     /// True if the connection is being served as bulk work. Only then may it start a large batch.
     pub is_bulk_step: bool,
@@ -36,9 +38,19 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
+    /// worth asking again.
+    pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
+        self.must_wait_for_peers(op)
+            || matches!(op, Op::Scan { .. })
+                && !self
+                    .scan_queue
+                    .admit(token, self.coordinator.scans_to_admit())
+    }
+
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
     /// `op` needs.
-    pub(super) fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
+    fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
         if self.connectivity == Connectivity::All || self.stopping || !op.accesses_keys() {
             return false;
         }

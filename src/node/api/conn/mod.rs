@@ -26,6 +26,7 @@ pub(in crate::node) mod context;
 mod dispatch;
 pub(in crate::node) mod pipeline;
 mod responder;
+pub(in crate::node) mod scan_queue;
 
 use self::body_reservation::BodyReservation;
 use self::context::{ConnAction, Context};
@@ -138,11 +139,13 @@ impl Conn {
             && self.parser.phase() != Phase::Body
     }
 
-    /// Returns true if `input` must not be parsed now. A large batch waits for a step of bulk work, except during a
-    /// shutdown, which closes the connections that have no request in progress.
+    /// Returns true if `input` must not be parsed now. A large batch waits for a step of bulk work, with two
+    /// exceptions. A shutdown closes the connections that have no request in progress, and a lack of memory closes
+    /// those that keep unparsed input.
     fn must_stall(&self, context: &Context<'_>, input: &[u8]) -> bool {
         self.responder.is_blocked(context)
-            || self.begins_large_batch(input) && !context.is_bulk_step && !context.stopping
+            || self.begins_large_batch(input)
+                && !(context.is_bulk_step || context.stopping || context.is_memory_full)
     }
 
     /// Returns when request `seq` started; see [`Pipeline::since`].
@@ -184,7 +187,7 @@ impl Conn {
             if let Some((options, op)) = self
                 .responder
                 .pipeline
-                .take_startable(|op| context.must_wait_for_peers(op))
+                .take_startable(|op| context.must_hold(self.responder.token, op))
             {
                 self.responder.execute(context, options, op);
                 continue;
@@ -238,6 +241,9 @@ impl Conn {
         }
         if let Some(watch) = self.responder.pipeline.watch() {
             watch.end(context);
+        }
+        if self.responder.pipeline.is_held() {
+            context.scan_queue.remove(self.responder.token);
         }
         context.net.close(self.responder.token);
     }

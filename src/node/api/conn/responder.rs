@@ -166,7 +166,7 @@ impl Responder {
         if !options.frame.keep_alive {
             self.conn_state = ConnState::Closing;
         }
-        if context.must_wait_for_peers(&op) || self.pipeline.must_wait(&op) {
+        if self.pipeline.must_wait(&op) || context.must_hold(self.token, &op) {
             let state = State::Held(op.into_owned());
             self.pipeline.push(Slot { options, state });
             return;

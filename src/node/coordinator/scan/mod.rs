@@ -124,6 +124,16 @@ impl Coordinator {
         Ok(ticket)
     }
 
+    /// Returns how many scans need not wait. While pages wait for their turn on this core, the limit of concurrent
+    /// scans only delays further ones. Otherwise the running scans depend on their clients, the disk or other nodes,
+    /// so no scan waits for them, and [`Coordinator::start_scan`] refuses those above the limit.
+    pub(crate) fn scans_to_admit(&self) -> usize {
+        match self.shards.has_queued_pages() {
+            true => SCANS_PER_CORE_MAX.saturating_sub(self.scans),
+            false => usize::MAX,
+        }
+    }
+
     /// Frees a scan that has finished or lost its connection. Pages that arrive later are dropped.
     pub(crate) fn end_scan(&mut self, ticket: u64) {
         if let Some(Pending::Scan(pending)) = self.pending.remove(ticket) {

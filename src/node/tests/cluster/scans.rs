@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
+use crate::base::limits::SCANS_PER_CORE_MAX;
 use crate::http::request::Method;
 use crate::node::tests::client::Client;
 
@@ -155,4 +156,30 @@ fn a_slow_scan_of_replicas_that_disagree_returns_the_newest_rows_while_they_rest
         let wanted = format!("200 {{{}}}\n", rows.join(","));
         assert!(response == wanted, "SEED={seed}: {response:.200}");
     }
+}
+
+/// B hangs, so the scans at A cannot finish. The scans above the limit must not wait for them.
+#[test]
+fn scans_above_the_limit_are_refused_while_the_others_wait_for_a_replica() {
+    let cluster = TestCluster::new(0).started();
+    let count = SCANS_PER_CORE_MAX * cluster.setup(A).cores + 1;
+    cluster.world.run(&cluster.client, async {
+        let connect = |_| Client::connect(&cluster.client, address(A), 0);
+        let mut clients: Vec<Client> = (0..count).map(connect).collect();
+        let delivery = Duration::from_millis(100);
+        cluster.client.sleep(delivery).await;
+        cluster.world.pause(ip_of(A));
+        for client in &mut clients {
+            client.send(get("/scan?r=3").as_bytes()).await;
+        }
+        cluster.client.sleep(delivery).await;
+        cluster.world.pause(ip_of(B));
+        cluster.world.resume(ip_of(A));
+        let mut refused = 0;
+        for client in &mut clients {
+            let response = client.read_response(Method::Get).await;
+            refused += usize::from(response.starts_with("503 overloaded"));
+        }
+        assert!(refused > 0);
+    });
 }

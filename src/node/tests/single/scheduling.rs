@@ -1,7 +1,9 @@
 //! Tests that small requests are served before bulk work, and that the bulk work still finishes.
 
 use super::*;
-use crate::base::limits::{BULK_BYTES_MIN, BULK_STEPS_MAX, SHUTDOWN_DRAIN_PERIOD};
+use crate::base::limits::{
+    BULK_BYTES_MIN, BULK_STEPS_MAX, SCANS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD,
+};
 
 const BULK_CLIENTS: usize = 4 * BULK_STEPS_MAX;
 /// Long enough for the simulated network to deliver everything that has been sent.
@@ -161,4 +163,41 @@ fn batches_that_wait_for_their_turn_are_answered_during_a_shutdown() {
             }
         });
     }
+}
+
+#[test]
+fn more_clients_than_the_limit_of_scans_get_their_short_scans_answered() {
+    let node = TestNode::new(1, 1, 1);
+    node.client(async |_: &mut Client| {
+        let mut clients = connect_and_pause(&node, 2 * SCANS_PER_CORE_MAX).await;
+        for client in &mut clients {
+            client.send(get("/scan?limit=1").as_bytes()).await;
+        }
+        node.client.sleep(DELIVERY).await;
+        node.world.resume(SERVER);
+        for client in &mut clients {
+            assert_eq!(client.read_response(Method::Get).await, "200 {}\n");
+        }
+    });
+}
+
+/// The response is not checked, because the node closes a connection whose socket takes only a part of it.
+#[test]
+fn a_batch_is_executed_although_other_requests_have_used_up_the_memory() {
+    let node = TestNode::new(1, 1, 1);
+    let cores = node.world.boot(SERVER, 1);
+    let pool = cores[0].memory_pool().clone();
+    let announced = start(cores, || config(1), &node.log, &node.core_results);
+    until_announced(&node.world, &announced);
+    let excess = 2 * pool.size() as i64;
+    pool.count(excess);
+    node.client(async |reader: &mut Client| {
+        let mut client = connect_and_pause(&node, 1).await.remove(0);
+        client.send(large_batch("a").as_bytes()).await;
+        node.client.sleep(DELIVERY).await;
+        node.world.resume(SERVER);
+        client.read_response(Method::Post).await;
+        pool.count(-excess);
+        assert_eq!(reader.request(&get("/get?key=a")).await, "200 1");
+    });
 }
