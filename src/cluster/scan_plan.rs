@@ -10,7 +10,8 @@
 //! Invariants:
 //! - Every slice is read by exactly R distinct replicas, none of which is Down. A replica that is incomplete for a
 //!   slice counts as Down for that slice.
-//! - A Suspect replica reads a slice only if there are too few others.
+//! - A Suspect replica reads a slice only if there are too few others. A slow replica, or one in another zone, reads
+//!   a slice only if there are too few nearer ones.
 //! - If any slice has too few replicas, there is no plan, so a scan never silently omits keys.
 //!
 //! A plan should use few nodes, because each shard of each node is one stream, and a scan is as slow as its slowest
@@ -28,10 +29,11 @@
 //! A plan names nodes only. The caller splits each node's part by shard.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::PeerState;
+use super::latency::Distance;
 use super::ring::Ring;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
@@ -58,6 +60,8 @@ pub struct ScanPlanner {
     me: NodeId,
     /// The state and the incomplete slices of each member, indexed by [`NodeId`].
     members: Vec<(PeerState, Option<Box<Slices>>)>,
+    /// The distance of each member, indexed by [`NodeId`]. Members without an entry count as near.
+    distances: Vec<Distance>,
     /// The cached plans, by R.
     cache: BTreeMap<usize, Result<Vec<NodeSlices>, NoScanPlan>>,
 }
@@ -69,7 +73,16 @@ impl ScanPlanner {
             ring: Rc::clone(ring),
             me,
             members: Vec::new(),
+            distances: Vec::new(),
             cache: BTreeMap::new(),
+        }
+    }
+
+    /// Sets the distance of each member, in order of [`NodeId`], for the plans that follow.
+    pub(crate) fn set_distances(&mut self, distances: impl Iterator<Item = Distance> + Clone) {
+        if !distances.clone().eq(self.distances.iter().copied()) {
+            self.distances = distances.collect();
+            self.cache.clear();
         }
     }
 
@@ -99,7 +112,7 @@ impl ScanPlanner {
         };
         let replicas = |slice| ring.replicas(slice);
         let cache = self.cache.entry(needed);
-        let membership = (members.len(), self.me);
+        let membership = (members.len(), self.me, &self.distances[..]);
         match cache.or_insert_with(|| greedy_plan(replicas, state, membership, |_| needed)) {
             Ok(streams) => Ok(streams),
             Err(error) => Err(*error),
@@ -119,7 +132,8 @@ impl ScanPlanner {
         };
         let replicas = |slice| self.ring.replicas(slice);
         let needed = |slice| usize::from(slices.contains(slice));
-        greedy_plan(replicas, state, (members.len(), self.me), needed)
+        let membership = (members.len(), self.me, &self.distances[..]);
+        greedy_plan(replicas, state, membership, needed)
     }
 }
 
@@ -130,13 +144,14 @@ impl ScanPlanner {
 fn greedy_plan<'a>(
     replicas: impl Fn(Slice) -> &'a [NodeId],
     state: impl Fn(Slice, NodeId) -> PeerState,
-    (members, me): (usize, NodeId),
+    (members, me, distances): (usize, NodeId, &[Distance]),
     needed: impl Fn(Slice) -> usize,
 ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-    let rank = |slice, node| match state(slice, node) {
+    let rank_if_up = |at: usize| Rank::Up(distances.get(at).copied().unwrap_or_default());
+    let rank = |slice, node: NodeId| match state(slice, node) {
         PeerState::Down => None,
         PeerState::Up if node == me => Some(Rank::Local),
-        PeerState::Up => Some(Rank::Up),
+        PeerState::Up => Some(rank_if_up(node.index())),
         PeerState::Suspect => Some(Rank::Suspect),
     };
     for slice in Slice::all() {
@@ -154,7 +169,9 @@ fn greedy_plan<'a>(
     // For each slice, the number of readers that are still to be found.
     let mut missing: Vec<usize> = Slice::all().map(needed).collect();
     let mut readers = BTreeMap::new();
-    for current_rank in [Rank::Local, Rank::Up, Rank::Suspect] {
+    let mut ranks = BTreeSet::from([Rank::Local, Rank::Suspect]);
+    ranks.extend((0..members).map(rank_if_up));
+    for current_rank in ranks {
         // Repeatedly choose the node that can read the most remaining slices. On a tie, the smaller id wins.
         loop {
             let mut gains = vec![0; members];
@@ -189,10 +206,10 @@ fn greedy_plan<'a>(
 }
 
 /// The order in which the replicas of a slice are preferred as readers.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Local,
-    Up,
+    Up(Distance),
     Suspect,
 }
 
@@ -215,7 +232,7 @@ mod tests {
             .map(|nodes| nodes.iter().copied().map(NodeId).collect())
             .collect();
         let replicas = |slice: Slice| &ring[slice.index() % ring.len()][..];
-        greedy_plan(replicas, |_, node| state(node), (5, ME), |_| needed)
+        greedy_plan(replicas, |_, node| state(node), (5, ME, &[]), |_| needed)
     }
 
     fn ring_of_five() -> Rc<Ring> {
@@ -243,6 +260,31 @@ mod tests {
         let streams = plan_of(&[&[2, 0, 1], &[0, 1, 2]], all_up, 1).expect("all are up");
         let slices = Slices::ALL;
         assert_eq!(streams, [NodeSlices { node: ME, slices }]);
+    }
+
+    #[test]
+    fn the_nearest_replicas_read_also_while_another_is_suspect() {
+        let member = |at: u16| Member {
+            name: format!("n{at}"),
+            zone: String::new(),
+        };
+        let topology = Topology::new((0..5).map(member).collect(), 5, 10).expect("five members");
+        let mut planner = ScanPlanner::new(&Rc::new(Ring::new(&topology)), ME);
+        let mut states = [(PeerState::Up, None); 5];
+        states[4].0 = PeerState::Suspect;
+        for (distances, needed, expected) in [
+            ([0, 30, 1, 0, 0], 2, &[0, 3][..]),
+            ([0, 30, 1, 0, 0], 3, &[0, 2, 3]),
+            ([0, 30, 1, 0, 0], 4, &[0, 1, 2, 3]),
+            ([0, 1, 0, 30, 0], 2, &[0, 2]),
+        ] {
+            planner.set_distances(distances.into_iter().map(Distance));
+            let plan = planner
+                .plan(needed, states.into_iter())
+                .expect("no one is down");
+            let readers: Vec<u16> = plan.iter().map(|it| it.node.0).collect();
+            assert_eq!(readers, expected, "{distances:?}");
+        }
     }
 
     /// Tests the example in the module documentation, in which d is Suspect for R = 2.
@@ -414,7 +456,7 @@ mod tests {
                     false => states[node.index()],
                 };
             let replicas = |slice: Slice| &ring[slice.index()][..];
-            let answer = greedy_plan(replicas, state, (members.into(), ME), |_| needed);
+            let answer = greedy_plan(replicas, state, (members.into(), ME, &[]), |_| needed);
             let enough = |slice: Slice| {
                 let replicas = ring[slice.index()].iter();
                 let alive = replicas.filter(|n| state(slice, **n) != PeerState::Down);

@@ -39,6 +39,10 @@ pub(crate) enum Measured {
     Query,
 }
 
+/// The rank of a peer as a replica to ask. Lower is better: latency counts first, and then the zone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Distance(pub u32);
+
 /// The number of estimates for each peer.
 const ESTIMATES: usize = 3;
 
@@ -155,7 +159,7 @@ impl Latencies {
     }
 
     /// True if the peer answers some kind of request much later than the fastest peer does.
-    pub(crate) fn is_slow(&self, node: NodeId) -> bool {
+    fn is_slow(&self, node: NodeId) -> bool {
         self.peers[node.index()].slowness > 0
     }
 
@@ -189,15 +193,14 @@ impl Latencies {
     /// peer and leave in one write, while different nodes prefer different peers.
     pub(crate) fn sort(&self, targets: &mut [Target]) {
         targets.sort_unstable_by_key(|&Target { node, .. }| {
-            let peer = &self.peers[node.index()];
-            (
-                node != self.me,
-                peer.slowness,
-                peer.is_in_other_zone,
-                node < self.me,
-                node,
-            )
+            let distance = self.peers[node.index()].distance();
+            (node != self.me, distance, node < self.me, node)
         });
+    }
+
+    /// Returns the distance of each node, in the order of [`NodeId`].
+    pub(crate) fn distances(&self) -> impl Iterator<Item = Distance> + Clone {
+        self.peers.iter().map(PeerLatency::distance)
     }
 
     /// True if one of these replicas is slow, and could be asked.
@@ -235,6 +238,10 @@ impl Latencies {
 }
 
 impl PeerLatency {
+    fn distance(&self) -> Distance {
+        Distance(2 * self.slowness + u32::from(self.is_in_other_zone))
+    }
+
     /// The highest latency among the kinds of request for which the peer is slow, or `None` if it is not slow.
     fn slow_latency(&self) -> Option<Duration> {
         let slow = self.estimates.iter().filter(|it| it.is_slow());

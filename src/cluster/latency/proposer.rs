@@ -7,15 +7,19 @@
 //! it periodically asks the later replicas of a key whether they have taken over. A replica that regards itself as the
 //! key's proposer confirms that, and becomes the *successor* of the node that asked. That node then forwards its own
 //! requests to the successor and refuses those of others, until the successor refuses a request or forwards one to it.
+//!
+//! The choice depends only on the order of a key's replicas, so keys with the same [`ReplicaOrder`] share a successor.
 
 use std::time::Duration;
 
+use crate::base::hash::Map;
 use crate::base::member::NodeId;
+use crate::base::slices::SLICES;
 use crate::base::time::Instant;
 
 /// How long a peer counts as a successor after it has last served a request as one.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum time between two searches for a successor.
+/// The minimum time between two searches for the successor of one order of replicas.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One replica of a key, as this core sees it.
@@ -61,65 +65,70 @@ pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Propose
     }
 }
 
-/// True if this node proposes a request that `sender` has forwarded to it. Otherwise the sender tries the next replica,
-/// and finally proposes the request itself.
-pub(crate) fn accepts(replicas: &[Candidate], me: NodeId, sender: NodeId) -> bool {
-    let Some(own) = replicas.iter().position(|it| it.node == me) else {
-        return true;
-    };
+/// Chooses the proposer for a request that `sender` has forwarded. This node refuses the request unless the result is
+/// [`Proposer::Local`]. The sender then tries the next replica, and finally proposes the request itself.
+pub(crate) fn choose_for_forwarded(replicas: &[Candidate], me: NodeId, sender: NodeId) -> Proposer {
+    let own = replicas.iter().take_while(|it| it.node != me).count();
     // A sender that precedes this node relies on this node having taken over. Any other sender has found the earlier
     // replicas unusable, so this node does not consider them either.
-    let sender_precedes = replicas[..own].iter().any(|it| it.node == sender);
-    match choose(replicas, me, if sender_precedes { 0 } else { own }) {
-        Proposer::Local => true,
-        Proposer::Successor(at) => replicas[at].node == sender,
-        Proposer::Peer(_) => false,
-    }
+    let sender_precedes =
+        own < replicas.len() && replicas[..own].iter().any(|it| it.node == sender);
+    choose(replicas, me, if sender_precedes { 0 } else { own })
 }
 
-/// True if a request makes this node a proposer of the key, unless a later replica has taken over. `from` is as for
-/// [`choose`], and `sender` is the node that has forwarded the request, if any.
-pub(crate) fn may_have_successor(
-    replicas: &[Candidate],
-    me: NodeId,
-    from: usize,
-    sender: Option<NodeId>,
-) -> bool {
-    let position = |node| replicas.iter().position(|it| it.node == node);
-    let is_fallback =
-        sender.is_some_and(|sender| position(sender).is_none_or(|at| Some(at) > position(me)));
-    let has_later = position(me).is_some_and(|at| at + 1 < replicas.len());
-    has_later && (is_fallback || !matches!(choose(replicas, me, from), Proposer::Peer(_)))
+/// A hash of a key's replicas in ring order. A collision is harmless, because any choice of a proposer is safe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ReplicaOrder(pub u64);
+
+impl ReplicaOrder {
+    pub(crate) fn of(replicas: &[NodeId]) -> ReplicaOrder {
+        let append = |hash: u64, node: &NodeId| {
+            hash.wrapping_mul(65_537)
+                .wrapping_add(u64::from(node.0) + 1)
+        };
+        ReplicaOrder(replicas.iter().fold(0, append))
+    }
 }
 
 /// The peers that have confirmed that they propose in place of this node.
 #[derive(Debug, Default)]
-pub(crate) struct Successors {
-    /// Each successor, with the time of its last confirmation.
-    confirmed: Vec<(NodeId, Instant)>,
+pub(crate) struct Successors(Map<ReplicaOrder, Succession>);
+
+/// What this core knows of the successor for one order of replicas.
+#[derive(Debug, Default)]
+struct Succession {
+    /// The successor, with the time of its last confirmation.
+    confirmed: Option<(NodeId, Instant)>,
     next_search: Instant,
 }
 
 impl Successors {
-    pub(crate) fn contains(&self, node: NodeId, now: Instant) -> bool {
-        let mut confirmed = self.confirmed.iter();
-        confirmed.any(|(it, at)| *it == node && now.since(*at) < SUCCESSOR_TIMEOUT)
+    pub(crate) fn get(&self, order: ReplicaOrder, now: Instant) -> Option<NodeId> {
+        let (node, at) = self.0.get(&order)?.confirmed?;
+        (now.since(at) < SUCCESSOR_TIMEOUT).then_some(node)
     }
 
-    pub(crate) fn confirm(&mut self, node: NodeId, now: Instant) {
-        self.remove(node);
-        self.confirmed.push((node, now));
+    pub(crate) fn confirm(&mut self, order: ReplicaOrder, node: NodeId, now: Instant) {
+        self.0.entry(order).or_default().confirmed = Some((node, now));
     }
 
-    pub(crate) fn remove(&mut self, node: NodeId) {
-        self.confirmed.retain(|(it, _)| *it != node);
+    /// Forgets the successor, if it is `node`.
+    pub(crate) fn remove(&mut self, order: ReplicaOrder, node: NodeId) {
+        if let Some(succession) = self.0.get_mut(&order) {
+            succession.confirmed.take_if(|(it, _)| *it == node);
+        }
     }
 
     /// Returns true, at most once per interval, if this node may ask its peers whether they have taken over.
-    pub(crate) fn take_search(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.next_search;
+    pub(crate) fn take_search(&mut self, order: ReplicaOrder, now: Instant) -> bool {
+        // One placement has at most one order for each slice, so any further orders are left from earlier epochs.
+        if self.0.len() > SLICES {
+            self.0.clear();
+        }
+        let succession = self.0.entry(order).or_default();
+        let is_due = now >= succession.next_search;
         if is_due {
-            self.next_search = now + SEARCH_INTERVAL;
+            succession.next_search = now + SEARCH_INTERVAL;
         }
         is_due
     }
@@ -128,6 +137,10 @@ impl Successors {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn accepts(replicas: &[Candidate], me: NodeId, sender: NodeId) -> bool {
+        choose_for_forwarded(replicas, me, sender) == Proposer::Local
+    }
 
     /// Parses replicas such as `0s,1!,2+`: `s` is slow, `!` is not up, and `+` is a successor.
     fn replicas(list: &str) -> Vec<Candidate> {
@@ -173,7 +186,7 @@ mod tests {
             ("0s,1,2", 1, 0, true),
             ("0s,1,2", 2, 0, false),
             ("0,1+,2", 0, 2, false),
-            ("0,1+,2", 0, 1, true),
+            ("0,1,2", 9, 1, true),
         ] {
             let accepted = accepts(&replicas(list), NodeId(me), NodeId(sender));
             assert_eq!(accepted, expected, "{list} at {me} from {sender}");
@@ -181,32 +194,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_would_propose_searches_for_a_successor() {
-        for (me, from, sender, expected) in [
-            (0, 0, None, true),
-            (1, 0, None, false),
-            (1, 1, None, true),
-            (1, 0, Some(2), true),
-            (1, 0, Some(0), false),
-            (2, 2, None, false),
-            (9, 3, None, false),
-        ] {
-            let searches =
-                may_have_successor(&replicas("0,1,2"), NodeId(me), from, sender.map(NodeId));
-            assert_eq!(searches, expected, "{me} {from} {sender:?}");
-        }
-    }
-
-    #[test]
-    fn a_successor_is_forgotten_unless_it_keeps_serving() {
+    fn a_successor_serves_one_order_of_replicas_and_is_forgotten_unless_it_keeps_serving() {
+        let [order, other] = [[0, 1, 2], [0, 2, 1]].map(|it| ReplicaOrder::of(&it.map(NodeId)));
         let (mut successors, node, start) = (Successors::default(), NodeId(1), Instant(0));
-        successors.confirm(node, start);
-        assert!(successors.contains(node, start) && !successors.contains(NodeId(2), start));
-        assert!(!successors.contains(node, start + SUCCESSOR_TIMEOUT));
-        successors.confirm(node, start + SEARCH_INTERVAL);
-        assert!(successors.contains(node, start + SUCCESSOR_TIMEOUT));
-        assert!(successors.take_search(start) && !successors.take_search(start));
-        assert!(successors.take_search(start + SEARCH_INTERVAL));
+        successors.confirm(order, node, start);
+        successors.remove(other, node);
+        successors.remove(order, NodeId(2));
+        assert_eq!(successors.get(order, start), Some(node));
+        assert_eq!(successors.get(other, start), None);
+        assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), None);
+        successors.confirm(order, node, start + SEARCH_INTERVAL);
+        assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), Some(node));
+        successors.remove(order, node);
+        assert_eq!(successors.get(order, start + SUCCESSOR_TIMEOUT), None);
+        assert!(successors.take_search(order, start) && !successors.take_search(order, start));
+        assert!(successors.take_search(other, start));
+        assert!(successors.take_search(order, start + SEARCH_INTERVAL));
     }
 
     /// Nodes are spread over two sites at random, and each regards the other site as slow.

@@ -12,6 +12,7 @@ use crate::base::limits::LOOP_ITERATION_BUDGET;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::latency::proposer::ReplicaOrder;
 use crate::node::admin::change_membership;
 use crate::node::peer::link::peers::ReceivedResponse;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
@@ -258,7 +259,9 @@ impl Coordinator {
                 self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
             }
             RequestKind::Cas => self.on_forwarded_response(ticket, response),
-            RequestKind::SuccessorSearch => self.on_successor_response(node, &response),
+            RequestKind::SuccessorSearch => {
+                self.on_successor_response(ReplicaOrder(ticket), node, &response)
+            }
             RequestKind::Write => self.on_write_event(ticket, write::event_of(node, &response)),
             RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
                 self.on_peer_read(ticket, (node, kind), response);

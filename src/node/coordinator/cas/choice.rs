@@ -4,118 +4,88 @@
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
-use crate::cluster::latency::proposer::{Candidate, Proposer, accepts, choose, may_have_successor};
+use crate::cluster::latency::proposer::{
+    Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded,
+};
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mesh::CasRequest;
-use crate::wire::message::Message;
+use crate::wire::message::{Message, RefusalReason};
 use crate::wire::paxos::PaxosMessage;
 
-/// The replicas of a key in ring order, as candidates for its proposer.
-struct Candidates {
-    all: [Candidate; REPLICAS_MAX],
-    count: usize,
-    me: NodeId,
-    uses_latency: bool,
-}
-
-impl Candidates {
-    fn replicas(&self) -> &[Candidate] {
-        &self.all[..self.count]
-    }
-}
-
-/// A peer to which a request is forwarded.
+/// A peer that is to propose a request.
 #[derive(Clone, Copy)]
 pub(super) struct RemoteProposer {
     pub node: NodeId,
     /// The position of the peer among the key's replicas.
     pub position: usize,
-    /// True if the peer has taken over from this node.
-    pub is_successor: bool,
+    /// The order of the key's replicas, if the peer has taken over from this node.
+    pub successor_for: Option<ReplicaOrder>,
 }
 
 impl Coordinator {
-    /// The candidates for a key's proposer, or `None` on a standalone node. While any member runs an older version,
-    /// latency is ignored, because that member would not make the same choice.
-    fn candidates(&self, hash: KeyHash) -> Option<Candidates> {
+    /// Chooses the proposer of a request among the replicas at or after position `from`. `None` stands for this node.
+    pub(super) fn find_proposer(
+        &mut self,
+        cas: &CasRequest,
+        from: usize,
+    ) -> Option<RemoteProposer> {
         let (members, now) = (&self.cluster.as_ref()?.members, self.now());
         let (peers, me) = (&members.peers, members.config.me);
-        let is_older = |node: &NodeId| {
-            peers.state(*node) != PeerState::Down && !peers.supports_successors(*node)
-        };
-        let uses_latency = !peers.member_table.others.iter().any(is_older);
+        let nodes = members
+            .placement
+            .replicas(Slice::of(KeyHash::of(&cas.key).token()));
+        let (order, successors) = (ReplicaOrder::of(nodes), &mut self.cas.successors);
+        if let Some(sender) = cas.forwarded_by {
+            // A successor that forwards a request to this node no longer regards itself as the proposer.
+            successors.remove(order, sender);
+        }
+        let uses_latency = peers.all_choose_proposers_by_latency();
+        let successor = successors.get(order, now).filter(|_| uses_latency);
         let candidate = |node| Candidate {
             node,
             is_up: peers.state(node) == PeerState::Up,
             is_slow: uses_latency && peers.latencies.is_persistently_slow(node),
-            is_successor: uses_latency && self.cas.successors.contains(node, now),
+            is_successor: successor == Some(node),
         };
-        let replicas = members.placement.replicas(Slice::of(hash.token()));
-        let mut all = [candidate(me); REPLICAS_MAX];
-        for (slot, node) in all.iter_mut().zip(replicas) {
+        let mut replicas = [candidate(me); REPLICAS_MAX];
+        for (slot, node) in replicas.iter_mut().zip(nodes) {
             *slot = candidate(*node);
         }
-        Some(Candidates {
-            all,
-            count: replicas.len(),
-            me,
-            uses_latency,
-        })
-    }
-
-    /// Chooses a key's proposer among the replicas at or after position `from`. `None` stands for this node.
-    pub(super) fn find_proposer(&self, hash: KeyHash, from: usize) -> Option<RemoteProposer> {
-        let candidates = self.candidates(hash)?;
-        let (position, is_successor) = match choose(candidates.replicas(), candidates.me, from) {
+        let replicas = &replicas[..nodes.len()];
+        let proposer = match cas.forwarded_by {
+            None => choose(replicas, me, from),
+            // Only this node can close a promise that its own replica has abandoned.
+            Some(sender) if sender == me => return None,
+            Some(sender) => choose_for_forwarded(replicas, me, sender),
+        };
+        // This node would propose, were it not for a successor.
+        let is_next = !matches!(proposer, Proposer::Peer(_));
+        if uses_latency && is_next && successors.take_search(order, now) {
+            self.search_successor(&cas.key, replicas, order);
+        }
+        let (position, successor_for) = match proposer {
             Proposer::Local => return None,
-            Proposer::Peer(position) => (position, false),
-            Proposer::Successor(position) => (position, true),
+            Proposer::Peer(position) => (position, None),
+            Proposer::Successor(position) => (position, Some(order)),
         };
         Some(RemoteProposer {
-            node: candidates.all[position].node,
+            node: replicas[position].node,
             position,
-            is_successor,
+            successor_for,
         })
     }
 
-    /// Decides whether this node proposes a request that `sender` has forwarded. The sender is this node itself if the
-    /// request closes an abandoned promise.
-    pub(super) fn accept_forwarded(&mut self, hash: KeyHash, sender: NodeId) -> bool {
-        if self
-            .find_proposer(hash, 0)
-            .is_some_and(|it| it.is_successor && it.node == sender)
-        {
-            // The successor regards this node as the proposer again.
-            self.cas.successors.remove(sender);
-            return true;
-        }
-        self.candidates(hash)
-            .is_none_or(|it| sender == it.me || accepts(it.replicas(), it.me, sender))
-    }
-
-    /// Asks the later replicas of a key whether one of them has taken over from this node, if that is due. The question
-    /// is a forwarded read of the key, which only such a replica serves.
-    pub(super) fn search_successor(&mut self, cas: &CasRequest, hash: KeyHash, from: usize) {
-        let sender = cas.forwarded_by;
-        let now = self.now();
-        let Some(candidates) = self.candidates(hash).filter(|it| {
-            it.uses_latency
-                && may_have_successor(it.replicas(), it.me, from, sender)
-                && self.cas.successors.take_search(now)
-        }) else {
-            return;
-        };
-        let read = self.read_only_cas(cas.key.clone());
-        let later = candidates
-            .replicas()
-            .iter()
-            .skip_while(|it| it.node != candidates.me);
-        for peer in later.skip(1).filter(|it| it.is_up) {
+    /// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
+    /// read of the key, which only such a replica serves. The ticket of the question is the order of the replicas.
+    fn search_successor(&mut self, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
+        let (read, me) = (self.read_only_cas(key.into()), self.me());
+        let later = replicas.iter().skip_while(|it| Some(it.node) != me).skip(1);
+        for peer in later.filter(|it| it.is_up) {
             // A peer that cannot be asked is no successor.
-            self.send_cas(peer.node, (0, RequestKind::SuccessorSearch), &read)
+            self.send_cas(peer.node, (order.0, RequestKind::SuccessorSearch), &read)
                 .ok();
         }
     }
@@ -139,15 +109,20 @@ impl Coordinator {
     /// Records whether a peer has served a request as this node's successor.
     pub(in crate::node::coordinator) fn on_successor_response(
         &mut self,
+        order: ReplicaOrder,
         node: NodeId,
         response: &PeerResponse,
     ) {
+        let has_served = match response {
+            // Only a proposer reports contention, and a second proposer would make it worse.
+            PeerResponse::Refused(why) => *why == RefusalReason::Contended,
+            PeerResponse::Lost => false,
+            _ => true,
+        };
         let now = self.now();
-        match response {
-            PeerResponse::Got(_) | PeerResponse::CasResult { .. } => {
-                self.cas.successors.confirm(node, now)
-            }
-            _ => self.cas.successors.remove(node),
+        match has_served {
+            true => self.cas.successors.confirm(order, node, now),
+            false => self.cas.successors.remove(order, node),
         }
     }
 }

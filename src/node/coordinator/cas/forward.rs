@@ -121,20 +121,13 @@ impl Coordinator {
     /// Sends the request to the best proposer at or after position `from`, or else queues it on this node. A request
     /// that another member has forwarded is queued or refused, but never forwarded again.
     fn forward_cas(&mut self, reply_to: ReplyTo, cas: CasRequest, from: usize) {
-        let hash = KeyHash::of(&cas.key);
-        self.search_successor(&cas, hash, from);
-        if let Some(sender) = cas.forwarded_by {
-            return match self.accept_forwarded(hash, sender) {
-                true => self.enqueue_cas(reply_to, cas),
-                false => self.reply(
-                    reply_to,
-                    failure_reply(cas.proposal.condition, Failure::Busy),
-                ),
-            };
-        }
-        let Some(proposer) = self.find_proposer(hash, from) else {
+        let Some(proposer) = self.find_proposer(&cas, from) else {
             return self.enqueue_cas(reply_to, cas);
         };
+        if cas.forwarded_by.is_some() {
+            let refusal = failure_reply(cas.proposal.condition, Failure::Busy);
+            return self.reply(reply_to, refusal);
+        }
         let ticket = self.pending.reserve();
         if self
             .send_cas(proposer.node, (ticket, RequestKind::Cas), &cas)
@@ -167,8 +160,8 @@ impl Coordinator {
             cas,
             proposer,
         } = *forwarded;
-        if proposer.is_successor {
-            self.on_successor_response(proposer.node, &response);
+        if let Some(order) = proposer.successor_for {
+            self.on_successor_response(order, proposer.node, &response);
         }
         if let PeerResponse::CasResult { version, .. } = response {
             // The client's next write through this node must get a higher version, whatever its consistency level.

@@ -7,7 +7,6 @@ use super::peers::Peers;
 use super::state::Link;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
-use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
@@ -19,15 +18,6 @@ use crate::wire::hello::{
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
 /// remains.
 const AVOID_CORRUPT_REPLICA_FOR: Duration = Duration::from_secs(30);
-
-/// A reason for scans to prefer other replicas to a node, from the least to the most serious.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ScanDrawback {
-    OtherZone,
-    Slow,
-    /// The node is suspect, or has corrupt data, which may lie outside the scanned range or may have been repaired.
-    MayFail,
-}
 
 impl Peers {
     /// Returns the current state of a member. A member without an open link counts as `Down` regardless of the failure
@@ -74,10 +64,12 @@ impl Peers {
         self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_EPOCHS)
     }
 
-    /// True if the member, which may be this node, chooses proposers by latency and not by ring order alone.
-    pub(crate) fn supports_successors(&self, node: NodeId) -> bool {
-        node == self.config.me
-            || self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SUCCESSORS)
+    /// True unless a member that is not down runs a version that chooses proposers by ring order alone.
+    pub(crate) fn all_choose_proposers_by_latency(&self) -> bool {
+        self.member_table.others.iter().all(|node| {
+            self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SUCCESSORS)
+                || self.state(*node) == PeerState::Down
+        })
     }
 
     /// Returns the last error of a link to the member. It is empty once a link is open.
@@ -129,41 +121,26 @@ impl Peers {
     }
 
     /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
-    /// [`NodeId`]. The planner uses `Suspect` nodes last, so the nodes with the worst [`ScanDrawback`] among the
-    /// members count as `Suspect`, even if this node is one of them.
+    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
+    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
     pub(in crate::node::peer) fn scan_candidates<'a>(
         &'a self,
         missing_locally: Option<&'a Slices>,
     ) -> impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone + use<'a> {
         let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
-        let worst = nodes
-            .clone()
-            .filter_map(|node| self.scan_drawback(node, now))
-            .max();
         nodes.map(move |node| {
+            let peer = &self.peers[node.index()];
             let missing_slices = match node == self.config.me {
                 true => missing_locally,
-                false => self.peers[node.index()].missing_slices.as_deref(),
+                false => peer.missing_slices.as_deref(),
             };
-            match worst.is_some() && self.scan_drawback(node, now) == worst {
-                true => (PeerState::Suspect, missing_slices),
-                false => (self.state(node), missing_slices),
+            match self.state(node) {
+                PeerState::Up if peer.avoid_scans_until > now => {
+                    (PeerState::Suspect, missing_slices)
+                }
+                state => (state, missing_slices),
             }
         })
-    }
-
-    /// Returns why scans should prefer other replicas to a node. A node that is down cannot be used at all.
-    fn scan_drawback(&self, node: NodeId, now: Instant) -> Option<ScanDrawback> {
-        match self.state(node) {
-            PeerState::Down => None,
-            PeerState::Suspect => Some(ScanDrawback::MayFail),
-            _ if self.peers[node.index()].avoid_scans_until > now => Some(ScanDrawback::MayFail),
-            _ if self.latencies.is_slow(node) => Some(ScanDrawback::Slow),
-            _ => self
-                .latencies
-                .is_in_other_zone(node)
-                .then_some(ScanDrawback::OtherZone),
-        }
     }
 
     /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be

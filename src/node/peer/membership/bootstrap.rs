@@ -103,6 +103,7 @@ impl Membership {
                         missing_slices,
                     )
                 });
+            planner.set_distances(self.peers.latencies.distances());
             for stream in planner.plan(
                 usize::from(required.scaled(ring.replication_factor())),
                 candidates,
@@ -127,6 +128,7 @@ impl Membership {
             true => (state, missing_slices),
             false => (PeerState::Down, missing_slices),
         });
+        self.scan_planners[0].set_distances(self.peers.latencies.distances());
         Ok(self.scan_planners[0].plan(1, candidates)?.to_vec())
     }
 

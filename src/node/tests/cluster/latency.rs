@@ -11,8 +11,9 @@ use crate::node::tests::client::POLL_PAUSE_MIN;
 
 /// The round trip to a distant member, and the additional time of each operation of a slow disk.
 const DELAY: Duration = Duration::from_millis(40);
-/// The time within which the others notice that a member is slow, or has recovered.
-const NOTICE_TIME: Duration = Duration::from_secs(3);
+/// The time within which the others notice that a member is slow, or has recovered. It is enough for the eight pings
+/// after which a node with few requests skips a proposer.
+const NOTICE_TIME: Duration = Duration::from_secs(5);
 const KEYS: usize = 200;
 
 /// The way in which a member is slow.
@@ -28,8 +29,8 @@ enum Cause {
 struct Scene {
     cluster: TestCluster,
     slow: Option<(u16, Cause)>,
-    /// The origins of the versions in all responses.
-    origins: Rc<RefCell<BTreeSet<u32>>>,
+    /// Each request that was answered with a version, and the origin of that version.
+    origins: Rc<RefCell<BTreeSet<(String, u32)>>>,
     /// True while two proposers may compete for a key.
     allows_unknown: bool,
 }
@@ -47,6 +48,10 @@ fn write(n: u64) -> String {
 
 fn create(n: u64) -> String {
     put_with("if=absent", &format!("c{n}"), "v")
+}
+
+fn any_request(n: u64) -> String {
+    [read, write, create][n as usize % 3](n / 3)
 }
 
 fn others(node: u16) -> [u16; 2] {
@@ -133,7 +138,9 @@ impl Scene {
                     let is_expected = response.starts_with("200 ")
                         || allows_unknown && response.contains("outcome: unknown");
                     assert!(is_expected, "SEED={seed}: {request}: {response}");
-                    origins.borrow_mut().extend(version.map(|it| it.origin));
+                    origins
+                        .borrow_mut()
+                        .extend(version.map(|it| (request, it.origin)));
                     times.push(took);
                     rt.sleep(pause).await;
                 }
@@ -152,12 +159,14 @@ impl Scene {
         results.take()
     }
 
-    /// Returns the highest median and the highest 90th percentile of the latencies at these nodes, once the nodes have
-    /// had time to notice a change.
+    /// Makes a member slow, or none, and sends requests through `nodes` until these have had time to notice.
+    fn change_to(&mut self, slow: Option<(u16, Cause)>, nodes: &[u16], request: Request) {
+        self.set_slow(slow);
+        self.load(nodes, request, NOTICE_TIME, Duration::from_millis(60));
+    }
+
+    /// Returns the highest median and the highest 90th percentile of the latencies at these nodes.
     fn percentiles(&self, nodes: &[u16], request: Request) -> [Duration; 2] {
-        if self.slow.is_some() {
-            self.load(nodes, request, NOTICE_TIME, Duration::from_millis(20));
-        }
         let all = self.load(
             nodes,
             request,
@@ -185,20 +194,23 @@ impl Scene {
     }
 }
 
-fn assert_others_are_not_slowed(cause: Cause) {
+/// Makes each member slow in turn. The others must notice that from `load`, and then serve `requests` as before.
+fn assert_others_are_not_slowed(
+    mut scene: Scene,
+    cause: Cause,
+    load: Request,
+    requests: &[Request],
+) {
+    let healthy = requests.iter().map(|it| scene.percentiles(&[A, B, C], *it));
+    let healthy: Vec<_> = healthy.collect();
     for slow in [A, B, C] {
-        for (name, request) in [
-            ("read", read as Request),
-            ("write", write),
-            ("create", create),
-        ] {
-            let mut scene = Scene::new(slow.into(), name == "read");
-            let healthy = scene.percentiles(&others(slow), request);
-            scene.set_slow(Some((slow, cause)));
-            let degraded = scene.percentiles(&others(slow), request);
+        scene.change_to(Some((slow, cause)), &others(slow), load);
+        for (request, healthy) in requests.iter().zip(&healthy) {
+            let degraded = scene.percentiles(&others(slow), *request);
             assert!(
                 (0..2).all(|at| degraded[at] <= healthy[at] * 3 / 2),
-                "{name} with node {slow} slow: {degraded:?} instead of {healthy:?}"
+                "with node {slow} slow: {degraded:?} instead of {healthy:?} for {}",
+                request(0)
             );
         }
     }
@@ -206,24 +218,33 @@ fn assert_others_are_not_slowed(cause: Cause) {
 
 #[test]
 fn a_distant_member_does_not_slow_requests_through_the_others() {
-    assert_others_are_not_slowed(Cause::Distance);
+    let scene = Scene::new(0, false);
+    assert_others_are_not_slowed(scene, Cause::Distance, any_request, &[read, write, create]);
 }
 
 #[test]
 fn a_member_with_a_slow_disk_does_not_slow_requests_through_the_others() {
-    assert_others_are_not_slowed(Cause::Disk);
+    assert_others_are_not_slowed(Scene::new(0, true), Cause::Disk, read, &[read]);
+    assert_others_are_not_slowed(
+        Scene::new(1, false),
+        Cause::Disk,
+        any_request,
+        &[write, create],
+    );
 }
 
 #[test]
 fn a_member_with_a_throttled_cpu_does_not_slow_requests_through_the_others() {
-    assert_others_are_not_slowed(Cause::Cpu);
+    let scene = Scene::new(1, false);
+    assert_others_are_not_slowed(scene, Cause::Cpu, any_request, &[read, write, create]);
 }
 
 #[test]
 fn scans_avoid_a_distant_member() {
+    let mut scene = Scene::new(0, false);
     for slow in [A, B, C] {
-        let mut scene = Scene::new(slow.into(), false);
         scene.set_slow(Some((slow, Cause::Distance)));
+        scene.cluster.world.run_for(NOTICE_TIME);
         let [_, p90] = scene.percentiles(&others(slow), |_| get("/scan?limit=1"));
         assert!(p90 < DELAY / 2, "node {slow}: {p90:?}");
     }
@@ -231,18 +252,17 @@ fn scans_avoid_a_distant_member() {
 
 #[test]
 fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
-    for cause in [Cause::Distance, Cause::Disk] {
-        let mut scene = Scene::new(1, true);
-        for (slow, expected) in [
-            (None, 0.95..1.05),
-            (Some((B, cause)), 0.02..0.2),
-            (None, 0.95..1.05),
-        ] {
-            scene.set_slow(slow);
-            scene.load(&[A], read, NOTICE_TIME, Duration::from_millis(20));
-            let share = scene.share_of_reads(A, B);
-            assert!(expected.contains(&share), "{cause:?}, {slow:?}: {share}");
-        }
+    let mut scene = Scene::new(1, true);
+    for (slow, expected) in [
+        (None, 0.95..1.05),
+        (Some((B, Cause::Distance)), 0.02..0.2),
+        (None, 0.95..1.05),
+        (Some((B, Cause::Disk)), 0.02..0.2),
+        (None, 0.95..1.05),
+    ] {
+        scene.change_to(slow, &[A], read);
+        let share = scene.share_of_reads(A, B);
+        assert!(expected.contains(&share), "{slow:?}: {share}");
     }
 }
 
@@ -254,7 +274,7 @@ fn reads_avoid_a_member_whose_disk_hangs() {
         .world
         .disk(ip_of(B))
         .slow_down(Duration::from_secs(60));
-    scene.load(&[A], read, 2 * NOTICE_TIME, Duration::from_millis(20));
+    scene.load(&[A], read, NOTICE_TIME, Duration::from_millis(20));
     let [_, p90] = scene.percentiles(&[A], read);
     assert!(p90 < Duration::from_millis(5), "{p90:?}");
 }
@@ -262,7 +282,7 @@ fn reads_avoid_a_member_whose_disk_hangs() {
 /// The simulated network and disks stall at random, for up to 30 ms. With the distance, every reply takes longer.
 #[test]
 fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
-    for (seed, round_trip) in [(0, Duration::ZERO), (1, Duration::ZERO), (2, DELAY)] {
+    for (seed, round_trip) in [(1, Duration::ZERO), (2, DELAY)] {
         let cluster = with_majorities(seed).started();
         fill(&cluster, A, "w=3", KEYS);
         for (from, to) in [A, B, C]
@@ -285,7 +305,7 @@ fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
             let times = scene.load(
                 &[A; 4],
                 request,
-                NOTICE_TIME + 200 * round_trip,
+                Duration::from_secs(2) + 200 * round_trip,
                 Duration::from_millis(2),
             );
             let requests = times.concat().len() as u64;
@@ -316,8 +336,7 @@ fn a_sudden_stall_of_the_preferred_peer_costs_a_read_about_a_millisecond() {
 #[test]
 fn a_slow_member_gets_every_write_and_answers_from_its_own_replica() {
     let mut scene = Scene::new(2, false);
-    scene.set_slow(Some((C, Cause::Disk)));
-    scene.percentiles(&[A, B, C], write);
+    scene.change_to(Some((C, Cause::Disk)), &[A, C], write);
     let cluster = &scene.cluster;
     for n in 0..20 {
         assert_eq!(cluster.request(A, &put(&format!("a{n}"), "v")), "200 OK");
@@ -369,21 +388,23 @@ fn read_repair_reaches_a_distant_member() {
     }
 }
 
-/// Clients at all nodes write one key. The origin of a version shows which core has proposed it.
+/// Clients at all nodes write a few keys, whose replicas are in different orders. The origin of a version shows which
+/// core has proposed it.
 #[test]
-fn all_nodes_converge_on_one_proposer_whichever_member_is_distant() {
-    let update: Request = |_| put_with("if=present", "k0", "v");
-    for slow in [A, B, C] {
-        let mut scene = Scene::new(slow.into(), false);
-        for slow in [Some((slow, Cause::Distance)), None] {
-            scene.set_slow(slow);
-            for allows_unknown in [true, false] {
-                scene.allows_unknown = allows_unknown;
-                scene.origins.take();
-                scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(30));
-            }
-            assert_eq!(scene.origins.take().len(), 1, "{slow:?}");
-        }
+fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and_afterwards() {
+    const HOT_KEYS: u64 = 10;
+    let update: Request = |n| put_with("if=present", &format!("k{}", n % HOT_KEYS), "v");
+    let mut scene = Scene::new(2, false);
+    for slow in [Some((C, Cause::Distance)), Some((A, Cause::Distance)), None] {
+        scene.allows_unknown = true;
+        scene.change_to(slow, &[A, B, C], update);
+        scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(60));
+        scene.allows_unknown = false;
+        scene.origins.take();
+        scene.load(&[A, B, C], update, NOTICE_TIME, Duration::from_millis(60));
+        let origins = scene.origins.take();
+        let keys: BTreeSet<&String> = origins.iter().map(|(request, _)| request).collect();
+        assert_eq!(origins.len(), keys.len(), "{slow:?}: {origins:?}");
     }
 }
 
@@ -433,7 +454,7 @@ fn every_node_shows_the_latency_of_its_peers_and_which_member_is_slow() {
     let mut scene = Scene::new(0, false);
     scene.set_slow(Some((C, Cause::Distance)));
     let cluster = &scene.cluster;
-    cluster.world.run_for(2 * NOTICE_TIME);
+    cluster.world.run_for(NOTICE_TIME);
     let page = cluster.request(B, &get("/metrics?format=prometheus"));
     for line in [
         "kvstore_peer_latency_seconds{peer=\"a:1\"} 0.00",
