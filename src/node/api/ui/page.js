@@ -142,16 +142,23 @@ function* ofAbsent(cluster) {
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
 
-/** Reports the members that others avoid as slow. Between zones the cause may be distance, which needs no remedy. */
+/**
+ * Reports the members that others avoid as slow. Between zones the cause may be distance, which needs no remedy. If other
+ * zones avoid all of a zone's several members, that is taken to be the cause.
+ */
 function* ofSlow({ members }) {
   const reports = members.filter(isFresh).flatMap((by) => (by.slow_peers ?? []).map((it) => ({ ...it, zone: by.zone })));
   const slow = members.filter((it) => it.state === "up").map(({ name, zone }) => {
     const all = reports.filter((it) => it.name === name);
     const near = all.filter((it) => it.zone === zone);
-    return { name, isNear: near.length > 0, us: Math.max(...(near.length ? near : all).map((it) => it.latency_us)) };
+    return { name, zone, isNear: near.length > 0, us: Math.max(...(near.length ? near : all).map((it) => it.latency_us)) };
   });
+  const isZoneDistant = (zone) => {
+    const all = slow.filter((it) => it.zone === zone);
+    return all.length > 1 && all.every((it) => it.us > 0);
+  };
   for (const isNear of [true, false]) {
-    const some = slow.filter((it) => it.us > 0 && it.isNear === isNear);
+    const some = slow.filter((it) => it.us > 0 && it.isNear === isNear && (isNear || !isZoneDistant(it.zone)));
     if (!some.length) continue;
     const [is, it, its] = some.length > 1 ? ["are", "them", "their"] : ["is", "it", "its"];
     const what = `${listed(some.map(nameOf))} ${is} slow (${millis(Math.max(...some.map(({ us }) => us)))})`;
