@@ -1,41 +1,58 @@
 #!/usr/bin/env python3
-"""Measures requests through two near members while the third member is behind a link with a long round trip.
+"""Measures requests through two healthy members while the third member is distant or throttled.
 
     benches/distant.py target/release/kvstore [OTHER_PROGRAM ...]
 
 Three nodes with W = R = 2 run on loopback. Each node is known to the others by the port of a relay, which delays the
-links to and from the distant member. Clients connect directly. Each row gives the median and the 90th percentile of
-sequential requests through the worse of the two near members, with the worst choice of the distant member.
+links to and from the distant member. A throttled member is stopped for 90 ms of every 100 ms. Clients connect directly.
+Each cell gives the median and the 90th percentile of sequential requests, through the node at which they are highest.
 """
 
 import argparse
 import asyncio
+import collections
 import contextlib
 import http.client
 import itertools
 import json
 import multiprocessing
 import os
+import signal
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "compare"))
-from processes import START_TIMEOUT_S, Failed, free_ports, running, wait_until_listening
+from processes import START_TIMEOUT_S, Failed, Process, free_ports, running, wait_until_listening
 
 HOST = "127.0.0.1"
+MEMBERS = "ABC"
 NOBODY = -1
 KEYS = 100
+SAMPLES_MIN = 20
+# The times for which a throttled member is stopped, and then runs.
+STOPPED_S, RUNNING_S = 0.09, 0.01
 # The method, target and body of the request with a given number.
 REQUESTS: dict[str, Callable[[int], tuple[str, str, bytes | None]]] = {
     "GET, R=2": lambda n: ("GET", f"/kv/k{n % KEYS}", None),
     "PUT, W=2": lambda n: ("PUT", f"/kv/k{n % KEYS}", b"value"),
     "conditional PUT": lambda n: ("PUT", f"/kv/c{n}?if=absent", b"value"),
 }
-numbers = itertools.count()
+rounds = itertools.count()
+
+
+@dataclass
+class Cluster:
+    """Three running nodes, their ports for clients, and the member whose links the relay delays."""
+
+    nodes: list[Process]
+    ports: list[int]
+    distant: "Synchronized[int]"
 
 
 async def relay(relays: list[int], ports: list[int], distant: "Synchronized[int]", one_way_s: float) -> None:
@@ -43,13 +60,15 @@ async def relay(relays: list[int], ports: list[int], distant: "Synchronized[int]
     loop = asyncio.get_running_loop()
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, ends: set[int]) -> None:
-        # Bytes that were read later must not overtake delayed ones when the delay ends.
-        last_due = 0.0
+        delayed: collections.deque[bytes] = collections.deque()
         with contextlib.suppress(ConnectionError), contextlib.closing(writer):
             while data := await reader.read(1 << 16):
-                if distant.value in ends or loop.time() < last_due + one_way_s:
-                    last_due = max(loop.time() + one_way_s * (distant.value in ends), last_due + 1e-6)
-                    loop.call_at(last_due, writer.write, data)
+                if distant.value in ends:
+                    delayed.append(data)
+                    loop.call_later(one_way_s, lambda: writer.write(delayed.popleft()))
+                elif delayed:
+                    # The delay has ended, but these bytes must not overtake the earlier ones.
+                    delayed[-1] += data
                 else:
                     writer.write(data)
 
@@ -84,72 +103,104 @@ def wait_until_healthy(port: int) -> None:
 
 
 @contextlib.contextmanager
-def cluster(program: str, directory: str | None, distant: "Synchronized[int]", one_way_s: float) -> Iterator[list[int]]:
-    """Runs three nodes and their relay, and yields the ports for clients."""
+def start_cluster(program: str, directory: str | None, one_way_s: float) -> Iterator[Cluster]:
+    """Runs three nodes and their relay."""
     free = free_ports(6)
-    ports, relays = free[:3], sorted(free[3:])
+    relays = sorted(free[3:])
+    cluster = Cluster([], free[:3], multiprocessing.Value("i", NOBODY))
     env = dict(os.environ) | {"CLUSTER_WRITE_QUORUM": "2", "CLUSTER_READ_QUORUM": "2"}
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-        relay_process = multiprocessing.Process(target=run_relay, args=(relays, ports, distant, one_way_s))
+        relay_process = multiprocessing.Process(target=run_relay, args=(relays, cluster.ports, cluster.distant, one_way_s))
         relay_process.start()
         stack.callback(relay_process.kill)
         peers = ",".join(f"{HOST}:{port}" for port in relays)
-        for port, name in zip(ports, relays):
+        for port, name in zip(cluster.ports, relays):
             flags = f"-port {port} -listen {HOST} -advertise {HOST}:{name} -peers {peers} -dir {port} -cores 1"
             log = home / f"{port}.log"
-            wait_until_listening(stack.enter_context(running([program, *flags.split()], log, env)), port, log)
-        for port in ports:
+            cluster.nodes.append(stack.enter_context(running([program, *flags.split()], log, env)))
+            wait_until_listening(cluster.nodes[-1], port, log)
+        for port in cluster.ports:
             wait_until_healthy(port)
-        yield ports
+        yield cluster
 
 
-def measure(ports: list[int], names: list[str], seconds: float, at_least: int = 0) -> list[list[float]]:
+@contextlib.contextmanager
+def made_distant(cluster: Cluster, member: int) -> Iterator[None]:
+    cluster.distant.value = member
+    yield
+    cluster.distant.value = NOBODY
+
+
+@contextlib.contextmanager
+def throttled(cluster: Cluster, member: int) -> Iterator[None]:
+    ended = threading.Event()
+
+    def throttle() -> None:
+        while not ended.wait(RUNNING_S):
+            cluster.nodes[member].send_signal(signal.SIGSTOP)
+            ended.wait(STOPPED_S)
+            cluster.nodes[member].send_signal(signal.SIGCONT)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+def measure(ports: list[int], names: list[str], seconds: float, samples_min: int = 0) -> list[list[float]]:
     """Sends these requests through each port in turn. Returns the sorted latencies at each port, in ms."""
     connections = [http.client.HTTPConnection(HOST, port) for port in ports]
     latencies: list[list[float]] = [[] for _ in ports]
     deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline or len(latencies[0]) < at_least:
-        for (connection, times), name in itertools.product(zip(connections, latencies), names):
-            method, target, body = REQUESTS[name](next(numbers) * 7 // 2)
+    while time.monotonic() < deadline or len(latencies[0]) < samples_min:
+        first = next(rounds) * len(MEMBERS)
+        for at, name in itertools.product(range(len(ports)), names):
+            method, target, body = REQUESTS[name](first + at)
             start = time.perf_counter()
-            connection.request(method, target, body)
-            response = connection.getresponse()
+            connections[at].request(method, target, body)
+            response = connections[at].getresponse()
             text = response.read()
-            times.append((time.perf_counter() - start) * 1e3)
-            if response.status not in (200, 201, 204, 404):
+            latencies[at].append((time.perf_counter() - start) * 1e3)
+            if response.status not in (200, 404):
                 raise Failed(f"{method} {target}: status {response.status}: {text!r}")
     for connection in connections:
         connection.close()
     return [sorted(times) for times in latencies]
 
 
-def percentiles(latencies: list[list[float]]) -> str:
-    worst = [max(times[len(times) * percent // 100] for times in latencies) for percent in (50, 90)]
-    return f"{worst[0]:.2f} ms, {worst[1]:.2f} ms"
+def print_row(label: str, ports: list[int], settle_s: float, seconds: float) -> None:
+    """Lets the nodes adapt under load, and then measures each request."""
+    measure(ports, list(REQUESTS), settle_s)
+    cells = []
+    for name in REQUESTS:
+        latencies = measure(ports, [name], seconds, SAMPLES_MIN)
+        p50, p90 = (max(times[len(times) * percent // 100] for times in latencies) for percent in (50, 90))
+        cells.append(f"{p50:.2f}, {p90:.2f}")
+    print(f"| {label} | {' | '.join(cells)} |", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs="+")
     parser.add_argument("--round-trip-ms", type=float, default=40)
-    parser.add_argument("--seconds", type=float, default=2, help="the duration of each measurement")
-    parser.add_argument("--settle-seconds", type=float, default=3, help="the load after each change of the distance")
+    parser.add_argument("--seconds", type=float, default=0.7, help="the duration of each measurement")
+    parser.add_argument("--settle-seconds", type=float, default=3, help="the load before the measurements of a row")
     parser.add_argument("--dir", help="where the data directories are created")
     options = parser.parse_args()
-    print("| Program | Through a near member | Without the distance (p50, p90) | With it (p50, p90) |\n|---|---|---|---|")
+    durations = options.settle_seconds, options.seconds
+    faults = {f"{options.round_trip_ms:g} ms away": made_distant, "throttled": throttled}
     for program in options.programs:
-        distant = multiprocessing.Value("i", NOBODY)
-        results: dict[tuple[str, bool], list[list[float]]] = {}
-        with cluster(os.path.abspath(program), options.dir, distant, options.round_trip_ms / 2e3) as ports:
-            for member in (NOBODY, 0, 1, 2):
-                distant.value = member
-                near = [port for at, port in enumerate(ports) if at != member]
-                measure(near, list(REQUESTS), options.settle_seconds)
-                for name in REQUESTS:
-                    results.setdefault((name, member != NOBODY), []).extend(measure(near, [name], options.seconds, 10))
-        for name in REQUESTS:
-            print(f"| {program} | {name} | {percentiles(results[name, False])} | {percentiles(results[name, True])} |")
+        print(f"\n| {program}: p50, p90 in ms | {' | '.join(REQUESTS)} |\n|---|---|---|---|")
+        with start_cluster(os.path.abspath(program), options.dir, options.round_trip_ms / 2e3) as cluster:
+            print_row("healthy", cluster.ports, *durations)
+            for (label, fault), (member, name) in itertools.product(faults.items(), enumerate(MEMBERS)):
+                others = [port for at, port in enumerate(cluster.ports) if at != member]
+                with fault(cluster, member):
+                    print_row(f"{name} {label}", others, *durations)
 
 
 if __name__ == "__main__":
