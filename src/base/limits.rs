@@ -63,6 +63,9 @@ pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3
 /// The maximum number of tokens of one kind, because each request is compared with all of them. With more, the node
 /// does not start.
 pub const CLIENT_TOKENS_MAX: usize = 64;
+/// The maximum number of prefixes of one token, because each key of a request is compared with all of them. With more,
+/// the token file is refused.
+pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
 
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.
@@ -226,8 +229,24 @@ pub const SCAN_BOUND_BYTES_MAX: usize = TARGET_BYTES_MAX;
 
 /// The maximum number of keys in one `GET /mget`. A request with more gets 400.
 pub const MGET_KEYS_MAX: usize = 100;
-/// The maximum total length of the values of one `GET /mget`. A request for more gets 400.
+/// The maximum number of keys in one `POST /mget`. A request with more gets 400.
+pub(crate) const MGET_BODY_KEYS_MAX: usize = 1000;
+/// The maximum length of the body of `POST /mget`, in which an escape (`\u00xx`) turns one byte into six. A longer body
+/// gets 413.
+pub(crate) const MGET_BODY_BYTES_MAX: usize = MGET_BODY_KEYS_MAX * (6 * KEY_BYTES_MAX + 64);
+/// The maximum total length of the values of one `/mget`. A request for more gets 400.
 pub const MGET_BYTES_MAX: usize = 16 << 20;
+
+/// The number of rows that a scan with a delimiter requests from a shard for each key or prefix in that shard's last
+/// page. Reading this many rows costs about as much as a seek.
+pub(crate) const LISTING_ROWS_PER_ENTRY: usize = 16;
+
+/// The default `limit` of `POST /delete?prefix=`. If more keys remain, the response says so.
+pub(crate) const PREFIX_DELETE_KEYS_DEFAULT: u64 = 100_000;
+/// The number of keys that `POST /delete?prefix=` lists and deletes in one round, which bounds its memory.
+pub(crate) const PREFIX_DELETE_ROUND_KEYS: u64 = 1000;
+/// The time after which `POST /delete?prefix=` begins no further round, so that it answers before a proxy gives up.
+pub(crate) const PREFIX_DELETE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.
 pub const WATCHES_PER_CORE_MAX: usize = 1024;

@@ -6,7 +6,7 @@
 //! | Subcommand | Module | Purpose |
 //! |---|---|---|
 //! | none | `server` | runs a node |
-//! | `get`, `put`, `del`, `scan`, `watch` | `client` | read and write through a running node |
+//! | `get`, `put`, `del`, `scan`, `ls`, `watch` | `client` | read and write through a running node |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |
 //! | `bench` | `bench` | generates load |

@@ -114,6 +114,11 @@ impl LiveMerge {
         self.merge.abandon(stream);
     }
 
+    /// See [`Merge::skip_prefix`].
+    pub(crate) fn skip_prefix(&mut self, prefix: &[u8]) {
+        self.merge.skip_prefix(prefix);
+    }
+
     /// Returns the number of keys that were received, and left out because they are not live.
     pub(crate) fn dead_keys(&self) -> u64 {
         self.merge.deleted_keys() + self.expired_keys

@@ -255,6 +255,18 @@ impl Merge {
         }
     }
 
+    /// Discards the buffered rows with `prefix` at the front of every stream. The streams that run out of rows then
+    /// need their next pages all at once.
+    pub(super) fn skip_prefix(&mut self, prefix: &[u8]) {
+        self.drop_spent_pages();
+        for at in 0..self.streams.len() {
+            while (self.streams[at].front()).is_some_and(|row| row.key.starts_with(prefix)) {
+                self.take_row(at);
+                self.drop_spent_pages();
+            }
+        }
+    }
+
     /// Returns the row that [`Merge::next`] has just returned.
     pub(super) fn last_row(&self) -> Row<'_> {
         self.row(self.emitted)

@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 20] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 21] = [
     command(
         "get",
         "kvstore get KEY",
@@ -50,7 +50,13 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 20] = [
         "scan",
         "kvstore scan [PREFIX]",
         "list keys and values",
-        &["list", "ls", "keys", "range", "find"],
+        &["list", "keys", "range", "find"],
+    ),
+    command(
+        "ls",
+        "kvstore ls [PREFIX]",
+        "list one level of keys",
+        &["dir"],
     ),
     command(
         "watch",
@@ -212,7 +218,7 @@ mod tests {
             ("set", Some("put")),
             ("delete", Some("del")),
             ("sacn", Some("scan")),
-            ("ls", Some("scan")),
+            ("list", Some("scan")),
             ("stauts", Some("status")),
             ("verison", Some("version")),
             ("serve", None),

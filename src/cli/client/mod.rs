@@ -1,6 +1,6 @@
-//! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del` and
-//! `scan` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints changes, and
-//! `cluster` changes the membership.
+//! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
+//! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
+//! changes, and `cluster` changes the membership.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -14,6 +14,7 @@
 
 mod backup;
 mod credentials;
+mod delete;
 mod export;
 mod flags;
 mod import;
@@ -34,12 +35,11 @@ use std::process::ExitCode;
 
 use self::flags::{Action, Invocation};
 use self::nodes::{Nodes, put_parameter};
-use self::options::{CommonOptions, Range, WriteOptions};
+use self::options::CommonOptions;
 use self::pages::Pages;
 use super::{StartError, print_to, write_output_bytes};
-use crate::base::limits::{IMPORT_BATCH_ROWS, VALUE_BYTES_MAX};
+use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::version::Version;
-use crate::http::request::Method;
 use crate::rt::tree;
 
 const DONE: u8 = 0;
@@ -55,6 +55,7 @@ pub(super) enum Command {
     Put,
     Del,
     Scan,
+    Ls,
     Watch,
     Export,
     Import,
@@ -63,12 +64,13 @@ pub(super) enum Command {
 }
 
 impl Command {
-    const ALL: [Command; 9] = [
+    const ALL: [Command; 10] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
         Command::Del,
         Command::Scan,
+        Command::Ls,
         Command::Watch,
         Command::Export,
         Command::Import,
@@ -81,6 +83,7 @@ impl Command {
             Command::Put => "put",
             Command::Del => "del",
             Command::Scan => "scan",
+            Command::Ls => "ls",
             Command::Watch => "watch",
             Command::Export => "export",
             Command::Import => "import",
@@ -143,16 +146,28 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
             }
         }
         Action::Delete(keys, write_options) => {
-            delete(&mut Nodes::new(options)?, &keys, write_options)?
+            delete::keys(&mut Nodes::new(options)?, &keys, write_options)?
         }
         Action::DeletePrefix { prefix, yes } => {
-            delete_prefix(&mut Nodes::new(options)?, prefix, yes, quiet)?
+            delete::prefix(&mut Nodes::new(options)?, prefix, yes)?
         }
         Action::Scan {
             range,
             rows_max,
             keys,
-        } => scan(&mut Nodes::new(options)?, &range, rows_max, keys)?,
+        } => print_pages(
+            &mut Nodes::new(options)?,
+            Pages::new(&range, rows_max, keys),
+            keys,
+        )?,
+        Action::List {
+            range,
+            delimiter,
+            entries_max,
+        } => {
+            let pages = Pages::new(&range, entries_max, true).with_delimiter(&delimiter);
+            print_pages(&mut Nodes::new(options)?, pages, true)?
+        }
         Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
         Action::Export(export) => export::export(export, options)?,
         Action::Import(import) => import::import(&import, &options)?,
@@ -239,107 +254,6 @@ fn read_value_from_stdin(quiet: bool) -> Result<Vec<u8>, StartError> {
     }
 }
 
-fn delete(
-    nodes: &mut Nodes,
-    keys: &[Vec<u8>],
-    write_options: WriteOptions,
-) -> Result<(), StartError> {
-    for (at, key) in keys.iter().enumerate() {
-        let mut target = "/delete".to_owned();
-        put_parameter(&mut target, "key", key);
-        let deleted = nodes.write(Method::Post, target, None, write_options);
-        deleted.map_err(with_deleted_count(at, keys.len()))?;
-    }
-    Ok(())
-}
-
-/// Returns a function that adds to a failure's hint how many keys had already been deleted.
-fn with_deleted_count(done: usize, all: usize) -> impl FnOnce(StartError) -> StartError {
-    move |failure| match done {
-        0 => failure,
-        _ => StartError {
-            hint: format!("{done} of {all} keys were deleted before; {}", failure.hint),
-            ..failure
-        },
-    }
-}
-
-fn delete_prefix(
-    nodes: &mut Nodes,
-    prefix: Vec<u8>,
-    yes: bool,
-    quiet: bool,
-) -> Result<(), StartError> {
-    let range = Range {
-        prefix,
-        ..Range::default()
-    };
-    // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that are
-    // written later.
-    let keys = keys_to_delete(nodes, &range, quiet)?;
-    let count = match keys.len() {
-        1 => "1 key".to_owned(),
-        number => format!("{number} keys"),
-    };
-    if !yes
-        && !keys.is_empty()
-        && std::io::stdin().is_terminal()
-        && !confirm(&format!("delete {count}"))
-    {
-        return Err(not_done(StartError::new(
-            "nothing was deleted",
-            "answer y to delete them, or use -yes to skip the question",
-        )));
-    }
-    for (at, chunk) in keys.chunks(IMPORT_BATCH_ROWS).enumerate() {
-        let item = |key| serde_json::json!({"key": key, "delete": true});
-        let deleted = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>());
-        deleted.map_err(with_deleted_count(at * IMPORT_BATCH_ROWS, keys.len()))?;
-    }
-    match quiet {
-        true => Ok(()),
-        false => print(format!("{count} deleted\n").as_bytes()).map(drop),
-    }
-}
-
-/// Lists the keys of a range from a majority of the replicas, because a single replica may lack keys. An explicit `-r`
-/// is respected, and so is a configured R that is already a majority. If the majority read fails, the configured R is
-/// used, with a warning.
-fn keys_to_delete(
-    nodes: &mut Nodes,
-    range: &Range,
-    quiet: bool,
-) -> Result<Vec<String>, StartError> {
-    let list = |nodes: &mut Nodes, mut pages: Pages| {
-        let mut keys = Vec::new();
-        while let Some(page) = pages.next(nodes)? {
-            keys.extend(page.keys()?);
-        }
-        Ok(keys)
-    };
-    let pages = || Pages::new(range, None, true);
-    if nodes.options().r.is_some() {
-        return list(nodes, pages());
-    }
-    let status = match nodes.cluster_status() {
-        Err(failure) if !nodes.has_reached_node() => return Err(failure),
-        // The first release has no `/cluster` endpoint.
-        status => status.unwrap_or_default(),
-    };
-    if status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64() {
-        return list(nodes, pages());
-    }
-    list(nodes, pages().with_majority()).or_else(|failure: StartError| {
-        let keys = list(nodes, pages())?;
-        let why = failure.error;
-        warn(
-            quiet,
-            &format!("no majority could list the keys, so some may not be deleted ({why})"),
-        );
-        Ok(keys)
-    })
-}
-
 /// Asks a yes-or-no question on standard error. Returns true only if the user answers yes.
 fn confirm(question: &str) -> bool {
     print_to(&mut std::io::stderr(), &format!("{question}? [y/N] "));
@@ -349,13 +263,8 @@ fn confirm(question: &str) -> bool {
     read.is_ok() && ["y", "yes"].contains(&&*answer)
 }
 
-fn scan(
-    nodes: &mut Nodes,
-    range: &Range,
-    rows_max: Option<u64>,
-    keys: bool,
-) -> Result<(), StartError> {
-    let mut pages = Pages::new(range, rows_max, keys);
+/// Prints the rows of a scan or, if `keys` is true, only its keys and common prefixes.
+fn print_pages(nodes: &mut Nodes, mut pages: Pages, keys: bool) -> Result<(), StartError> {
     while let Some(page) = pages.next(nodes)? {
         let text = match keys {
             true => page.keys()?.into_iter().map(|key| key + "\n").collect(),

@@ -191,7 +191,15 @@ pub(super) fn is_truncated(line: &[u8]) -> bool {
 
 /// Returns the key of a line that a node has sent, whether or not the line has a value.
 pub(super) fn key(line: &[u8]) -> Option<String> {
-    let rest = line.strip_prefix(b"{\"key\":")?;
+    first_string(line.strip_prefix(b"{\"key\":")?)
+}
+
+/// Returns the common prefix in a line of a scan with a delimiter.
+pub(super) fn prefix(line: &[u8]) -> Option<String> {
+    first_string(line.strip_prefix(b"{\"prefix\":")?)
+}
+
+fn first_string(rest: &[u8]) -> Option<String> {
     serde_json::Deserializer::from_slice(rest)
         .into_iter()
         .next()?

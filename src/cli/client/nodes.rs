@@ -243,6 +243,15 @@ impl Nodes {
         )
     }
 
+    /// Sends a write without a body and without retries, and returns the response, whatever its status.
+    pub(super) fn post_unchecked(&mut self, target: String) -> Result<Response, StartError> {
+        let request = Request::new(
+            Method::Post,
+            self.with_consistency(target, "w", self.options.w),
+        );
+        self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
+    }
+
     /// Sends the items of a batch, if there are any.
     pub(super) fn batch(&mut self, items: &[impl serde::Serialize]) -> Result<(), StartError> {
         if items.is_empty() {

@@ -51,6 +51,14 @@ impl Pages {
         self
     }
 
+    /// Lists one level: the keys that contain `delimiter` after the prefix are replaced by their common prefixes.
+    pub(super) fn with_delimiter(mut self, delimiter: &[u8]) -> Pages {
+        let mut beginning = "?delimiter=".to_owned();
+        put_query_value(&mut beginning, delimiter);
+        self.target = self.target.replacen('?', &(beginning + "&"), 1);
+        self
+    }
+
     /// Returns the next page, or `None` at the end of the scan.
     pub(super) fn next(&mut self, nodes: &mut Nodes) -> Result<Option<Page>, StartError> {
         let Some(next) = self.next.take().filter(|_| self.rows_left > 0) else {
@@ -72,10 +80,12 @@ impl Pages {
 }
 
 impl Page {
+    /// Returns the keys, and among them the common prefixes of a scan with a delimiter.
     pub(super) fn keys(&self) -> Result<Vec<String>, StartError> {
+        let name = |line: &[u8]| ndjson::key(line).or_else(|| ndjson::prefix(line));
         self.text
             .lines()
-            .map(|line| ndjson::key(line.as_bytes()).ok_or_else(malformed_page))
+            .map(|line| name(line.as_bytes()).ok_or_else(malformed_page))
             .collect()
     }
 

@@ -122,7 +122,7 @@ pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
     }
     let json: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let is_from_node = response.ours || json["error"].is_string();
-    let is_partly_done = !json["failed_items"].is_null();
+    let is_partly_done = !json["failed_items"].is_null() || json["deleted"].as_u64() > Some(0);
     kind == RequestKind::Read || is_from_node && json["outcome"] != "unknown" && !is_partly_done
 }
 

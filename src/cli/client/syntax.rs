@@ -10,6 +10,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Put => key_command(put()),
         Command::Del => key_command(del()),
         Command::Scan => key_command(scan()),
+        Command::Ls => key_command(ls()),
         Command::Watch => watch(),
         Command::Export => bulk_command(export()),
         Command::Import => bulk_command(import()),
@@ -36,7 +37,7 @@ const NO_PROGRESS: Flag = switch(
 );
 const TOKEN_NOTE: &str = "The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.";
 
-/// Adds what `get`, `put`, `del` and `scan` share.
+/// Adds what `get`, `put`, `del`, `scan` and `ls` share.
 fn key_command(mut syntax: Syntax) -> Syntax {
     syntax.flags.extend([
         flag("url", "url,..", "",
@@ -136,6 +137,28 @@ fn scan() -> Syntax {
         flags: vec![
             switch("keys", "print only the keys, one per line, unescaped"),
             flag("limit", "number", "", "print at most this many keys"),
+            START,
+            END,
+            switch("reverse", "print the same range in descending order"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn ls() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore ls [flags] [PREFIX]", "")],
+        about: "Prints one level of keys in byte order, one per line, unescaped. Keys that contain the delimiter after \
+                PREFIX are printed once, up to and including the delimiter: kvstore ls a/ prints a/b/ for a/b/1 and \
+                a/b/2.",
+        flags: vec![
+            flag(
+                "delimiter",
+                "text",
+                "/",
+                "the text that separates the levels of a key",
+            ),
+            flag("limit", "number", "", "print at most this many lines"),
             START,
             END,
             switch("reverse", "print the same range in descending order"),

@@ -7,7 +7,8 @@
 //! | `ADMIN_TOKEN` | reads, writes and membership changes |
 //!
 //! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
-//! new token can be added before the old one is removed.
+//! new token can be added before the old one is removed. `prefix=` after a token limits the token to the keys with that
+//! prefix.
 //!
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.
@@ -20,11 +21,23 @@ use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
 use super::settings::{Settings, TokenSource};
-use crate::base::limits::CLIENT_TOKENS_MAX;
+use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_PREFIXES_MAX};
 use crate::base::text;
 use crate::cli::{StartError, invalid_setting};
+use crate::http::query::decode_path;
+use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::{Right, Tokens};
 use crate::rt::blocking_fs;
+
+/// One token of a setting or a file.
+#[derive(Debug)]
+struct ListedToken {
+    /// The accepted forms of the token, the preferred one first.
+    forms: Vec<String>,
+    scope: Option<Scope>,
+    /// The setting, and the file and line if there is one, for messages.
+    place: String,
+}
 
 /// Loads the tokens that a node accepts from its clients.
 pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<Tokens, StartError> {
@@ -40,17 +53,49 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<Tokens, Start
             format!("set CLIENT_TOKEN too ({GENERATE_TOKEN_HINT})"),
         ));
     }
-    let mut tokens = Tokens::default();
+    let (mut tokens, mut earlier) = (Tokens::default(), Vec::new());
     for (source, name, right) in [
         (&settings.token, "CLIENT_TOKEN", Right::Write),
         (&settings.read_token, "CLIENT_READ_TOKEN", Right::Read),
         (&settings.admin_token, "ADMIN_TOKEN", Right::Admin),
     ] {
-        for token in load_tokens(settings, source, name)? {
-            tokens.add(&token, right);
+        for listed in load_tokens(settings, source, name)? {
+            check_scope(&listed, right, &earlier)?;
+            for form in &listed.forms {
+                tokens.add_with_scope(form, right, listed.scope.clone());
+            }
+            earlier.push(listed);
         }
     }
     Ok(tokens)
+}
+
+/// Refuses prefixes that would not limit their token: on an admin token, or on a token that is listed twice.
+fn check_scope(
+    listed: &ListedToken,
+    right: Right,
+    earlier: &[ListedToken],
+) -> Result<(), StartError> {
+    if listed.scope.is_some() && right == Right::Admin {
+        return Err(StartError::new(
+            format!(
+                "{} has prefix=, but a token for a prefix cannot change the cluster",
+                listed.place
+            ),
+            "move the line to CLIENT_TOKEN_FILE",
+        ));
+    }
+    let conflicts = |other: &&ListedToken| {
+        (listed.scope.is_some() || other.scope.is_some())
+            && other.forms.iter().any(|form| listed.forms.contains(form))
+    };
+    match earlier.iter().find(conflicts) {
+        None => Ok(()),
+        Some(other) => Err(StartError::new(
+            format!("{} repeats the token of {}", listed.place, other.place),
+            "list a token with prefix= only once, with all its prefixes on one line",
+        )),
+    }
 }
 
 /// Returns the `Authorization` header that a command sends. The token is read like that of a node, but only from the
@@ -76,7 +121,7 @@ fn authorization_from_env(
         .map_err(invalid_setting)
         .and_then(|_| load_tokens(&settings, source(&settings), setting));
     match found {
-        Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {token}"))),
+        Ok(tokens) => Ok(tokens.first().map(|it| format!("Bearer {}", it.forms[0]))),
         // Commands reserve exit code 1 for a negative result.
         Err(error) => Err(StartError { exit: 2, ..error }),
     }
@@ -88,7 +133,7 @@ fn load_tokens(
     settings: &Settings,
     source: &TokenSource,
     name: &str,
-) -> Result<Vec<String>, StartError> {
+) -> Result<Vec<ListedToken>, StartError> {
     let path = match (&source.value, &source.file) {
         (Some(_), Some(_)) => {
             return Err(StartError::new(
@@ -100,7 +145,14 @@ fn load_tokens(
                 ),
             ));
         }
-        (value, None) => return Ok(value.iter().flat_map(|it| accepted_forms(it)).collect()),
+        (None, None) => return Ok(Vec::new()),
+        (Some(value), None) => {
+            return Ok(vec![ListedToken {
+                forms: accepted_forms(value),
+                scope: None,
+                place: name.to_owned(),
+            }]);
+        }
         (None, Some(path)) => path,
     };
     let bad =
@@ -126,24 +178,63 @@ fn load_tokens(
     // Invalid text is decoded lossily, so that it fails validation below with its line number.
     let text = text::decode(&bytes).text;
     let mut tokens = Vec::new();
-    for (at, line) in text.lines().map(str::trim).enumerate() {
-        if !line.is_empty() {
-            let token = token(line).map_err(|allowed| {
-                bad(
-                    format!(":{} is not a token", at + 1),
-                    format!("allowed: {allowed}"),
-                )
-            })?;
-            tokens.push(token);
-        }
+    for (number, line) in (1..).zip(text.lines()) {
+        tokens.extend(parse_line(line, format!("{name}_FILE: {path}:{number}"))?);
     }
     match tokens.len() {
         0 => Err(bad(" holds no token".to_string(), one_per_line())),
-        1..=CLIENT_TOKENS_MAX => Ok(tokens.iter().flat_map(|it| accepted_forms(it)).collect()),
+        1..=CLIENT_TOKENS_MAX => Ok(tokens),
         many => Err(bad(
             format!(" holds {many} tokens"),
             format!("each request is compared with all of them: at most {CLIENT_TOKENS_MAX}"),
         )),
+    }
+}
+
+/// Parses one line of a token file: nothing, or a token with any number of `prefix=`. An error quotes no part of the
+/// line, because any word of a malformed line may be a token.
+fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartError> {
+    let bad = |why: &str, hint: String| StartError::new(format!("{place} {why}"), hint);
+    let mut words = line.split_whitespace();
+    let Some(first) = words.next() else {
+        return Ok(None);
+    };
+    let token =
+        token(first).map_err(|allowed| bad("is not a token", format!("allowed: {allowed}")))?;
+    let prefixes = words.map(parse_prefix).collect::<Result<Vec<_>, _>>().map_err(|why| {
+        let hint = "a line is TOKEN, or TOKEN prefix=app1/ with prefix= repeated for several; \
+                    write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
+        bad(why, hint.to_owned())
+    })?;
+    if prefixes.len() > TOKEN_PREFIXES_MAX {
+        let hint = format!("each key is compared with all of them: at most {TOKEN_PREFIXES_MAX}");
+        return Err(bad(&format!("has {} prefixes", prefixes.len()), hint));
+    }
+    Ok(Some(ListedToken {
+        forms: accepted_forms(&token),
+        scope: (!prefixes.is_empty()).then_some(Scope { prefixes }),
+        place,
+    }))
+}
+
+/// Parses `prefix=` and its percent-encoded value. The error completes a sentence about the line.
+fn parse_prefix(word: &str) -> Result<String, &'static str> {
+    const NOT_TEXT: &str = "has a prefix that is not UTF-8";
+    let written = word.strip_prefix("prefix=");
+    let written =
+        written.ok_or("is not a token, or has another word than prefix= after its token")?;
+    if written.starts_with(['"', '\'']) {
+        return Err("has a prefix in quotes");
+    }
+    if written.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(NOT_TEXT);
+    }
+    let bytes =
+        decode_path(written.as_bytes()).map_err(|_| "has a prefix with bad percent-encoding")?;
+    match bytes.len() {
+        0 => Err("has an empty prefix, which would be every key"),
+        1..=KEY_BYTES_MAX => String::from_utf8(bytes.into_owned()).map_err(|_| NOT_TEXT),
+        _ => Err("has a prefix that is longer than any key"),
     }
 }
 
@@ -186,12 +277,84 @@ mod tests {
         (file, source)
     }
 
+    fn forms(tokens: Vec<ListedToken>) -> Vec<String> {
+        tokens.into_iter().flat_map(|it| it.forms).collect()
+    }
+
+    #[test]
+    fn a_line_may_limit_its_token_to_prefixes() {
+        let text = format!("\u{feff}{GOOD}\tprefix=a/  prefix=b%20c+é#%25\r\n#{GOOD}prefix=x\r\n");
+        let (_file, source) = file(text.as_bytes(), 0o600);
+        let tokens = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN").unwrap();
+        let prefixes = vec!["a/".to_owned(), "b c+é#%".to_owned()];
+        assert_eq!(
+            (&tokens[0].scope, &tokens[1].scope),
+            (&Some(Scope { prefixes }), &None)
+        );
+        assert_eq!(forms(tokens), [GOOD.to_owned(), format!("#{GOOD}prefix=x")]);
+    }
+
+    #[test]
+    fn a_bad_prefix_is_an_error_that_names_the_line_and_quotes_nothing() {
+        let long = format!("prefix={}", "k".repeat(KEY_BYTES_MAX + 1));
+        let many = "prefix=hush ".repeat(TOKEN_PREFIXES_MAX + 1);
+        for (rest, error) in [
+            (&b"prefix="[..], "an empty prefix"),
+            (b"prefix= hush/", "an empty prefix"),
+            (b"prefix=hush%2", "percent-encoding"),
+            (b"prefix=hush%ff", "not UTF-8"),
+            (b"prefix=hush\xe9/", "not UTF-8"),
+            (b"prefix=\"hush/\"", "in quotes"),
+            (b"Prefix=hush/", "another word"),
+            (b"prefix=a/ # hush", "another word"),
+            (GOOD.as_bytes(), "another word"),
+            (long.as_bytes(), "longer than any key"),
+            (many.as_bytes(), "65 prefixes"),
+        ] {
+            let (_file, source) = file(&[b"\n", GOOD.as_bytes(), b" ", rest].concat(), 0o600);
+            let found = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN").unwrap_err();
+            assert!(
+                found.error.contains(":2 ") && found.error.contains(error),
+                "{found:?}"
+            );
+            let message = format!("{found:?}");
+            assert!(
+                !message.contains("hush") && !message.contains(GOOD),
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_token_with_prefixes_is_listed_once_and_is_no_admin_token() {
+        let (scoped, other) = (format!("{GOOD} prefix=a/"), "fedcba9876543210");
+        for (texts, error) in [
+            (
+                [&*format!("{scoped}\n{GOOD}"), other, other],
+                ":2 repeats the token of CLIENT_TOKEN_FILE",
+            ),
+            (
+                [&format!("\"{GOOD}\"\n{scoped}"), other, other],
+                ":2 repeats the token",
+            ),
+            ([&scoped, GOOD, other], ":1 repeats the token"),
+            ([other, other, &scoped], "cannot change the cluster"),
+        ] {
+            let files = texts.map(|text| file(text.as_bytes(), 0o600));
+            let mut settings = Settings::defaults();
+            [settings.token, settings.read_token, settings.admin_token] =
+                files.each_ref().map(|it| it.1.clone());
+            let found = load_for_node(&settings).unwrap_err().error;
+            assert!(found.contains(error) && !found.contains(GOOD), "{found}");
+        }
+    }
+
     #[test]
     fn a_file_has_a_token_per_line() {
         let text = format!("{GOOD}\r\n\n  {GOOD}+/=  \n");
         let (_file, source) = file(text.as_bytes(), 0o600);
         let tokens = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN").unwrap();
-        assert_eq!(tokens, [GOOD.to_string(), format!("{GOOD}+/=")]);
+        assert_eq!(forms(tokens), [GOOD.to_string(), format!("{GOOD}+/=")]);
     }
 
     #[test]
@@ -200,12 +363,12 @@ mod tests {
         let mut settings = Settings::defaults();
         settings.token.value = Some(written.clone());
         let tokens = load_tokens(&settings, &settings.token, "CLIENT_TOKEN").unwrap();
-        assert_eq!(tokens, [GOOD.to_string(), written.clone()]);
+        assert_eq!(forms(tokens), [GOOD.to_string(), written.clone()]);
         let mut utf_16 = vec![0xff, 0xfe];
         utf_16.extend(written.encode_utf16().flat_map(u16::to_le_bytes));
         let (_file, source) = file(&utf_16, 0o600);
         let tokens = load_tokens(&settings, &source, "CLIENT_TOKEN").unwrap();
-        assert_eq!(tokens, [GOOD.to_string(), written]);
+        assert_eq!(forms(tokens), [GOOD.to_string(), written]);
     }
 
     #[test]

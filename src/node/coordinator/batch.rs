@@ -178,7 +178,7 @@ impl Coordinator {
     }
 
     /// The replicas of a key as a sort key. On a standalone node, it is the same for all keys.
-    fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
+    pub(super) fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
         let placement = |cluster: &super::ClusterState| {
             cluster
                 .members

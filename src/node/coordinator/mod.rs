@@ -8,6 +8,7 @@
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
 //! - `cas` runs compare-and-set.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
+//! - `multi_read` orders and paces the reads of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order.
 //! - `timers` handles deadlines and hedged requests.
 //! - `replies` passes each reply to the request that waits for it.
@@ -26,6 +27,7 @@ pub(super) mod batch;
 mod cas;
 pub(super) mod expiry;
 mod local_read;
+mod multi_read;
 pub(super) mod outcome;
 mod quorum_query;
 mod read;

@@ -22,6 +22,8 @@ impl EventLoop<'_> {
             return;
         };
         self.clients.access_policy.tokens = new.tokens;
+        // Open watches check their tokens when they are woken.
+        self.coordinator.writable.extend(self.clients.conns.keys());
         // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
             self.counters.set(

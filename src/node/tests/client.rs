@@ -187,6 +187,15 @@ pub(super) fn post(target: &str, body: &str) -> String {
     format!("POST {target} HTTP/1.1\r\nHost: node\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
+/// A batch that writes the value `v` to each key. `query` is empty, or begins with `?`.
+pub(super) fn put_all(query: &str, keys: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let items = keys
+        .into_iter()
+        .map(|key| serde_json::json!({"key": key.as_ref(), "value": "v"}));
+    let body = serde_json::json!({"items": items.collect::<Vec<_>>()});
+    post(&format!("/batch{query}"), &body.to_string())
+}
+
 pub(super) fn put(key: &str, value: &str) -> String {
     post(
         "/put",

@@ -42,9 +42,11 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/api.md", 3, &[
         recipe("8081/put -H", Procedure).prints(&["OK"]),
         recipe("8081/get?key=user:1001", Procedure).prints(&["Alice Smith"]),
+        recipe("8081/mget", Procedure).prints(&["Alice Smith"]),
         recipe("/batch", Procedure).prints(&["Batch Processed"]),
         recipe("/scan?start=", Procedure).prints(&["Laptop", "Mouse", "Keyboard"]),
         recipe("/delete?key=", Procedure).prints(&["Deleted"]),
+        recipe("/delete?prefix=", Procedure).prints(&["\"more\":false"]),
         recipe("sample.bin", Procedure).prints(&["OK", "Deleted"]),
         recipe("/put?w=2", Procedure).prints(&["OK", "Alice Smith"]),
         Recipe { needs: "openapi-python-client", ..recipe("openapi-python-client generate", Procedure) },

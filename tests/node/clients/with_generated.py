@@ -3,8 +3,9 @@ import sys
 from io import BytesIO
 
 from kvstore_client import Client
-from kvstore_client.api.default import batch, cluster, delete_bytes, get, get_bytes, get_several, health, put, put_bytes, scan
-from kvstore_client.models import Batch, Item, Put
+from kvstore_client.api.default import batch, cluster, delete, delete_bytes, get, get_bytes, get_many, get_several
+from kvstore_client.api.default import health, put, put_bytes, scan
+from kvstore_client.models import Batch, Item, KeyList, Put
 from kvstore_client.types import File
 
 client = Client(base_url=sys.argv[1])
@@ -36,6 +37,10 @@ for reverse in [False, True]:
         cursor = page.headers.get("X-KV-Cursor")
     assert found == sorted(keys, reverse=reverse), found
 assert scan.sync(client=client, prefix="q", keys=True) == keys
+assert scan.sync(client=client, prefix="q", delimiter="/", keys=True).to_dict() == {"prefixes": ["q é/"], "keys": []}
+assert get_many.sync(client=client, body=KeyList(keys=keys[:1])).to_dict() == {keys[0]: "v"}
+assert delete.sync(client=client, key=keys[0]) == "Deleted"
+assert delete.sync(client=client, prefix="q é/") == '{"deleted":4,"more":false}\n'
 
 assert delete_bytes.sync("text", client=client) == "Deleted"
 assert health.sync(client=client).status == "ok"

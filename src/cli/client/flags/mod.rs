@@ -60,6 +60,11 @@ pub(super) enum Action {
         /// Print only the keys.
         keys: bool,
     },
+    List {
+        range: Range,
+        delimiter: Vec<u8>,
+        entries_max: Option<u64>,
+    },
     Watch(Watch),
     Export(Export),
     Import(Import),
@@ -139,6 +144,14 @@ impl RawFlags {
         }
     }
 
+    /// Returns the range of `scan` or `ls`, whose only operand is the prefix.
+    fn ordered_range(&self, operands: &[Vec<u8>]) -> Result<Range, StartError> {
+        Ok(Range {
+            reverse: self.is_on("reverse")?,
+            ..self.range(operands.first().cloned())
+        })
+    }
+
     fn usage_error(&self, error: impl Into<String>) -> StartError {
         self.line.usage_error(error)
     }
@@ -179,14 +192,12 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         }
         (Command::Del, keys) => delete(keys, raw),
         (Command::Scan, [] | [_]) => Ok(Action::Scan {
-            range: Range {
-                reverse: raw.is_on("reverse")?,
-                ..raw.range(words.first().cloned())
-            },
+            range: raw.ordered_range(&words)?,
             rows_max: raw.value("limit", |text| integer(text, 1..=u64::MAX))?,
             keys: raw.is_on("keys")?,
         }),
         (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
+        (Command::Ls, words) => list(words, raw),
         (Command::Watch, words) => watch(words, raw).map(Action::Watch),
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
@@ -222,6 +233,20 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
                 write_options,
             ))
         }
+    }
+}
+
+fn list(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
+    match (words, raw.bytes("delimiter").unwrap_or_default()) {
+        ([_, _, ..], _) => Err(raw.usage_error("ls takes one PREFIX")),
+        (_, delimiter) if delimiter.is_empty() => {
+            Err(raw.usage_error("-delimiter is empty; kvstore scan -keys prints all levels"))
+        }
+        (_, delimiter) => Ok(Action::List {
+            range: raw.ordered_range(words)?,
+            delimiter,
+            entries_max: raw.value("limit", |text| integer(text, 1..=u64::MAX))?,
+        }),
     }
 }
 
@@ -393,6 +418,8 @@ mod tests {
             ("put -ttl 0 a b", "-ttl \"0\""),
             ("import -if any", "-if \"any\""),
             ("scan a b", "one PREFIX"),
+            ("ls a b", "one PREFIX"),
+            ("ls -delimiter= a", "-delimiter is empty"),
             ("scan -limit 0", "-limit \"0\""),
             ("scan -r all", "-r \"all\""),
             ("scan -timeout 5", "-timeout \"5\""),

@@ -1,4 +1,5 @@
-//! Access control for the client API: bearer tokens, the Host check and CORS.
+//! Access control for the client API: bearer tokens and their prefixes, the Host check and CORS.
 
 pub mod access_policy;
+pub(crate) mod scope;
 pub mod tokens;

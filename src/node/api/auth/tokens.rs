@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use hmac::digest::CtOutput;
 use sha2::{Digest, Sha256};
 
+use super::scope::Scope;
 use crate::http::status::Status;
 
 /// What a token permits. Each right includes the lower ones.
@@ -33,6 +34,10 @@ pub(crate) enum BadToken {
     Unknown,
     ReadOnly,
     NotAdmin,
+    /// The request names a key or a range that is not inside the token's prefixes.
+    OutsideScope,
+    /// The request concerns the whole node or cluster, and the token has prefixes.
+    Scoped,
 }
 
 impl BadToken {
@@ -55,6 +60,17 @@ impl BadToken {
                 "not_admin_token",
                 "this token may not change the cluster: send the one in ADMIN_TOKEN",
             ),
+            BadToken::OutsideScope => (
+                Status::Forbidden,
+                "outside_prefix",
+                "this token is limited to prefixes, and a key or the range of the request is not inside one; \
+                 nothing was done",
+            ),
+            BadToken::Scoped => (
+                Status::Forbidden,
+                "outside_prefix",
+                "this token is limited to prefixes, so it may neither use backups nor change the cluster",
+            ),
         };
         (status, code, text.into())
     }
@@ -64,20 +80,40 @@ impl BadToken {
         match self {
             BadToken::Missing => Some("Bearer realm=\"kvstore\""),
             BadToken::Unknown => Some("Bearer realm=\"kvstore\", error=\"invalid_token\""),
-            BadToken::ReadOnly | BadToken::NotAdmin => None,
+            BadToken::ReadOnly | BadToken::NotAdmin | BadToken::OutsideScope | BadToken::Scoped => {
+                None
+            }
         }
     }
 }
 
 /// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
 #[derive(Clone, Default)]
-pub struct Tokens(Vec<(CtOutput<Sha256>, Right)>);
+pub struct Tokens(Vec<Grant>);
+
+/// What the clients with one token may do.
+#[derive(Clone)]
+struct Grant {
+    digest: CtOutput<Sha256>,
+    right: Right,
+    /// The keys to which the right is limited, or `None` for all keys.
+    scope: Option<Scope>,
+}
 
 impl Tokens {
     /// Grants `right` to every client that presents `token`.
     pub fn add(&mut self, token: &str, right: Right) {
+        self.add_with_scope(token, right, None);
+    }
+
+    /// Like [`Tokens::add`], for the keys in `scope`. A token that has a scope must be added only once.
+    pub(crate) fn add_with_scope(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.push((digest, right));
+        self.0.push(Grant {
+            digest,
+            right,
+            scope,
+        });
     }
 
     /// Returns true if the client has presented a configured token.
@@ -85,29 +121,32 @@ impl Tokens {
         !self.0.is_empty() && self.authorize(authorization, Right::Read).is_ok()
     }
 
-    /// Checks whether a request with this `Authorization` field has the right it needs.
+    /// Checks whether a request with this `Authorization` field has the right it needs. Returns the scope to which
+    /// the caller must limit the request, if the token has one.
     pub(in crate::node::api) fn authorize(
         &self,
         authorization: Option<&[u8]>,
         needed: Right,
-    ) -> Result<(), BadToken> {
+    ) -> Result<Option<&Scope>, BadToken> {
         if self.0.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let presented = authorization.and_then(bearer).ok_or(BadToken::Missing)?;
         let digest = CtOutput::new(Sha256::digest(presented));
-        let mut found = None;
-        for (known, right) in &self.0 {
-            if *known == digest {
-                found = found.max(Some(*right));
+        let (mut found, mut scope) = (None, None);
+        for grant in &self.0 {
+            if grant.digest == digest {
+                found = found.max(Some(grant.right));
+                scope = scope.or(grant.scope.as_ref());
             }
         }
         match found {
             None => Err(BadToken::Unknown),
-            Some(right) if right >= needed => Ok(()),
+            Some(_) if needed == Right::Admin && scope.is_some() => Err(BadToken::Scoped),
+            Some(right) if right >= needed => Ok(scope),
             Some(Right::Read) => Err(BadToken::ReadOnly),
-            Some(_) if self.0.iter().any(|it| it.1 == Right::Admin) => Err(BadToken::NotAdmin),
-            Some(_) => Ok(()),
+            Some(_) if self.0.iter().any(|it| it.right == Right::Admin) => Err(BadToken::NotAdmin),
+            Some(_) => Ok(scope),
         }
     }
 }
@@ -143,11 +182,12 @@ mod tests {
 
     #[test]
     fn only_an_exact_token_grants_its_right() {
-        let authorize = |field: &str, needed| tokens().authorize(Some(field.as_bytes()), needed);
+        let known = tokens();
+        let authorize = |field: &str, needed| known.authorize(Some(field.as_bytes()), needed);
         for right in [Right::Read, Right::Write] {
-            assert_eq!(authorize(&format!("Bearer {ALL}"), right), Ok(()));
-            assert_eq!(authorize(&format!("bEARER  {ALL} "), right), Ok(()));
-            assert_eq!(authorize("Bearer another good one", right), Ok(()));
+            assert_eq!(authorize(&format!("Bearer {ALL}"), right), Ok(None));
+            assert_eq!(authorize(&format!("bEARER  {ALL} "), right), Ok(None));
+            assert_eq!(authorize("Bearer another good one", right), Ok(None));
             assert_eq!(tokens().authorize(None, right), Err(BadToken::Missing));
             for none in ["", "Bearer", "Bearer ", "Basic 0123456789abcdef", ALL] {
                 assert_eq!(authorize(none, right), Err(BadToken::Missing), "{none}");
@@ -158,17 +198,20 @@ mod tests {
             }
         }
         let reader = format!("Bearer {READ}");
-        assert_eq!(authorize(&reader, Right::Read), Ok(()));
+        assert_eq!(authorize(&reader, Right::Read), Ok(None));
         assert_eq!(authorize(&reader, Right::Write), Err(BadToken::ReadOnly));
     }
 
     #[test]
     fn write_tokens_have_admin_rights_unless_an_admin_token_exists() {
         let authorize = |tokens: &Tokens, token: &str, needed| {
-            tokens.authorize(Some(format!("Bearer {token}").as_bytes()), needed)
+            let field = format!("Bearer {token}");
+            tokens
+                .authorize(Some(field.as_bytes()), needed)
+                .map(|scope| scope.cloned())
         };
         let mut tokens = tokens();
-        assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(()));
+        assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(None));
         assert_eq!(
             authorize(&tokens, READ, Right::Admin),
             Err(BadToken::ReadOnly)
@@ -178,16 +221,16 @@ mod tests {
             authorize(&tokens, ALL, Right::Admin),
             Err(BadToken::NotAdmin)
         );
-        assert_eq!(authorize(&tokens, ALL, Right::Write), Ok(()));
+        assert_eq!(authorize(&tokens, ALL, Right::Write), Ok(None));
         for right in [Right::Read, Right::Write, Right::Admin] {
-            assert_eq!(authorize(&tokens, "the operator", right), Ok(()));
+            assert_eq!(authorize(&tokens, "the operator", right), Ok(None));
         }
     }
 
     #[test]
     fn without_tokens_every_request_is_allowed() {
         for field in [None, Some(&b"Bearer x"[..])] {
-            assert_eq!(Tokens::default().authorize(field, Right::Write), Ok(()));
+            assert_eq!(Tokens::default().authorize(field, Right::Write), Ok(None));
         }
     }
 
@@ -198,7 +241,7 @@ mod tests {
         let field = format!("Bearer {ALL}");
         assert_eq!(
             tokens.authorize(Some(field.as_bytes()), Right::Write),
-            Ok(())
+            Ok(None)
         );
     }
 

@@ -59,6 +59,8 @@ impl Context<'_> {
             | Op::Scan { level, .. }
             | Op::MultiGet { level, .. }
             | Op::Batch(_, level) => *level,
+            Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
+            Op::DeletePrefix(_) => ConsistencyLevel::Quorum,
             _ => op
                 .single_write()
                 .map_or(ConsistencyLevel::Default, |(_, options)| {

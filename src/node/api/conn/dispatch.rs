@@ -13,6 +13,7 @@ use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::body::BadBody;
@@ -54,14 +55,20 @@ impl Responder {
                 }
                 Err(denied) => Err(denied.into()),
             },
-            Op::Scan { .. } | Op::MultiGet { .. } if context.is_memory_full => {
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_)
+                if context.is_memory_full =>
+            {
                 Err(Failure::Busy.into())
             }
             Op::MultiGet {
                 keys,
                 level,
                 row_format,
-            } => self.start_mget(context, options, MultiGet::new(keys, row_format), level),
+            } => {
+                let order = context.coordinator.read_order(&keys);
+                let mget = MultiGet::new(keys, order, level, row_format);
+                return self.start_mget_wave(context, options, Box::new(mget));
+            }
             Op::Watch(watch) => WatchResponse::start(context, request_id, *watch)
                 .map(|it| State::Watch(Box::new(it))),
             Op::OpenApi => {
@@ -96,17 +103,22 @@ impl Responder {
         }
     }
 
-    /// Starts a multi-get by reading each key. A read that has to wait gets its own slot, in front of the slot for the
-    /// returned state.
-    fn start_mget(
+    /// Starts the next wave of reads of a multi-get. A read that has to wait gets its own slot, in front of the slot of
+    /// the multi-get.
+    pub(super) fn start_mget_wave(
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
-        mut mget: MultiGet,
-        level: ConsistencyLevel,
-    ) -> Result<State, ApiError> {
-        let required = (context.coordinator.read_quorum(level)?, Version::ZERO);
-        for at in 0..mget.keys.len() {
+        mut mget: Box<MultiGet>,
+    ) {
+        let required = match context.coordinator.read_quorum(mget.level) {
+            Ok(needed) => (needed, Version::ZERO),
+            Err(denied) => return self.refuse(context, options, &denied.into()),
+        };
+        let slots_max = self.pipeline.len() + context.coordinator.wave_reads_max();
+        while self.pipeline.len() < slots_max
+            && let Some(at) = mget.unread.pop()
+        {
             let found = context.coordinator.get(
                 &mget.keys[at],
                 required,
@@ -120,11 +132,9 @@ impl Responder {
                     state: State::MultiGetKey(at),
                 }),
             }
-            if mget.has_failed() {
-                break;
-            }
         }
-        Ok(State::MultiGet(Box::new(mget)))
+        let state = State::MultiGet(mget);
+        self.pipeline.push(Slot { options, state });
     }
 
     /// Returns the id by which the outcome of the next request finds its pipeline slot.
@@ -210,6 +220,8 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             (&key, record::State::Deleted),
             write_options,
         ),
+        Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
+            .map(|it| State::PrefixDeletion(Box::new(it))),
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),
         Op::Scan {
             from,
@@ -218,6 +230,7 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             level,
             row_format,
             reverse,
+            delimiter,
         } => {
             let needed = coordinator.read_quorum(level)?;
             counters.count(Metric::Scans);
@@ -227,6 +240,7 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
                 [from, to],
                 rows_max,
                 (row_format, reverse),
+                delimiter,
             );
             Ok(State::Scan(started?))
         }

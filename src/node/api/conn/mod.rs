@@ -131,11 +131,12 @@ impl Conn {
             || self.begins_large_batch(&self.leftover)
     }
 
-    /// Returns true if the unparsed `input` probably begins with a large batch. It must be recognised before it is
-    /// parsed, because parsing is most of its cost. A wrong guess only changes when the request is served.
+    /// Returns true if the unparsed `input` probably begins with a large batch of writes or reads. It must be
+    /// recognised before it is parsed, because parsing is most of its cost. A wrong guess only changes when the request
+    /// is served.
     fn begins_large_batch(&self, input: &[u8]) -> bool {
         input.len() >= BULK_BYTES_MIN
-            && input.starts_with(b"POST /batch")
+            && (input.starts_with(b"POST /batch") || input.starts_with(b"POST /mget"))
             && self.parser.phase() != Phase::Body
     }
 

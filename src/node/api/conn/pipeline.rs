@@ -8,7 +8,7 @@
 //!
 //! A sequence number (`seq`) identifies a request within its connection, so that an outcome finds its slot even if
 //! earlier slots have been removed. The numbers wrap around. At most `PIPELINE_REQUESTS_MAX` are in use at once, plus
-//! those for the keys of one `/mget`.
+//! those for one wave of the keys of a `/mget`.
 
 use std::collections::VecDeque;
 
@@ -17,6 +17,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::etags::TagLists;
@@ -79,6 +80,8 @@ pub(crate) enum State {
     Held(Op<'static>),
     /// A scan. It sends its response in pieces once it is the first slot.
     Scan(ScanResponse),
+    /// The deletion of a prefix. It runs once it is the first slot, and counts as both a read and a write.
+    PrefixDeletion(Box<PrefixDeletion>),
     /// A backup request. It sends its response in pieces once it is the first slot.
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
@@ -86,7 +89,8 @@ pub(crate) enum State {
     /// The read of one key of a multi-get, with the key's index. Its outcome goes to the next `MultiGet` slot behind
     /// it.
     MultiGetKey(usize),
-    /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it.
+    /// A multi-get. It waits for the reads of its keys, which are in the slots in front of it. While it has unread
+    /// keys it is the last slot, because it is pushed again behind the reads of each wave.
     MultiGet(Box<MultiGet>),
     /// A finished request whose response waits for the slots in front of it.
     Finished(Outcome),
@@ -107,6 +111,7 @@ impl State {
             | State::Admin
             | State::Held(_)
             | State::Scan(_)
+            | State::PrefixDeletion(_)
             | State::Backup(_)
             | State::Watch(_)
             | State::MultiGetKey(_) => 0,
@@ -117,7 +122,11 @@ impl State {
     fn is_read_until_removed(&self) -> bool {
         matches!(
             self,
-            State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)
+            State::Scan(_)
+                | State::Backup(_)
+                | State::MultiGet(_)
+                | State::Watch(_)
+                | State::PrefixDeletion(_)
         )
     }
 }
@@ -179,7 +188,10 @@ impl Pipeline {
     pub(crate) fn push(&mut self, slot: Slot) {
         self.has_barrier =
             self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
-        self.writes += u32::from(matches!(slot.state, State::Write(..)));
+        self.writes += u32::from(matches!(
+            slot.state,
+            State::Write(..) | State::PrefixDeletion(_)
+        ));
         self.reads += u32::from(
             matches!(
                 slot.state,
@@ -223,11 +235,12 @@ impl Pipeline {
         true
     }
 
-    /// Like [`Pipeline::fill`], for an outcome that is only a part of a backup, watch or multi-get response.
+    /// Like [`Pipeline::fill`], for an outcome that is only a part of what its request waits for.
     fn fill_part(&mut self, index: usize, outcome: Outcome) -> bool {
         match (&mut self.slots[index].state, outcome) {
             (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
             (State::Watch(response), outcome) => response.outcome = Some(outcome),
+            (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
             (&mut State::MultiGetKey(at), outcome) => {
                 self.slots[index].state = State::Encoded(Vec::new());
                 for slot in self.slots.range_mut(index..) {
@@ -250,15 +263,22 @@ impl Pipeline {
 
     pub(crate) fn pop(&mut self) -> Option<Slot> {
         let slot = self.slots.pop_front()?;
-        self.reads -= u32::from(slot.state.is_read_until_removed());
+        if slot.state.is_read_until_removed() {
+            self.reads -= 1;
+            self.writes -= u32::from(matches!(slot.state, State::PrefixDeletion(_)));
+        }
         self.buffered_bytes -= slot.state.bytes();
         self.first = self.first.wrapping_add(1);
         Some(slot)
     }
 
-    /// Returns true if the last request is held and has not started.
+    /// Returns true if the last request must remain the last: it is held, or is a multi-get with unread keys.
     pub(crate) fn is_held(&self) -> bool {
-        matches!(self.slots.back(), Some(slot) if matches!(slot.state, State::Held(_)))
+        self.slots.back().is_some_and(|slot| match &slot.state {
+            State::Held(_) => true,
+            State::MultiGet(mget) => !mget.unread.is_empty(),
+            _ => false,
+        })
     }
 
     /// Removes and returns the held request if it can start now. It gets the same sequence number when it is pushed
@@ -292,8 +312,15 @@ impl Pipeline {
     pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
         self.slots.iter().filter_map(|slot| match &slot.state {
             State::Scan(scan) => Some(scan.ticket),
+            State::PrefixDeletion(deletion) => deletion.scan(),
             _ => None,
         })
+    }
+
+    /// Returns true if a request ends early when its client disconnects: a watch, or the deletion of a prefix.
+    pub(crate) fn ends_with_client(&self) -> bool {
+        let mut states = self.slots.iter().map(|slot| &slot.state);
+        states.any(|state| matches!(state, State::Watch(_) | State::PrefixDeletion(_)))
     }
 
     /// Returns the connection's watch. There is at most one.

@@ -250,6 +250,7 @@ impl Responder {
                 State::Finished(_)
                     | State::Encoded(_)
                     | State::Scan(_)
+                    | State::PrefixDeletion(_)
                     | State::MultiGet(_)
                     | State::Backup(_)
                     | State::Watch(_)
@@ -258,6 +259,7 @@ impl Responder {
                 self.has_more = true;
                 return ConnAction::Keep;
             }
+            let mut progress = StreamProgress::Done;
             match &mut slot.state {
                 State::Finished(outcome) => {
                     context
@@ -265,30 +267,24 @@ impl Responder {
                         .encode_outcome(context.out, options, outcome)
                 }
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
-                State::Scan(scan) => match scan.write_ready(context, options, bytes_max) {
-                    StreamProgress::Waiting => return ConnAction::Keep,
-                    StreamProgress::OutputFull => {
-                        self.has_more = true;
-                        return ConnAction::Keep;
-                    }
-                    StreamProgress::Aborted => return ConnAction::Close,
-                    StreamProgress::Done => {}
-                },
-                State::Backup(response) => match response.write_ready(context, options) {
-                    StreamProgress::Waiting | StreamProgress::OutputFull => {
-                        return ConnAction::Keep;
-                    }
-                    StreamProgress::Aborted => return ConnAction::Close,
-                    StreamProgress::Done => {}
-                },
+                State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
+                State::Backup(response) => progress = response.write_ready(context, options),
                 State::Watch(response) => {
-                    let progress = response.write_ready(context, options, bytes_max, self.eof);
-                    if progress != StreamProgress::Done {
-                        self.has_more = progress == StreamProgress::OutputFull;
-                        return ConnAction::Keep;
-                    }
+                    progress = response.write_ready(context, options, bytes_max, self.eof)
                 }
-                State::MultiGet(mget) => mget.encode(context.encoder, context.out, options),
+                State::PrefixDeletion(deletion) => {
+                    progress = deletion.write_ready(context, options, self.eof)
+                }
+                State::MultiGet(mget) if mget.unread.is_empty() => {
+                    mget.encode(context.encoder, context.out, options)
+                }
+                State::MultiGet(_) => {
+                    if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state)
+                    {
+                        self.start_mget_wave(context, options, mget);
+                    }
+                    continue;
+                }
                 State::Write(..)
                 | State::Read(_)
                 | State::ReadWithTagLists(_)
@@ -298,7 +294,14 @@ impl Responder {
                     return ConnAction::Keep;
                 }
             }
-            self.pipeline.pop();
+            match progress {
+                StreamProgress::Done => self.pipeline.pop(),
+                StreamProgress::Aborted => return ConnAction::Close,
+                StreamProgress::Waiting | StreamProgress::OutputFull => {
+                    self.has_more = progress == StreamProgress::OutputFull;
+                    return ConnAction::Keep;
+                }
+            };
         }
         ConnAction::Keep
     }
@@ -344,8 +347,8 @@ impl Responder {
         }
         let readable = match self.conn_state {
             ConnState::Open => !self.eof && has_memory && !self.is_blocked(context),
-            // Only a read reveals that a watching client has disconnected.
-            ConnState::Closing => !self.eof && self.pipeline.watch().is_some(),
+            // Only a read reveals that the client has disconnected.
+            ConnState::Closing => !self.eof && self.pipeline.ends_with_client(),
             ConnState::Lingering { .. } => true,
         };
         // Stalled requests that can now be parsed need a writability event too, because there may be no unsent output

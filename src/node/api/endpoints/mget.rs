@@ -1,6 +1,7 @@
-//! Pure. `/mget`, the multi-get. Each key is read separately, and the response is written when the last read has
-//! finished.
+//! Pure. `/mget`, the multi-get. The keys are read in waves (`coordinator::multi_read`), and the response is written
+//! when the last read has finished.
 
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BYTES_MAX;
 use crate::base::record::{OwnedEntry, Row};
 use crate::http::status::Status;
@@ -13,6 +14,9 @@ use crate::node::coordinator::outcome::Outcome;
 pub(crate) struct MultiGet {
     /// The keys in byte order, without duplicates.
     pub keys: Vec<Vec<u8>>,
+    /// The indexes of the keys whose reads have not been started. The last is read first.
+    pub unread: Vec<usize>,
+    pub level: ConsistencyLevel,
     format: RowFormat,
     /// The entries read so far, at the indexes of their keys. One failed read fails the entire request, because
     /// omitting a key from the response would mean that it has no value.
@@ -22,17 +26,20 @@ pub(crate) struct MultiGet {
 }
 
 impl MultiGet {
-    pub(in crate::node::api) fn new(keys: Vec<Vec<u8>>, format: RowFormat) -> MultiGet {
+    pub(in crate::node::api) fn new(
+        keys: Vec<Vec<u8>>,
+        unread: Vec<usize>,
+        level: ConsistencyLevel,
+        format: RowFormat,
+    ) -> MultiGet {
         MultiGet {
             found: Ok(vec![None; keys.len()]),
             keys,
+            unread,
+            level,
             format,
             bytes: 0,
         }
-    }
-
-    pub(in crate::node::api) fn has_failed(&self) -> bool {
-        self.found.is_err()
     }
 
     /// Records the outcome of the read of the key at index `at`.
@@ -50,6 +57,7 @@ impl MultiGet {
             _ => ApiError::TooManyKeys,
         };
         (self.found, self.bytes) = (Err(error), 0);
+        self.unread.clear();
     }
 
     /// Appends the response to `out`, after all reads have finished.

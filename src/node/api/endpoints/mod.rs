@@ -1,9 +1,11 @@
-//! The endpoints that have their own state or output format: scans, multi-get, watches, backups, metrics and OpenAPI.
+//! The endpoints that have their own state or output format: scans, multi-get, the deletion of a prefix, watches,
+//! backups, metrics and OpenAPI.
 
 pub(super) mod backup;
 pub(super) mod metrics;
 pub(super) mod mget;
 pub(super) mod openapi;
+pub(super) mod prefix_delete;
 pub(super) mod scan;
 pub(super) mod scan_cursor;
 pub(super) mod watch;

@@ -8,14 +8,16 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::base::limits::{
-    BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX, MGET_KEYS_MAX,
+    BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX,
+    MGET_BODY_KEYS_MAX, MGET_KEYS_MAX,
 };
 use crate::http::request::Method;
 use crate::node::api::request::routes::{ROUTES, Route, Target, required_right};
 
-/// The response body, which is built on first use.
+/// The response body, which is built on first use. Members are written in byte order, and some generators decode only
+/// the first media type of a response. A name with a leading `~` in `openapi.json` therefore goes last, without it.
 pub(in crate::node::api) static DESCRIPTION: LazyLock<String> =
-    LazyLock::new(|| format!("{:#}\n", describe()));
+    LazyLock::new(|| format!("{:#}\n", describe()).replace("\"~", "\""));
 
 /// The methods that are described. `HEAD` and `OPTIONS` are implied.
 const METHODS: [(&str, Method); 4] = [
@@ -32,6 +34,7 @@ fn template() -> Value {
         ("KEY_BYTES_MAX", KEY_BYTES_MAX),
         ("BATCH_ITEMS_MAX", BATCH_ITEMS_MAX),
         ("IDEMPOTENCY_KEY_BYTES_MAX", IDEMPOTENCY_KEY_BYTES_MAX),
+        ("MGET_BODY_KEYS_MAX", MGET_BODY_KEYS_MAX),
         ("MGET_KEYS_MAX", MGET_KEYS_MAX),
         ("BACKUP_NAME_BYTES_MAX", BACKUP_NAME_BYTES_MAX),
     ] {

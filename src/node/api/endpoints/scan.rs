@@ -18,6 +18,7 @@ use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
+use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
@@ -62,18 +63,27 @@ impl ScanResponse {
         bounds: [Option<Cow<'_, [u8]>>; 2],
         rows_max: Option<u64>,
         (format, reverse): (RowFormat, bool),
+        delimiter: Option<Box<Delimiter>>,
     ) -> Result<ScanResponse, Failure> {
         let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
         let direction = match reverse {
             true => Direction::Reverse,
             false => Direction::Forward,
         };
+        let (writer, listing) = match delimiter {
+            None => (format.writer(), None),
+            Some(delimiter) => {
+                let (rows, prefixes) = format.listing_writers();
+                (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
+            }
+        };
         let query = ScanQuery {
             from,
             to,
             direction,
             rows_max,
-            writer: format.writer(),
+            writer,
+            listing,
         };
         let ticket = coordinator.start_scan(request_id, query, needed)?;
         Ok(ScanResponse {
@@ -136,7 +146,7 @@ impl ScanResponse {
 }
 
 /// Writes a response in one piece. `next` is the key at which the next page begins, and whether the scan is reversed.
-fn put_unchunked(
+pub(super) fn put_unchunked(
     out: &mut Vec<u8>,
     date: &Date,
     (options, kind): (ResponseOptions, ContentType),

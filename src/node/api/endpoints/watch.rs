@@ -12,7 +12,7 @@ use crate::base::version::Version;
 use crate::cluster::quorum::RequiredAcks;
 use crate::http::response::{ContentType, Stream};
 use crate::http::status::Status;
-use crate::node::api::auth::tokens::Right;
+use crate::node::api::auth::tokens::{BadToken, Right};
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
@@ -92,11 +92,7 @@ impl WatchResponse {
         bytes_max: usize,
         client_closed: bool,
     ) -> StreamProgress {
-        let admitted = context
-            .policy
-            .tokens
-            .authorize(self.request.authorization.as_deref(), Right::Read);
-        let progress = match (admitted, self.request.mode) {
+        let progress = match (self.authorize(context), self.request.mode) {
             (Err(bad), _) => Err(bad.into()),
             (_, WatchMode::LongPoll(poll)) => self.poll(context, options, poll, client_closed),
             _ if context.stopping => Err(Failure::Closed.into()),
@@ -111,6 +107,21 @@ impl WatchResponse {
             self.end(context);
         }
         progress
+    }
+
+    /// Checks the client's token again, because the token may have been revoked or have lost a prefix.
+    fn authorize(&self, context: &Context<'_>) -> Result<(), BadToken> {
+        let authorization = self.request.authorization.as_deref();
+        match context
+            .policy
+            .tokens
+            .authorize(authorization, Right::Read)?
+        {
+            Some(scope) if !scope.contains(&self.request.keys.prefix) => {
+                Err(BadToken::OutsideScope)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Removes the watch from the core, if it still exists.

@@ -1,26 +1,28 @@
 //! Pure. Decodes an HTTP request into an operation ([`Op`]), using the route table in `request::routes`.
 //!
 //! A request is validated completely before any part of it is executed. The checks run in this order: access (Host,
-//! Origin, token), path, method, parameters, body. The `Content-Type` of a request is ignored, because curl and hey
-//! send misleading ones.
+//! Origin, token), path, method, parameters, body, and the prefixes of the token. The `Content-Type` of a request is
+//! ignored, because curl and hey send misleading ones.
 
 use std::borrow::Cow;
 use std::str::FromStr;
 
 use self::body::{BadBody, Item};
 use self::etags::TagLists;
-use self::op::Op;
+use self::op::{Op, PrefixDeleteRequest};
 use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
 use self::write_options::WriteOptions;
 use super::auth::access_policy;
 use super::auth::access_policy::AccessPolicy;
+use super::auth::scope::Scope;
 use super::auth::tokens::Right;
 use super::response::error::ApiError;
+use super::response::row_format::RowFormat;
 use super::ui;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{
-    BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, PUT_BODY_BYTES_MAX,
-    VALUE_BYTES_MAX,
+    BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX,
+    PUT_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::text;
 use crate::base::version::Version;
@@ -34,10 +36,12 @@ use crate::node::shared::backup_files::{BackupName, BackupRequest};
 
 pub(super) mod bad_body;
 pub mod body;
+mod delete_query;
 pub(super) mod etags;
 mod multi_row_query;
 pub(super) mod op;
 pub(super) mod routes;
+mod scope_check;
 mod watch_query;
 pub(crate) mod write_options;
 
@@ -52,6 +56,8 @@ enum DecodedHead<'a> {
     Batch(WriteOptions),
     /// A deletion. If the key is `None`, it is in the body.
     Delete(Option<Cow<'a, [u8]>>, WriteOptions),
+    DeletePrefix(Box<PrefixDeleteRequest>),
+    MultiGet(ConsistencyLevel, RowFormat),
     Reconfigure,
 }
 
@@ -65,8 +71,11 @@ pub(crate) fn body_limit(
     policy: &AccessPolicy,
     checks_host: bool,
 ) -> Option<usize> {
-    match decode_head(request, policy, checks_host).ok()? {
-        DecodedHead::Complete(_) | DecodedHead::Delete(..) => Some(UNWANTED_BODY_BYTES_MAX),
+    match decode_head(request, policy, checks_host, &mut None).ok()? {
+        DecodedHead::Complete(_) | DecodedHead::Delete(..) | DecodedHead::DeletePrefix(_) => {
+            Some(UNWANTED_BODY_BYTES_MAX)
+        }
+        DecodedHead::MultiGet(..) => Some(MGET_BODY_BYTES_MAX),
         DecodedHead::Reconfigure => Some(CHANGE_REQUEST_BYTES_MAX),
         DecodedHead::Put(_) => Some(PUT_BODY_BYTES_MAX),
         DecodedHead::PutBytes(..) => Some(VALUE_BYTES_MAX),
@@ -82,9 +91,29 @@ pub(crate) fn decode<'a>(
     policy: &AccessPolicy,
     checks_host: bool,
 ) -> Result<Op<'a>, ApiError> {
+    let mut scope = None;
+    let head = decode_head(request, policy, checks_host, &mut scope)?;
+    let decoded = decode_body(request, hints, head);
+    if let (Some(scope), Ok(op)) = (scope, &decoded) {
+        scope_check::check(scope, op)?;
+    }
+    decoded
+}
+
+/// Completes the operation of a decoded head with the body of the request.
+#[inline]
+fn decode_body<'a>(
+    request: &Request<'a>,
+    hints: FieldHints,
+    head: DecodedHead<'a>,
+) -> Result<Op<'a>, ApiError> {
     let key_fields = (!hints.lacks_idempotency_key).then_some(request.fields);
-    match decode_head(request, policy, checks_host)? {
+    match head {
         DecodedHead::Complete(op) => Ok(op),
+        DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
+        DecodedHead::MultiGet(level, format) => {
+            multi_row_query::mget_body(request.body, (level, format))
+        }
         DecodedHead::Reconfigure => {
             let request = serde_json::from_str(&text::decode(request.body).text);
             let bad = |error| {
@@ -145,11 +174,13 @@ fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
     Cow::Owned(key.into_owned().into_bytes())
 }
 
-/// Checks access, finds the route, and decodes everything that does not depend on the body.
-fn decode_head<'a>(
+/// Checks access, finds the route, and decodes everything that does not depend on the body. `scope` is set if the
+/// route needs a token, and the client's token has prefixes.
+fn decode_head<'a, 'p>(
     request: &Request<'a>,
-    policy: &AccessPolicy,
+    policy: &'p AccessPolicy,
     checks_host: bool,
+    scope: &mut Option<&'p Scope>,
 ) -> Result<DecodedHead<'a>, ApiError> {
     // Behind a proxy on the same host, `Host` is often the proxy's name for this node. A valid token therefore
     // overrides the check, since a page that uses DNS rebinding cannot know one.
@@ -165,7 +196,7 @@ fn decode_head<'a>(
     }
     let route = ROUTES.iter().find(|route| route.matches(request.path));
     if let Some(needed) = required_right(route, request.method) {
-        policy.tokens.authorize(request.authorization, needed)?;
+        *scope = policy.tokens.authorize(request.authorization, needed)?;
     }
     query::check(request.query)?;
     let route = route.ok_or(ApiError::UnknownPath)?;
@@ -240,11 +271,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
             }
             return Ok(DecodedHead::PutBytes(key, put_options(request)?));
         }
-        (Target::Delete, Method::Post | Method::Delete) => {
-            let [key, others @ ..] = parameters(request, &routes::DELETE_PARAMS)?;
-            let key = key.map(|key| validate_key(key, NO_KEY)).transpose()?;
-            return delete(request, key, others);
-        }
+        (Target::Delete, Method::Post | Method::Delete) => return delete_key_or_prefix(request),
         (Target::Bytes, Method::Delete) => {
             let key = Some(key_from_path(request.path)?);
             return delete(
@@ -257,6 +284,10 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Scan, Method::Get | Method::Head) => multi_row_query::scan(request)?,
         (Target::Watch, Method::Get | Method::Head) => watch_query::stream(request)?,
         (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
+        (Target::MultiGet, Method::Post) => {
+            let (level, format) = multi_row_query::mget_head(request)?;
+            return Ok(DecodedHead::MultiGet(level, format));
+        }
         _ => return decode_admin_route(route, request),
     };
     Ok(DecodedHead::Complete(op))
@@ -356,7 +387,27 @@ fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
     )
 }
 
-/// Decodes the head of a deletion. `key` is `None` if the key is in the body.
+/// Decodes the head of a request to `/delete`.
+fn delete_key_or_prefix<'a>(request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
+    match parameters(request, &routes::DELETE_PARAMS)? {
+        [
+            key,
+            consistency,
+            replicas,
+            condition,
+            None,
+            None,
+            None,
+            None,
+        ] => {
+            let key = key.map(|key| validate_key(key, NO_KEY)).transpose()?;
+            delete(request, key, [consistency, replicas, condition])
+        }
+        values => delete_query::prefix_head(request, values).map(DecodedHead::DeletePrefix),
+    }
+}
+
+/// Decodes the head of the deletion of one key. `key` is `None` if the key is in the body.
 fn delete<'a>(
     request: &Request<'_>,
     key: Option<Cow<'a, [u8]>>,

@@ -2,15 +2,19 @@
 
 use std::borrow::Cow;
 
+use super::body::parse_keys;
 use super::op::Op;
-use super::routes::{MGET_PARAMS, SCAN_PARAMS};
+use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
+use super::write_options::merge_levels;
 use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
 use crate::http::request::Request;
 use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
+use crate::node::coordinator::scan::merge::listing::Delimiter;
 
 /// Decodes a request to `/scan`. `start` and `end` are both inclusive, and the range is intersected with `prefix`.
 /// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
@@ -28,7 +32,9 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         count,
         reverse,
         cursor,
+        delimiter,
     ] = parameters(request, &SCAN_PARAMS)?;
+    let delimiter = parse_delimiter(delimiter.as_deref(), prefix.as_deref())?;
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
     let (mut from, mut to) = (present(start), present(end));
     if let Some(prefix) = present(prefix) {
@@ -37,14 +43,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         from = Some(from.into_iter().fold(prefix, Ord::max));
         to = Some(to.into_iter().fold(upper_bound, Ord::min));
     }
-    let rows_max = match limit {
-        None => None,
-        Some(limit) => Some(
-            number(&limit)
-                .filter(|rows| *rows > 0)
-                .ok_or(ApiError::BadLimit)?,
-        ),
-    };
+    let rows_max = limit.as_deref().map(parse_limit).transpose()?;
     let (keys, count, reverse) = (
         parse_switch(keys)?,
         parse_switch(count)?,
@@ -73,10 +72,55 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         level: level(consistency, replicas)?,
         row_format,
         reverse,
+        delimiter,
     })
 }
 
-/// Decodes a request to `/mget`.
+pub(super) fn parse_limit(limit: &[u8]) -> Result<u64, ApiError> {
+    let limit = number(limit).filter(|limit| *limit > 0);
+    limit.ok_or(ApiError::BadLimit)
+}
+
+/// Parses the `delimiter` of a scan. It must be UTF-8, or it could cut a common prefix in the middle of a character.
+fn parse_delimiter(
+    delimiter: Option<&[u8]>,
+    prefix: Option<&[u8]>,
+) -> Result<Option<Box<Delimiter>>, ApiError> {
+    match delimiter {
+        None | Some(b"") => Ok(None),
+        Some(bytes) if str::from_utf8(bytes).is_ok() => Ok(Some(Box::new(Delimiter {
+            bytes: bytes.into(),
+            prefix_len: prefix.map_or(0, <[u8]>::len),
+        }))),
+        Some(_) => Err(ApiError::BadParameter("delimiter must be UTF-8")),
+    }
+}
+
+const AFTER_IN_MGET: ApiError = ApiError::BadParameter("X-KV-After is for a read of one key");
+
+/// Decodes the head of `POST /mget`.
+pub(super) fn mget_head(request: &Request<'_>) -> Result<(ConsistencyLevel, RowFormat), ApiError> {
+    let [format, consistency, replicas] = parameters(request, &MGET_POST_PARAMS)?;
+    match request.after {
+        Some(_) => Err(AFTER_IN_MGET),
+        None => Ok((level(consistency, replicas)?, row_format(format, false)?)),
+    }
+}
+
+/// Decodes the body of `POST /mget`, given the result of [`mget_head`].
+pub(super) fn mget_body(
+    body: &[u8],
+    (level, row_format): (ConsistencyLevel, RowFormat),
+) -> Result<Op<'static>, ApiError> {
+    let (keys, body_level) = parse_keys(body)?;
+    Ok(Op::MultiGet {
+        keys,
+        level: merge_levels(level, body_level)?,
+        row_format,
+    })
+}
+
+/// Decodes `GET /mget`.
 pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let taken = query::take_many(request.query, &MGET_PARAMS);
     let (keys, [_, format, consistency, replicas]) =
@@ -89,9 +133,7 @@ pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     keys.dedup();
     match keys.len() {
         0 => Err(ApiError::MissingKey(NO_KEY)),
-        1..=MGET_KEYS_MAX if request.after.is_some() => Err(ApiError::BadParameter(
-            "X-KV-After is for a read of one key",
-        )),
+        1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
         1..=MGET_KEYS_MAX => Ok(Op::MultiGet {
             keys,
             level: level(consistency, replicas)?,

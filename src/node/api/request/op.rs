@@ -13,6 +13,7 @@ use crate::cluster::change;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::api::ui;
 use crate::node::coordinator::batch::BatchItem;
+use crate::node::coordinator::scan::merge::listing::Delimiter;
 use crate::node::shared::backup_files::BackupRequest;
 use crate::node::watch::resume_token::ResumeToken;
 
@@ -38,6 +39,7 @@ pub(crate) enum Op<'a> {
         key: Cow<'a, [u8]>,
         write_options: WriteOptions,
     },
+    DeletePrefix(Box<PrefixDeleteRequest>),
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
     Scan {
         from: Option<Cow<'a, [u8]>>,
@@ -45,8 +47,9 @@ pub(crate) enum Op<'a> {
         rows_max: Option<u64>,
         level: ConsistencyLevel,
         row_format: RowFormat,
-        /// True to return the rows in descending key order. This requires a limit.
+        /// True to return the rows in descending key order.
         reverse: bool,
+        delimiter: Option<Box<Delimiter>>,
     },
     /// A multi-get. The keys are sorted in byte order, without duplicates.
     MultiGet {
@@ -82,6 +85,18 @@ pub(crate) enum Op<'a> {
         allow: &'static str,
         requested_headers: Cow<'a, [u8]>,
     },
+}
+
+/// A decoded request to delete the keys with a prefix.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PrefixDeleteRequest {
+    /// The prefix, which is not empty.
+    pub prefix: Vec<u8>,
+    /// The lowest key to delete, which is not below `prefix`.
+    pub from: Vec<u8>,
+    pub keys_max: u64,
+    /// The consistency level of the deletions. The keys are always listed by a majority.
+    pub level: ConsistencyLevel,
 }
 
 /// A decoded request for a watch stream or a long poll.
@@ -135,9 +150,10 @@ impl Op<'_> {
                 items.into_iter().map(BatchItem::into_owned).collect(),
                 level,
             ),
-            Op::Scan { from, to, rows_max, level, row_format, reverse } => {
-                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse }
+            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter } => {
+                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter }
             }
+            Op::DeletePrefix(request) => Op::DeletePrefix(request),
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
@@ -178,6 +194,8 @@ impl Op<'_> {
         match self {
             Op::Get { .. } | Op::Metrics { .. } => Access::Read,
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
+            // Like a scan, the deletion of a prefix waits for all earlier requests.
+            Op::DeletePrefix(_) => Access::Scan,
             Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster

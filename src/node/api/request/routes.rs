@@ -8,6 +8,8 @@ use crate::wire::hello;
 /// The path prefix of the raw-bytes API, in which the rest of the path is the key and the body is the value.
 pub(in crate::node::api) const BYTES_PATH: &[u8] = b"/kv/";
 
+pub(in crate::node::api) const MGET_PATH: &[u8] = b"/mget";
+
 /// One entry of the route table.
 pub(in crate::node::api) struct Route {
     /// The path. One that ends with a slash matches everything below it, except for `/` itself.
@@ -55,7 +57,8 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/scan", Target::Scan, READS, READER),
     // Writes to this route, `/cluster` and `/backup` need a higher right; see the function `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
-    route(b"/mget", Target::MultiGet, READS, READER),
+    // `POST /mget` only reads.
+    route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/watch", Target::Watch, READS, READER),
     route(b"/metrics", Target::Metrics, READS, READER),
     route(b"/cluster", Target::Cluster, "GET, HEAD, POST, DELETE, OPTIONS", READER),
@@ -80,9 +83,19 @@ pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
-pub(super) const DELETE_PARAMS: [&str; 4] = ["key", "consistency", "w", "if"];
+pub(super) const DELETE_PARAMS: [&str; 8] = [
+    "key",
+    "consistency",
+    "w",
+    "if",
+    "prefix",
+    "limit",
+    "cursor",
+    "start",
+];
 pub(super) const MGET_PARAMS: [&str; 4] = ["key", "format", "consistency", "r"];
-pub(super) const SCAN_PARAMS: [&str; 11] = [
+pub(super) const MGET_POST_PARAMS: [&str; 3] = ["format", "consistency", "r"];
+pub(super) const SCAN_PARAMS: [&str; 12] = [
     "start",
     "end",
     "prefix",
@@ -94,6 +107,7 @@ pub(super) const SCAN_PARAMS: [&str; 11] = [
     "count",
     "reverse",
     "cursor",
+    "delimiter",
 ];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
@@ -106,10 +120,11 @@ pub(in crate::node::api) const ENDPOINTS: &str =
     "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
   GET  /get?key=k
   GET  /mget?key=a&key=b
+  POST /mget            {\"keys\":[\"a\",\"b\"]}
   POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
-  GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a
+  GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a[&delimiter=/]
   GET  /watch?prefix=a
-  POST /delete?key=k
+  POST /delete?key=k, /delete?prefix=p
   GET, PUT, DELETE /kv/k   (bytes)
   GET, POST, DELETE /backup?name=n
   GET  /openapi.json
@@ -148,6 +163,7 @@ impl Route {
             (Target::Put | Target::Bytes, _) => &PUT_PARAMS,
             (Target::Batch, _) => &BATCH_PARAMS,
             (Target::Delete, _) => &DELETE_PARAMS,
+            (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,
             (Target::MultiGet, _) => &MGET_PARAMS,
             (Target::Scan, _) => &SCAN_PARAMS,
             (Target::Watch, _) => &WATCH_PARAMS,

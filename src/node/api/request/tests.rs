@@ -26,7 +26,8 @@ fn decode_to_text(text: &str) -> String {
                     ", expiry: None, condition: None, any_of: [], idempotency_key: None",
                     "",
                 )
-                .replace(", tags: None", ""),
+                .replace(", tags: None", "")
+                .replace(", delimiter: None", ""),
             Err(error) => {
                 let problem = error.problem();
                 format!("{} {}", problem.status.code(), problem.text)
@@ -280,7 +281,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/favicon.ico", None),
     ("GET", "/internal/peer", None),
     ("GET", "/get", Some(Right::Read)),
-    ("GET", "/mget", Some(Right::Read)),
+    ("GET POST", "/mget", Some(Right::Read)),
     ("GET", "/scan", Some(Right::Read)),
     ("GET", "/watch", Some(Right::Read)),
     ("GET", "/kv/", Some(Right::Read)),
@@ -343,7 +344,7 @@ fn every_route_requires_its_right() {
         let limit = std::cell::Cell::new(None);
         let next = parser.next(head.as_bytes(), &|request| {
             limit.set(
-                decode_head(request, &policy, false)
+                decode_head(request, &policy, false, &mut None)
                     .err()
                     .map(|it| it.problem().status.code()),
             );

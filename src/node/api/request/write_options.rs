@@ -124,7 +124,6 @@ impl WriteOptions {
         body: &WriteOptions,
         key_fields: Option<&[u8]>,
     ) -> Result<WriteOptions, ApiError> {
-        let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
         let condition = merge_option(self.condition, body.condition, "conditions")?;
         if let (Some(Expiry::After(_)), Some(Expiry::At(_)))
         | (Some(Expiry::At(_)), Some(Expiry::After(_))) = (self.expiry, body.expiry)
@@ -132,8 +131,7 @@ impl WriteOptions {
             return Err(BadBody::new(TTL_AND_EXPIRY_TIME).into());
         }
         Ok(WriteOptions {
-            level: merge_option(explicit(self.level), explicit(body.level), "consistencies")?
-                .unwrap_or_default(),
+            level: merge_levels(self.level, body.level)?,
             expiry: merge_option(self.expiry, body.expiry, "times to live")?,
             condition,
             any_of: self.any_of,
@@ -170,6 +168,16 @@ impl WriteOptions {
         };
         RowMeta { mark, ..meta }.wrap(Version::ZERO, state)
     }
+}
+
+/// Returns the consistency level that the query or the body asks for.
+#[inline]
+pub(super) fn merge_levels(
+    query: ConsistencyLevel,
+    body: ConsistencyLevel,
+) -> Result<ConsistencyLevel, BadBody> {
+    let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
+    merge_option(explicit(query), explicit(body), "consistencies").map(Option::unwrap_or_default)
 }
 
 /// Returns the option from the query or the body, or an error that names `what` if the two differ.

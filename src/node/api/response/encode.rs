@@ -59,7 +59,8 @@ impl ResponseOptions {
     };
 
     pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
-        let is_read = matches!(request.method, Method::Get | Method::Head);
+        let is_read = matches!(request.method, Method::Get | Method::Head)
+            || request.path == routes::MGET_PATH;
         let condition = |name| {
             let asked = is_read && request.is_conditional;
             asked
@@ -322,6 +323,9 @@ impl Encoder {
             let indexes: Vec<String> = items.iter().map(u32::to_string).collect();
             let list = format!(",\"failed_items\":[{}]", indexes.join(","));
             body.extend_from_slice(list.as_bytes());
+        }
+        if let ApiError::PartialDeletion { deleted, .. } = error {
+            body.extend(format!(",\"deleted\":{deleted}").bytes());
         }
         body.extend_from_slice(b"}\n");
         frame.answer(out, date, problem.status, ContentType::Json, &extra, &body);

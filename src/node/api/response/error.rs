@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::base::limits::{BACKUPS_MAX, KEY_BYTES_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX};
+use crate::base::limits::{
+    BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX,
+};
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
@@ -99,6 +101,11 @@ pub(crate) enum ApiError {
     Store(Failure),
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
+    /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
+    PartialDeletion {
+        deleted: u64,
+        cause: Box<ApiError>,
+    },
 }
 
 impl From<BadPercent> for ApiError {
@@ -292,6 +299,15 @@ fn describe_partial_batch(partly: &PartialBatch) -> (Status, &'static str, Cow<'
     (status, code, text.into())
 }
 
+fn describe_partial_deletion(
+    deleted: u64,
+    cause: &ApiError,
+) -> (Status, &'static str, Cow<'static, str>) {
+    let Problem { status, code, text } = cause.problem();
+    let text = format!("keys deleted so far: {deleted}; for the remaining keys: {text}");
+    (status, code, text.into())
+}
+
 fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
     match denied {
         Denied::Level {
@@ -363,11 +379,22 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
 
 fn too_many_keys() -> Cow<'static, str> {
     let mib = MGET_BYTES_MAX >> 20;
-    format!("one request reads up to {MGET_KEYS_MAX} keys and {mib} MiB; ask for fewer").into()
+    let keys = format!("{MGET_KEYS_MAX} keys ({MGET_BODY_KEYS_MAX} with POST)");
+    format!("one request reads up to {keys} and {mib} MiB; ask for fewer").into()
 }
 
-fn beyond_memory(bytes_max: usize) -> Cow<'static, str> {
-    format!("body too large: with its memory limit this node takes up to {bytes_max} bytes").into()
+fn describe_beyond_memory(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
+    let text =
+        format!("body too large: with its memory limit this node takes up to {bytes_max} bytes");
+    (Status::ContentTooLarge, "bad_body", text.into())
+}
+
+fn describe_unsupported_condition() -> (Status, &'static str, Cow<'static, str>) {
+    (
+        Status::NotImplemented,
+        "conditional_write",
+        CONDITIONAL.into(),
+    )
 }
 
 impl ApiError {
@@ -399,19 +426,11 @@ impl ApiError {
             ApiError::Backup(error) => describe_backup_error(error),
             ApiError::Change(declined) => describe_reconfig_error(declined),
             ApiError::Percent => (bad, "bad_percent_encoding", BadPercent::TEXT.into()),
-            ApiError::Conditional => (
-                Status::NotImplemented,
-                "conditional_write",
-                CONDITIONAL.into(),
-            ),
+            ApiError::Conditional => describe_unsupported_condition(),
             ApiError::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
             ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
             ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
-            ApiError::BodyBeyondMemory { bytes_max } => (
-                Status::ContentTooLarge,
-                "bad_body",
-                beyond_memory(*bytes_max),
-            ),
+            ApiError::BodyBeyondMemory { bytes_max } => describe_beyond_memory(*bytes_max),
             // The code appears only in the JSON form, which requires a valid head, so the error concerns the body.
             ApiError::Unreadable(reject) => (reject.status, "bad_body", reject.text.into()),
             ApiError::Body(bad) => (bad.status, "bad_body", bad.text.as_str().into()),
@@ -437,6 +456,9 @@ impl ApiError {
             ApiError::BadAfter => (bad, "bad_version", AFTER.into()),
             ApiError::Peer(why) => describe_peer_rejection(why),
             ApiError::PartialBatch(partly) => describe_partial_batch(partly),
+            ApiError::PartialDeletion { deleted, cause } => {
+                describe_partial_deletion(*deleted, cause)
+            }
         };
         Problem { status, code, text }
     }
@@ -474,6 +496,7 @@ impl ApiError {
             ApiError::Store(failure) | ApiError::PartialBatch(PartialBatch { failure, .. }) => {
                 Some(outcome_of(*failure))
             }
+            ApiError::PartialDeletion { cause, .. } => cause.outcome().or(Some("not_applied")),
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
@@ -491,6 +514,9 @@ impl ApiError {
 
     /// Returns true if the client should retry soon, in which case the response has `Retry-After`.
     pub(crate) fn is_overload(&self) -> bool {
+        if let ApiError::PartialDeletion { cause, .. } = self {
+            return cause.is_overload();
+        }
         matches!(
             self,
             ApiError::Store(Failure::Busy)

@@ -9,6 +9,7 @@ use crate::base::record::{Row, State};
 use crate::base::version::Version;
 use crate::http::response::ContentType;
 use crate::node::coordinator::scan::merge::RowWriter;
+use crate::node::coordinator::scan::merge::listing::PrefixWriter;
 
 /// The output format of a scan or a multi-get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +40,7 @@ impl RowFormat {
                 needs_values: true,
             },
             RowFormat::Keys => &RowWriter {
-                row: |out, row, first| {
-                    out.push(if first { b'[' } else { b',' });
-                    json::put_string(out, row.key);
-                },
+                row: put_key,
                 end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"[]\n" } else { b"]\n" }),
                 growth: GROWTH,
                 needs_values: false,
@@ -68,12 +66,87 @@ impl RowFormat {
         }
     }
 
+    /// The encoders for a scan with a delimiter. `Object` becomes `{"prefixes":["a/"],"rows":{"b":"2"}}`, and `Keys`
+    /// becomes `{"prefixes":["a/"],"keys":["b"]}`. In NDJSON a prefix is the line `{"prefix":"a/"}`.
+    pub(crate) fn listing_writers(self) -> (&'static RowWriter, &'static PrefixWriter) {
+        match self {
+            RowFormat::Object => (
+                &RowWriter {
+                    row: put_member,
+                    end: |out, rows, _| {
+                        out.extend(if rows == 0 { "{}}\n" } else { "}}\n" }.bytes())
+                    },
+                    growth: GROWTH,
+                    needs_values: true,
+                },
+                &PrefixWriter {
+                    prefix: put_prefix,
+                    end: Some(|out, prefixes| end_prefixes(out, prefixes, "rows")),
+                },
+            ),
+            RowFormat::Keys => (
+                &RowWriter {
+                    row: put_key,
+                    end: |out, rows, _| {
+                        out.extend(if rows == 0 { "[]}\n" } else { "]}\n" }.bytes())
+                    },
+                    growth: GROWTH,
+                    needs_values: false,
+                },
+                &PrefixWriter {
+                    prefix: put_prefix,
+                    end: Some(|out, prefixes| end_prefixes(out, prefixes, "keys")),
+                },
+            ),
+            RowFormat::Lines | RowFormat::KeyLines => (
+                self.writer(),
+                &PrefixWriter {
+                    prefix: put_prefix_line,
+                    end: None,
+                },
+            ),
+            RowFormat::Count => (
+                self.writer(),
+                &PrefixWriter {
+                    prefix: |_, _, _| {},
+                    end: None,
+                },
+            ),
+        }
+    }
+
     pub(in crate::node::api) fn kind(self) -> ContentType {
         match self {
             RowFormat::Object | RowFormat::Keys | RowFormat::Count => ContentType::Json,
             RowFormat::Lines | RowFormat::KeyLines => ContentType::JsonLines,
         }
     }
+}
+
+/// The beginning of a listing in JSON.
+const PREFIXES: &str = "{\"prefixes\":[";
+
+fn put_prefix(out: &mut Vec<u8>, prefix: &[u8], first: bool) {
+    out.extend_from_slice(if first { PREFIXES } else { "," }.as_bytes());
+    json::put_string(out, prefix);
+}
+
+/// Ends the array of prefixes, and begins the member `next`.
+fn end_prefixes(out: &mut Vec<u8>, prefixes: u64, next: &str) {
+    let beginning = if prefixes == 0 { PREFIXES } else { "" };
+    out.extend(format!("{beginning}],\"{next}\":").bytes());
+}
+
+fn put_prefix_line(out: &mut Vec<u8>, prefix: &[u8], _first: bool) {
+    out.extend_from_slice(b"{\"prefix\":");
+    json::put_line_string(out, prefix);
+    out.extend_from_slice(b"}\n");
+}
+
+/// Appends the key of a row as an element of a JSON array.
+fn put_key(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
+    out.push(if first { b'[' } else { b',' });
+    json::put_string(out, row.key);
 }
 
 /// Appends a row as a member of a JSON object.

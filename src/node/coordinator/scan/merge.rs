@@ -9,8 +9,11 @@
 //! A scan holds at most two pages per source, plus the caller's buffer. It is not a snapshot: each row was current at
 //! some moment of the scan, and a key that is present throughout is never missed.
 
+pub(crate) mod listing;
+
+use self::listing::Listing;
 use crate::base::hash::KeyHash;
-use crate::base::limits::{PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
+use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::scan::{Direction, ScanOptions};
@@ -44,6 +47,8 @@ pub(crate) struct ScanQuery {
     /// The scan ends after this many rows, or when the caller's buffer is full.
     pub rows_max: Option<u64>,
     pub writer: &'static RowWriter,
+    /// Present if the scan has a delimiter. A common prefix then counts as one row.
+    pub listing: Option<Box<Listing>>,
 }
 
 /// The sources that a scan merges.
@@ -75,6 +80,8 @@ pub(crate) struct PageRequest {
 struct Stream {
     source: ScanSource,
     is_abandoned: bool,
+    /// The most rows that the next page is asked for.
+    rows_max: usize,
     /// Present if the source is an older member that is read in reverse.
     search: Option<Box<ReverseSearch>>,
 }
@@ -108,10 +115,25 @@ pub(crate) enum ScanProgress {
     Blocked,
     /// The buffer has reached the requested length.
     Full,
-    /// Replicas may disagree about the next key. The caller must choose sources for [`ScanMerge::resolve_dispute`].
+    /// The scan must start again at a key, because replicas may disagree about that key, or for the second pass of a
+    /// listing. The caller must choose sources for [`ScanMerge::resolve_dispute`].
     Disputed,
     /// The response is complete.
     Done,
+}
+
+impl ScanQuery {
+    /// Makes the range start at `key`, for the sources that replace the present ones.
+    fn restart_at(&mut self, key: &[u8]) -> ScanProgress {
+        match self.direction {
+            Direction::Forward => self.from = Some(key.into()),
+            Direction::Reverse => self.to = Some(key.into()),
+        }
+        if let Some(listing) = &mut self.listing {
+            listing.on_restart();
+        }
+        ScanProgress::Disputed
+    }
 }
 
 impl ScanSources {
@@ -160,7 +182,7 @@ impl ScanMerge {
         if self.is_done {
             return None;
         }
-        let (at, after, with_tombstones) = match self.probes_due.pop() {
+        let (at, mut after, with_tombstones) = match self.probes_due.pop() {
             Some(at) => (at, None, true),
             None => {
                 let wanted = self.merge.next_page_request()?;
@@ -169,6 +191,11 @@ impl ScanMerge {
         };
         let (rows_max, stream) = (self.page_rows(), &mut self.streams[at]);
         let (query, source) = (&self.query, stream.source.clone());
+        let rows_max = rows_max.min(stream.rows_max);
+        if let Some(target) = query.seek_from(after.as_deref()) {
+            (after, stream.search) = (Some(target), None);
+        }
+        let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
         let is_older = !source.node.is_none_or(supports_options);
         if is_older && query.direction == Direction::Reverse && stream.search.is_none() {
             let bounds = [query.from.as_deref(), query.to.as_deref()];
@@ -197,7 +224,7 @@ impl ScanMerge {
             options: (!is_older && stream.search.is_none()).then_some(ScanOptions {
                 direction: query.direction,
                 live_at_ms: (!with_tombstones).then_some(self.now_ms),
-                keys_only: !query.writer.needs_values,
+                keys_only: !query.writer.needs_values || ignores_rows,
             }),
             source,
             rows_max,
@@ -268,10 +295,15 @@ impl ScanMerge {
     /// Adds sources that continue after the given key.
     pub(crate) fn add_sources(&mut self, sources: Vec<ScanSource>, after: Option<&[u8]>) {
         self.merge.extend(sources.len(), after);
+        let rows_max = match self.query.listing {
+            Some(_) => LISTING_ROWS_PER_ENTRY,
+            None => SCAN_PAGE_ROWS,
+        };
         self.streams
             .extend(sources.into_iter().map(|source| Stream {
                 source,
                 is_abandoned: false,
+                rows_max,
                 search: None,
             }));
     }
@@ -314,23 +346,23 @@ impl ScanMerge {
         if !rows.get(0).is_none_or(within) || !rows.last().is_none_or(within) {
             return Err(InvalidPage);
         }
+        if let Some(listing) = &self.query.listing {
+            self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
+        }
         self.merge.add(at, rows, resume, scanned.omits_dead_rows)
     }
 
     /// Appends the rows that are available, until `out` holds `bytes_max` bytes. A scan with a limit then ends.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> ScanProgress {
+        if self.query.listing.is_some() {
+            return self.write_listing(out, bytes_max);
+        }
         let (is_limited, streams) = (self.is_limited(), &self.streams);
         let covers = |at: usize, hash| covers(&streams[at].source, hash);
         while self.rows_left > 0 {
             let row = match self.merge.next(covers) {
                 Step::Row(row) => row,
-                Step::Disputed(key) => {
-                    match self.query.direction {
-                        Direction::Forward => self.query.from = Some(key.into()),
-                        Direction::Reverse => self.query.to = Some(key.into()),
-                    }
-                    return ScanProgress::Disputed;
-                }
+                Step::Disputed(key) => return self.query.restart_at(key),
                 Step::Blocked => return ScanProgress::Blocked,
                 Step::Done => return self.end(out, None),
             };
@@ -367,14 +399,17 @@ impl ScanMerge {
     }
 
     fn end(&mut self, out: &mut Vec<u8>, next_key: Option<Vec<u8>>) -> ScanProgress {
-        (self.query.writer.end)(out, self.rows_written, next_key.is_some());
+        let listing = self.query.listing.as_mut();
+        let rows = listing.map_or(self.rows_written, |listing| listing.flush(out));
+        (self.query.writer.end)(out, rows, next_key.is_some());
         (self.next_key, self.is_done) = (next_key, true);
         ScanProgress::Done
     }
 
-    /// The bytes of the pages that are buffered in the merge.
+    /// The bytes of the pages that are buffered in the merge, and of the rows that a listing has deferred.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.merge.pages().held_bytes()
+        let listing = self.query.listing.as_deref();
+        self.merge.pages().held_bytes() + listing.map_or(0, Listing::held_bytes)
     }
 
     /// An upper bound for the bytes that the next [`ScanMerge::write`] appends.

@@ -172,10 +172,12 @@ impl Coordinator {
     /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones.
     pub(super) fn resolve_scan_dispute(&mut self, ticket: u64) {
         let local_shards = self.shards.owners.shards();
-        let (Some(Pending::Scan(pending)), Some(cluster)) =
-            (self.pending.get_mut(ticket), &mut self.cluster)
-        else {
-            return; // A standalone node has one source for each key, and so no disputes.
+        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
+        let Some(cluster) = &mut self.cluster else {
+            // A standalone node has no disputes, so this is the second pass of a listing.
+            return (pending.scan).resolve_dispute(ScanSources::standalone(local_shards));
         };
         let (replicas, members) = (&mut pending.replicas, &mut cluster.members);
         replicas.on_dispute();

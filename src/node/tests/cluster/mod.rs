@@ -23,6 +23,7 @@ mod fixture;
 mod large_values;
 mod latency;
 mod membership;
+mod ranges;
 mod rebalance;
 mod repair;
 mod replication;

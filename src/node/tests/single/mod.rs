@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::boot::{CoreResults, Log, PORT, SERVER, config, init_disk, start, until_announced};
-use super::client::{Client, get, post, put, with_client};
+use super::client::{Client, get, post, put, put_all, with_client};
 use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };
@@ -21,7 +21,11 @@ mod backpressure;
 mod backup;
 mod connection_close;
 mod corruption;
+mod listing;
+mod mget;
 mod multi_key;
+mod prefix_delete;
+mod prefix_tokens;
 mod scheduling;
 
 const CLIENT: u16 = 2;
@@ -65,6 +69,21 @@ impl TestNode {
     /// Runs `body` to completion on a new connection to the node.
     fn client<T>(&self, body: impl AsyncFnOnce(&mut Client) -> T) -> T {
         with_client(&self.world, &self.client, self.server(), body)
+    }
+
+    /// Pipelines the requests on one connection, and asserts that each response begins with the text beside it.
+    fn assert_pipelined(&self, cases: &[(String, &str)]) {
+        self.client(async |client: &mut Client| {
+            let all: String = cases.iter().map(|(request, _)| &**request).collect();
+            client.send(all.as_bytes()).await;
+            for (request, want) in cases {
+                let (response, seed) = (client.read_response(Method::Get).await, client.seed);
+                assert!(
+                    response.starts_with(want),
+                    "SEED={seed}: {request:.200}: {response:.300}"
+                );
+            }
+        });
     }
 
     /// Requests a graceful shutdown, and waits for `timeout`. Returns true if every core has returned `Ok` and nothing

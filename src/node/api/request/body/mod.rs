@@ -1,10 +1,11 @@
-//! Pure. Parses the JSON bodies of `POST /put`, `POST /batch` and `POST /delete`, and produces the error messages for
-//! invalid ones.
+//! Pure. Parses the JSON bodies of `POST /put`, `POST /batch`, `POST /delete` and `POST /mget`, and produces the error
+//! messages for invalid ones.
 //!
 //! ```text
 //! put:    {"key":"a","value":"x"}                     -> Item
 //! batch:  {"items":[{"key":"a","value":"x"}, ...]}    -> [Change], in the order sent (`items`)
 //! delete: {"key":"a"}                                 -> its key
+//! mget:   {"keys":["a","b"]}                          -> its keys, in byte order (`keys`)
 //! ```
 //!
 //! A string without escapes is borrowed from the body. The write options of the query may also appear next to `key` or
@@ -31,9 +32,11 @@ use crate::node::coordinator::expiry::Expiry;
 
 mod field_names;
 mod items;
+mod keys;
 
 pub use self::items::batch;
 pub(in crate::node::api) use self::items::parse_batch;
+pub(super) use self::keys::parse_keys;
 pub use super::bad_body::BadBody;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
@@ -352,22 +355,30 @@ impl<'a> RawOptions<'a> {
         if let Some(misplaced) = self.misplaced.or(self.deletes.then_some(DELETE)) {
             return Err(BadBody::new(misplaced));
         }
-        let level = match (&self.consistency, &self.w) {
-            (Value::Absent | Value::Null, Value::Absent | Value::Null) => {
-                Some(ConsistencyLevel::Default)
-            }
-            (Value::Text(word), Value::Absent | Value::Null) => {
-                ConsistencyLevel::parse(word.as_bytes())
-            }
-            (Value::Absent | Value::Null, Value::Count(replicas)) => {
-                u16::try_from(*replicas).ok().map(ConsistencyLevel::Exactly)
-            }
-            (Value::Absent | Value::Null, Value::Text(replicas)) => {
-                replicas.parse().ok().map(ConsistencyLevel::Exactly)
-            }
-            _ => None,
-        };
-        level.ok_or_else(|| BadBody::new(LEVELS))
+        parse_level(&self.consistency, &self.w).ok_or_else(|| BadBody::new(LEVELS))
+    }
+}
+
+/// Parses the consistency level from the field `consistency`, or from the field `w` or `r`.
+#[inline]
+fn parse_level(
+    consistency: &Value<'_, Skip>,
+    replicas: &Value<'_, Skip>,
+) -> Option<ConsistencyLevel> {
+    match (consistency, replicas) {
+        (Value::Absent | Value::Null, Value::Absent | Value::Null) => {
+            Some(ConsistencyLevel::Default)
+        }
+        (Value::Text(word), Value::Absent | Value::Null) => {
+            ConsistencyLevel::parse(word.as_bytes())
+        }
+        (Value::Absent | Value::Null, Value::Count(replicas)) => {
+            u16::try_from(*replicas).ok().map(ConsistencyLevel::Exactly)
+        }
+        (Value::Absent | Value::Null, Value::Text(replicas)) => {
+            replicas.parse().ok().map(ConsistencyLevel::Exactly)
+        }
+        _ => None,
     }
 }
 

@@ -30,6 +30,7 @@ fn new_scan(
         direction,
         rows_max,
         writer: RowFormat::Object.writer(),
+        listing: None,
     };
     ScanMerge::new(query, ScanSources::standalone(shards), 0)
 }

@@ -1,0 +1,184 @@
+//! `kvstore del`: deletes the named keys, or the keys with a prefix.
+//!
+//! The node deletes a prefix itself where it can. The command lists the keys and deletes them in batches if the user
+//! confirms their number, if `-r` chooses the replicas that list them, or if the node cannot do it.
+
+use std::io::IsTerminal;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::nodes::{Nodes, put_parameter};
+use super::options::{Range, WriteOptions};
+use super::pages::Pages;
+use super::response::{RequestKind, check_response};
+use super::{UNKNOWN, confirm, not_done, print, warn};
+use crate::base::limits::IMPORT_BATCH_ROWS;
+use crate::cli::StartError;
+use crate::http::request::Method;
+
+/// The number of keys that the node deletes for one request, which must take less than `-timeout`.
+const KEYS_PER_REQUEST: u64 = 5000;
+
+/// The response to `POST /delete?prefix=`.
+#[derive(Deserialize)]
+struct Deletion {
+    deleted: u64,
+    more: bool,
+}
+
+pub(super) fn keys(
+    nodes: &mut Nodes,
+    keys: &[Vec<u8>],
+    write_options: WriteOptions,
+) -> Result<(), StartError> {
+    for (at, key) in keys.iter().enumerate() {
+        let mut target = "/delete".to_owned();
+        put_parameter(&mut target, "key", key);
+        let deleted = nodes.write(Method::Post, target, None, write_options);
+        deleted.map_err(with_deleted_count(at as u64, Some(keys.len() as u64)))?;
+    }
+    Ok(())
+}
+
+/// Returns a function that adds to a failure's hint how many keys had already been deleted, out of `all` if that is
+/// known.
+fn with_deleted_count(done: u64, all: Option<u64>) -> impl FnOnce(StartError) -> StartError {
+    let of_all = all.map_or_else(String::new, |all| format!(" of {all}"));
+    move |failure| match done {
+        0 => failure,
+        _ => StartError {
+            hint: format!("{done}{of_all} keys were deleted before; {}", failure.hint),
+            ..failure
+        },
+    }
+}
+
+fn count_text(keys: u64) -> String {
+    match keys {
+        1 => "1 key".to_owned(),
+        number => format!("{number} keys"),
+    }
+}
+
+/// Deletes the keys with a prefix, and prints their number. On a terminal it asks first, unless `yes` is true.
+pub(super) fn prefix(nodes: &mut Nodes, prefix: Vec<u8>, yes: bool) -> Result<(), StartError> {
+    let must_ask = !yes && std::io::stdin().is_terminal();
+    // This read also finds a member that answers, because a write does not fail over from a silent node.
+    let status = match nodes.options().r {
+        Some(_) => None,
+        None => Some(match nodes.cluster_status() {
+            Err(failure) if !nodes.has_reached_node() => return Err(failure),
+            // The first release has no `/cluster` endpoint.
+            status => status.unwrap_or_default(),
+        }),
+    };
+    let mut deleted = 0;
+    let is_done = status.is_some()
+        && !must_ask
+        && delete_on_node(nodes, &prefix, &mut deleted)
+            .map_err(with_deleted_count(deleted, None))?;
+    if !is_done {
+        let range = Range {
+            prefix,
+            ..Range::default()
+        };
+        // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that
+        // are written later.
+        let keys = keys_to_delete(nodes, &range, status.as_ref())
+            .map_err(with_deleted_count(deleted, None))?;
+        let question = format!("delete {}", count_text(keys.len() as u64));
+        if must_ask && !keys.is_empty() && !confirm(&question) {
+            return Err(not_done(StartError::new(
+                "nothing was deleted",
+                "answer y to delete them, or use -yes to skip the question",
+            )));
+        }
+        delete_in_batches(nodes, &keys, &mut deleted)?;
+    }
+    match nodes.options().quiet {
+        true => Ok(()),
+        false => print(format!("{} deleted\n", count_text(deleted)).as_bytes()).map(drop),
+    }
+}
+
+/// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.
+/// The requests name no key and have no body, so a node that does not know `prefix` deletes nothing.
+fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result<bool, StartError> {
+    let mut target = format!("/delete?limit={KEYS_PER_REQUEST}");
+    put_parameter(&mut target, "prefix", prefix);
+    let mut start = String::new();
+    loop {
+        let response = nodes.post_unchecked(format!("{target}&start={start}"))?;
+        let (status, json) = (
+            response.status,
+            serde_json::from_slice::<Value>(&response.body).unwrap_or_default(),
+        );
+        let response = match check_response(response, RequestKind::Write, nodes.current()) {
+            Ok(response) => response,
+            Err(failure) => {
+                *deleted += json["deleted"].as_u64().unwrap_or(0);
+                // Listing can still succeed after a `400` from an older node, or without a majority.
+                let may_list = failure.exit != UNKNOWN && matches!(status, 400 | 500..);
+                return if may_list { Ok(false) } else { Err(failure) };
+            }
+        };
+        let deletion = Deletion::deserialize(json).map_err(|_| StartError {
+            exit: UNKNOWN,
+            ..StartError::new(
+                "the response to a deletion is malformed",
+                "a proxy must pass on the body as it is",
+            )
+        })?;
+        *deleted += deletion.deleted;
+        if !deletion.more {
+            return Ok(true);
+        }
+        start = response.next.unwrap_or(start);
+    }
+}
+
+fn delete_in_batches(
+    nodes: &mut Nodes,
+    keys: &[String],
+    deleted: &mut u64,
+) -> Result<(), StartError> {
+    let all = *deleted + keys.len() as u64;
+    for chunk in keys.chunks(IMPORT_BATCH_ROWS) {
+        let item = |key| serde_json::json!({"key": key, "delete": true});
+        let sent = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>());
+        sent.map_err(with_deleted_count(*deleted, Some(all)))?;
+        *deleted += chunk.len() as u64;
+    }
+    Ok(())
+}
+
+/// Lists the keys of a range from a majority of the replicas, because a single replica may lack keys. `status` is the
+/// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` is respected, and so is a configured R that
+/// is already a majority. If the majority read fails, the configured R is used, with a warning.
+fn keys_to_delete(
+    nodes: &mut Nodes,
+    range: &Range,
+    status: Option<&Value>,
+) -> Result<Vec<String>, StartError> {
+    let list = |nodes: &mut Nodes, mut pages: Pages| {
+        let mut keys = Vec::new();
+        while let Some(page) = pages.next(nodes)? {
+            keys.extend(page.keys()?);
+        }
+        Ok(keys)
+    };
+    let pages = || Pages::new(range, None, true);
+    if status.is_none_or(|status| status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64()) {
+        return list(nodes, pages());
+    }
+    list(nodes, pages().with_majority()).or_else(|failure: StartError| {
+        let keys = list(nodes, pages())?;
+        let why = failure.error;
+        warn(
+            nodes.options().quiet,
+            &format!("no majority could list the keys, so some may not be deleted ({why})"),
+        );
+        Ok(keys)
+    })
+}

@@ -1,0 +1,248 @@
+//! `POST /delete?prefix=`: deletes the keys with a prefix in rounds, and answers with their number.
+//!
+//! A round scans a majority of the replicas for the next keys, and deletes those keys with a batch. Replicas, watches
+//! and conditional writes therefore see ordinary deletions, and only the keys of one round are in memory.
+//!
+//! The request ends early, with `"more":true`, at its limit, after `PREFIX_DELETE_TIME_MAX`, during a shutdown, and
+//! when the client has closed its side. It always runs one round, so a client that repeats it makes progress.
+
+use std::borrow::Cow;
+
+use super::scan::{StreamProgress, put_unchunked};
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_ROUND_KEYS, PREFIX_DELETE_TIME_MAX};
+use crate::base::scan::Direction;
+use crate::base::time::Instant;
+use crate::cluster::quorum::RequiredAcks;
+use crate::http::response::ContentType;
+use crate::node::api::conn::context::Context;
+use crate::node::api::request::op::PrefixDeleteRequest;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::batch::{BatchItem, Content};
+use crate::node::coordinator::outcome::{Denied, Outcome};
+use crate::node::coordinator::scan::ScanChunk;
+use crate::node::coordinator::scan::merge::{RowWriter, ScanQuery};
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+
+/// Writes each key after its length, for [`deletions`].
+const KEY_WRITER: RowWriter = RowWriter {
+    row: |out, row, _| {
+        out.extend((row.key.len() as u16).to_le_bytes());
+        out.extend_from_slice(row.key);
+    },
+    end: |_, _, _| {},
+    growth: 3,
+    needs_values: false,
+};
+
+/// The state of the deletion of a prefix.
+pub(crate) struct PrefixDeletion {
+    request: PrefixDeleteRequest,
+    request_id: RequestId,
+    /// The time from which no further round begins.
+    deadline: Instant,
+    step: Step,
+    /// The key at which the next round begins, or `None` if the prefix has no further keys.
+    next: Option<Vec<u8>>,
+    /// True once a round has found a key beyond the limit.
+    is_at_limit: bool,
+    /// The number of keys whose deletion is durable.
+    deleted: u64,
+    /// The outcome of the round's batch, once it has arrived.
+    pub outcome: Option<Outcome>,
+}
+
+/// What the current round waits for.
+#[derive(Clone, Copy)]
+enum Step {
+    /// The round has not begun.
+    Idle,
+    /// The scan with this ticket.
+    Listing(u64),
+    /// The batch that deletes this many keys.
+    Deleting(usize),
+}
+
+impl PrefixDeletion {
+    /// Validates the request. The first round begins with [`PrefixDeletion::write_ready`].
+    pub(in crate::node::api) fn start(
+        context: &Context<'_>,
+        request_id: RequestId,
+        mut request: PrefixDeleteRequest,
+    ) -> Result<PrefixDeletion, ApiError> {
+        write_quorum(context.coordinator, request.level)?;
+        context.encoder.counters.count(Metric::Deletes);
+        Ok(PrefixDeletion {
+            next: Some(std::mem::take(&mut request.from)),
+            request,
+            request_id,
+            deadline: context.now + PREFIX_DELETE_TIME_MAX,
+            step: Step::Idle,
+            is_at_limit: false,
+            deleted: 0,
+            outcome: None,
+        })
+    }
+
+    /// The ticket of the scan that must be ended if the connection closes.
+    pub(in crate::node::api) fn scan(&self) -> Option<u64> {
+        match self.step {
+            Step::Listing(ticket) => Some(ticket),
+            Step::Idle | Step::Deleting(_) => None,
+        }
+    }
+
+    /// Runs the rounds as far as possible, and writes the response after the last. It must be called only for the first
+    /// request in a connection's pipeline. `OutputFull` asks for another call as bulk work.
+    pub(in crate::node::api) fn write_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        client_closed: bool,
+    ) -> StreamProgress {
+        let must_end = client_closed || context.stopping || context.now >= self.deadline;
+        match self.advance(context, must_end) {
+            Ok(StreamProgress::Done) => {
+                let (deleted, more) = (self.deleted, self.next.is_some());
+                let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
+                let (date, next) = (
+                    &context.encoder.date,
+                    self.next.as_deref().map(|key| (key, false)),
+                );
+                put_unchunked(
+                    context.out,
+                    date,
+                    (options, ContentType::Json),
+                    body.as_bytes(),
+                    next,
+                );
+            }
+            Ok(progress) => return progress,
+            Err(cause) => {
+                let (deleted, cause) = (self.deleted, Box::new(cause));
+                context.encoder.counters.count(Metric::WritesFailed);
+                let error = ApiError::PartialDeletion { deleted, cause };
+                context.encoder.error(context.out, options, &error);
+            }
+        }
+        StreamProgress::Done
+    }
+
+    fn advance(
+        &mut self,
+        context: &mut Context<'_>,
+        must_end: bool,
+    ) -> Result<StreamProgress, ApiError> {
+        loop {
+            self.step = match self.step {
+                Step::Idle => Step::Listing(self.start_listing(context.coordinator)?),
+                Step::Listing(ticket) => {
+                    let listed = match context.coordinator.next_scan_chunk(ticket) {
+                        ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
+                        ScanChunk::Last { rows, .. }
+                            if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step =>
+                        {
+                            return Ok(StreamProgress::OutputFull);
+                        }
+                        ScanChunk::Last { rows, next } => {
+                            self.next = next.map(<[u8]>::to_vec);
+                            Ok(rows.to_vec())
+                        }
+                        ScanChunk::Failed(failure) => Err(failure),
+                        ScanChunk::Part(_) => unreachable!("a scan with a limit has one chunk"),
+                    };
+                    context.coordinator.end_scan(ticket);
+                    Step::Deleting(self.start_batch(context.coordinator, &listed?)?)
+                }
+                Step::Deleting(keys) => {
+                    let Some(outcome) = self.outcome.take() else {
+                        return Ok(StreamProgress::Waiting);
+                    };
+                    self.count(keys, outcome)?;
+                    if self.next.is_none() || self.is_at_limit || must_end {
+                        return Ok(StreamProgress::Done);
+                    }
+                    Step::Idle
+                }
+            };
+        }
+    }
+
+    fn keys_left(&self) -> u64 {
+        self.request.keys_max - self.deleted
+    }
+
+    /// Starts the scan of a round. One key beyond the limit shows whether more remain.
+    fn start_listing(&self, coordinator: &mut Coordinator) -> Result<u64, ApiError> {
+        let query = ScanQuery {
+            from: self.next.as_deref().map(Box::from),
+            // Keys are UTF-8, in which the byte 0xff never occurs.
+            to: Some([&self.request.prefix, &b"\xff"[..]].concat().into()),
+            direction: Direction::Forward,
+            rows_max: Some(PREFIX_DELETE_ROUND_KEYS.min(self.keys_left().saturating_add(1))),
+            writer: &KEY_WRITER,
+            listing: None,
+        };
+        let majority = coordinator.read_quorum(ConsistencyLevel::Quorum)?;
+        Ok(coordinator.start_scan(self.request_id, query, majority)?)
+    }
+
+    /// Starts to delete the listed keys that are within the limit, and returns their number.
+    fn start_batch(
+        &mut self,
+        coordinator: &mut Coordinator,
+        listed: &[u8],
+    ) -> Result<usize, ApiError> {
+        let mut items = deletions(listed)?;
+        if items.len() as u64 > self.keys_left() {
+            self.is_at_limit = true;
+            self.next = items.pop().map(|beyond| beyond.key.as_bytes().to_vec());
+        }
+        let needed = write_quorum(coordinator, self.request.level)?;
+        coordinator.write_batch(&items, needed, self.request_id);
+        Ok(items.len())
+    }
+
+    /// Counts the keys that a batch for `keys` keys has deleted, and fails unless it has deleted all.
+    fn count(&mut self, keys: usize, outcome: Outcome) -> Result<(), Failure> {
+        let (deleted, result) = match outcome {
+            Outcome::Written(..) => (keys, Ok(())),
+            Outcome::PartialBatch(partly) => (keys - partly.failed.len(), Err(partly.failure)),
+            Outcome::Failed(failure) => (0, Err(failure)),
+            _ => unreachable!("a batch has no other outcome"),
+        };
+        self.deleted += deleted as u64;
+        result
+    }
+}
+
+/// Returns W for the deletions, which is at least a majority by default. The listing needs a majority anyway, and only
+/// a write to a majority is certain to get a higher version than the listed row.
+fn write_quorum(
+    coordinator: &Coordinator,
+    level: ConsistencyLevel,
+) -> Result<RequiredAcks, Denied> {
+    match coordinator.write_quorum(level)? {
+        needed if level != ConsistencyLevel::Default || needed.is_majority() => Ok(needed),
+        _ => coordinator.write_quorum(ConsistencyLevel::Quorum),
+    }
+}
+
+/// Returns a deletion for each key that [`KEY_WRITER`] has written.
+fn deletions(mut listed: &[u8]) -> Result<Vec<BatchItem<'_>>, Failure> {
+    let mut items = Vec::new();
+    while let Some((length, rest)) = listed.split_first_chunk() {
+        let key;
+        (key, listed) = rest.split_at(u16::from_le_bytes(*length).into());
+        items.push(BatchItem {
+            key: Cow::Borrowed(str::from_utf8(key).map_err(|_| Failure::Unreadable)?),
+            content: Content::Deleted,
+            expiry: None,
+        });
+    }
+    Ok(items)
+}

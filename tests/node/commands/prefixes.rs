@@ -1,0 +1,148 @@
+//! `kvstore ls`, `kvstore del -prefix`, and token files with `prefix=`.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+
+use super::{printed, run, url};
+use crate::process::{Node, command, output, scratch};
+use crate::start::refused;
+use crate::test_ca::replace;
+
+#[test]
+fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "2"]);
+    let keys = (0..10_001)
+        .map(|n| format!("a/é {n:05}/k"))
+        .chain(["a/x".into(), "b:1".into()]);
+    let items: Vec<_> = keys
+        .map(|key| serde_json::json!({"key": key, "value": ""}))
+        .collect();
+    let body = serde_json::json!({ "items": items }).to_string();
+    assert_eq!(
+        node.connect()
+            .post("/batch", body.as_bytes())
+            .expect("an answer")
+            .status,
+        200
+    );
+    let run_cli = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
+    assert_eq!(run_cli("ls"), "a/\nb:1\n");
+    assert_eq!(run_cli("ls -delimiter : b"), "b:\n");
+    assert_eq!(run_cli("ls -reverse -limit 1 a/"), "a/é 10000/\n");
+    let all: String = (0..10_001).map(|n| format!("a/é {n:05}/\n")).collect();
+    assert!(run_cli("ls a/") == format!("a/x\n{all}"));
+    let batches = || {
+        let metrics = node.connect().get("/metrics").expect("an answer");
+        serde_json::from_slice::<serde_json::Value>(&metrics.body).expect("JSON")["batches"].clone()
+    };
+    assert_eq!(
+        run_cli("del -timeout 60s -prefix a/"),
+        "10002 keys deleted\n"
+    );
+    assert_eq!((run_cli("ls"), batches()), ("b:1\n".to_owned(), 1.into()));
+    assert_eq!(run_cli("del -r 1 -prefix b"), "1 key deleted\n");
+    assert_eq!((run_cli("ls"), batches()), (String::new(), 2.into()));
+}
+
+/// Runs `del -prefix p/` against a server that expects these requests, and gives each its status and body.
+fn delete_with_responses(script: &[(&str, u16, &str)]) -> std::process::Output {
+    let (dir, listener) = (
+        scratch(),
+        TcpListener::bind("127.0.0.1:0").expect("a free port"),
+    );
+    let address = listener.local_addr().expect("it has one").to_string();
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| run(dir.path(), &address, "del -timeout 60s -prefix p/"));
+        for (beginning, status, body) in script {
+            let (mut stream, _) = listener.accept().expect("the command connects");
+            let mut request = [0; 4096];
+            let read = stream.read(&mut request).expect("it sends a request");
+            let request = String::from_utf8_lossy(&request[..read]);
+            assert!(request.starts_with(beginning), "{request}");
+            let head = format!("HTTP/1.1 {status} X\r\nServer: kvstore\r\nConnection: close");
+            let response = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            stream.write_all(response.as_bytes()).expect("it reads");
+        }
+        drop(listener);
+        command.join().expect("it ends")
+    })
+}
+
+#[test]
+fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_key() {
+    let status = ("GET /cluster", 200, "{}");
+    let first = ("POST /delete?", 200, r#"{"deleted":5,"more":true}"#);
+    let page = (
+        "GET /scan?",
+        200,
+        "{\"key\":\"p/1\"}\n{\"end\":true,\"rows\":1}\n",
+    );
+    let batch = ("POST /batch", 200, "Batch Processed");
+    for (code, error, want) in [
+        (400, r#"{"error":"unknown_parameter"}"#, "6 keys deleted\n"),
+        (
+            503,
+            r#"{"error":"unavailable","outcome":"not_applied","deleted":2}"#,
+            "8 keys deleted\n",
+        ),
+    ] {
+        let run =
+            delete_with_responses(&[status, first, ("POST /delete?", code, error), page, batch]);
+        assert_eq!(printed(&run, 0), want);
+    }
+    let unknown = (
+        "POST /delete?",
+        503,
+        r#"{"error":"uncertain","outcome":"unknown","deleted":2}"#,
+    );
+    let (_, hint) = refused(&delete_with_responses(&[status, first, unknown]), 4);
+    assert!(hint.starts_with("7 keys were deleted before"), "{hint}");
+}
+
+#[test]
+fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
+    let dir = scratch();
+    let file = dir.path().join("tokens");
+    replace(
+        &file,
+        "the-token-of-an-application prefix=app1/ prefix=shared%2F\r\n",
+    );
+    let mut node = Node::start(
+        dir.path(),
+        &[("CLIENT_TOKEN_FILE", "tokens")],
+        &["-cores", "1"],
+    );
+    let address = url(&node);
+    let run_cli = |line: &str| {
+        let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("KVSTORE_URL", &address)];
+        output(command(dir.path()).envs(settings).args(line.split(' ')))
+    };
+    for line in [
+        "put app1/k 1",
+        "put shared/k 2",
+        "export -q -prefix app1/",
+        "del -yes -prefix shared/",
+    ] {
+        printed(&run_cli(line), 0);
+    }
+    assert_eq!(printed(&run_cli("ls app1/"), 0), "app1/k\n");
+    for line in [
+        "put app2/k 1",
+        "ls",
+        "scan app",
+        "watch",
+        "export",
+        "del -yes -prefix app",
+        "backup b",
+    ] {
+        assert!(
+            refused(&run_cli(line), 3).0.contains("limited to prefixes"),
+            "{line}"
+        );
+    }
+    replace(&file, "the-token-of-an-application prefix=app2/\n");
+    assert!(node.has_printed("tokens were read again"));
+    printed(&run_cli("put app2/k 1"), 0);
+    refused(&run_cli("get app1/k"), 3);
+}
