@@ -1,4 +1,4 @@
-//! Tests of anti-entropy and repair when values are in blob files.
+//! Tests of scans, anti-entropy and repair when values are in blob files.
 
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
@@ -64,6 +64,28 @@ fn anti_entropy_sends_whole_large_values_and_reads_none_once_replicas_agree() {
         cluster.world.disk(ip_of(node)).end_rot();
     }
     assert_has_all(&cluster, C);
+}
+
+#[test]
+fn scans_for_keys_or_a_count_read_no_blob_file_on_any_replica() {
+    let cluster = start();
+    write_all(&cluster, 3);
+    let disks = [A, B, C].map(|node| cluster.world.disk(ip_of(node)));
+    for disk in &disks {
+        disk.rot_reads(".blob", 1);
+    }
+    for options in ["r=1", "r=3", "r=3&reverse=true&limit=100"] {
+        let keys = cluster.request(A, &get(&format!("/scan?keys=true&{options}")));
+        assert_eq!(keys.matches("\"k").count(), KEYS, "{options}: {keys}");
+    }
+    for options in ["r=1", "r=3"] {
+        let count = cluster.request(A, &get(&format!("/scan?count=true&{options}")));
+        assert!(
+            count.starts_with("200 ") && count.contains(&KEYS.to_string()),
+            "{count}"
+        );
+    }
+    assert!(disks.iter().all(|disk| disk.rotten_reads() == 0));
 }
 
 #[test]

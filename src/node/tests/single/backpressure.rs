@@ -178,6 +178,35 @@ fn rejected_concurrent_puts(seed: u64) -> usize {
 }
 
 #[test]
+fn a_value_in_a_blob_file_is_read_only_once_there_is_memory_for_it() {
+    let node = TestNode::new(1, 1, 1);
+    node.world.widen_sockets();
+    let cores = node.world.boot(SERVER, 1);
+    let core = cores[0].clone();
+    core.memory_pool().resize(8 << 20);
+    let announced = start(cores, || config(1), &node.log, &node.core_results);
+    until_announced(&node.world, &announced);
+    let (value, disk) = ("v".repeat(1 << 20), node.world.disk(SERVER));
+    node.client(async |client: &mut Client| {
+        assert_eq!(client.request(&put("big", &value)).await, "200 OK");
+        client.rt.sleep(Duration::from_secs(2)).await;
+        let taken = core.memory_pool().take(7 << 20).expect("the node is idle");
+        let reads = || {
+            disk.log()
+                .into_iter()
+                .filter(|op| *op == crate::rt::sim::disk::Op::Read)
+                .count()
+        };
+        let before = reads();
+        client.send(get("/get?key=big").as_bytes()).await;
+        client.rt.sleep(Duration::from_millis(500)).await;
+        assert_eq!(reads(), before + 1, "only the block is read");
+        drop(taken);
+        assert!(client.read_response(Method::Get).await == format!("200 {value}"));
+    });
+}
+
+#[test]
 fn large_requests_wait_for_memory_instead_of_being_refused() {
     for seed in 0..4 {
         assert_eq!(rejected_concurrent_puts(seed), 0, "SEED={seed}");

@@ -6,25 +6,34 @@ use super::{SERVER, TestNode, get, put};
 
 #[test]
 fn a_corrupt_block_is_reported_and_other_keys_are_served() {
-    const KEYS: usize = 60;
+    // Each of these values is too short for a blob file, and fills a block.
+    assert_a_flipped_bit_costs_one_key("sst", 280, 4000);
+}
+
+#[test]
+fn a_corrupt_large_value_is_reported_and_other_keys_are_served() {
+    assert_a_flipped_bit_costs_one_key("blob", 60, 40_000);
+}
+
+fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes: usize) {
     let node = TestNode::new(3, 1, 1);
     let read =
         |at: usize| node.client(async |client| client.request(&get(&format!("/kv/k{at}"))).await);
     let health = || node.client(async |client| client.request(&get("/health")).await);
-    let value = "v".repeat(40_000);
-    for at in 0..KEYS {
+    let value = "v".repeat(value_bytes);
+    for at in 0..keys {
         node.client(async |client| client.request(&put(&format!("k{at}"), &value)).await);
     }
     node.world.run_for(Duration::from_secs(1));
     let disk = node.world.disk(SERVER);
-    let is_table = |path: &&std::path::PathBuf| path.extension().is_some_and(|of| of == "sst");
+    let is_wanted = |path: &&std::path::PathBuf| path.extension().is_some_and(|of| of == extension);
     let files: Vec<_> = disk.files().into_iter().map(|(path, _)| path).collect();
-    let table = files.iter().find(is_table).expect("a table");
-    assert!(disk.flip(table, 100, 1));
+    let file = files.iter().find(is_wanted).expect("a file");
+    assert!(disk.flip(file, 100, 1));
     assert!(health().starts_with("200 ") && health().contains("\"ok\""));
     node.stop(Duration::from_secs(5));
     node.boot(1);
-    let lost: Vec<usize> = (0..KEYS)
+    let lost: Vec<usize> = (0..keys)
         .filter(|at| !read(*at).starts_with("200 "))
         .collect();
     assert!(
@@ -39,5 +48,5 @@ fn a_corrupt_block_is_reported_and_other_keys_are_served() {
     // A lost key becomes readable when it is written again.
     node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);
     assert!(read(lost[0]).ends_with("new"));
-    assert!((0..KEYS).all(|at| read(at).starts_with("200 ")));
+    assert!((0..keys).all(|at| read(at).starts_with("200 ")));
 }
