@@ -182,9 +182,16 @@ impl Store {
             self.flush_to_release_wal();
         }
         let state = self.state.borrow();
-        let has_compaction = || scheduler::may_free_space(self, &state);
+        let has_compaction = || scheduler::next_compaction(self, &state).is_some();
+        let may_free_blobs = || scheduler::may_free_blobs(self, &state);
         self.wal.set_stall(match is_writable {
-            true => admission.write_stall(&state, &needs, &self.scheduler, has_compaction),
+            true => admission.write_stall(
+                &state,
+                &needs,
+                &self.scheduler,
+                has_compaction,
+                may_free_blobs,
+            ),
             false => WriteStall::RejectAll,
         });
         self.wal

@@ -4,8 +4,9 @@
 //! references for the values that it moves, and the copy takes the place of the original in its level. Rows keep their
 //! versions and their places in the tree, so a collection cannot race with a write.
 //!
-//! The copies are installed in steps of about one table's size, so the job needs little more space than the values that
-//! it moves. An interruption leaves a valid tree, in which the old files have more garbage than before.
+//! The copies are installed in steps of about one table's size, including the moved values, so the job needs little
+//! more space than those values. An interruption leaves a valid tree, in which the old files have more garbage than
+//! before. A collection may rewrite every table of the shard, so it pauses after a step if level 0 needs a compaction.
 //!
 //! Level 0 is ordered by table id, so its tables cannot be replaced by copies. Their files have no garbage yet.
 
@@ -29,6 +30,8 @@ struct Step {
     /// The level and the id of each original.
     removed: Vec<(u8, u64)>,
     added: Vec<(u8, TableMeta)>,
+    /// The length of the copies and of the moved values.
+    bytes: u64,
 }
 
 impl Store {
@@ -55,36 +58,41 @@ impl Store {
             table_bytes: referring.map(|table| table.meta().bytes).sum(),
             is_draining: self.shared.blob_threshold().is_none(),
         };
-        gc_picker::pick(&files, &policy)
+        let paused = self.scheduler.paused_collection.borrow();
+        gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
     }
 
-    /// Runs one garbage collection.
+    /// Runs one garbage collection until it ends or pauses.
     pub(super) async fn collect_garbage(
         &self,
         job: &Collection,
         pace: &Pace,
         new_tables: &NewTables,
     ) -> Result<(), JobError> {
-        let is_affected = |table: &Table| job.files.iter().any(|id| table.blob_file(*id).is_some());
+        self.scheduler.paused_collection.take();
         let inputs: Vec<(u8, Rc<Table>)> = self
             .levels()
             .with_levels()
-            .filter(|(_, table)| is_affected(table))
+            .filter(|(_, table)| job.bytes_in(table) > 0)
             .map(|(level, table)| (level, Rc::clone(table)))
             .collect();
         self.admission.compaction_pending_bytes.set(job.live_bytes);
         let (mut separator, mut step) = (Separator::new(self, new_tables), Step::default());
         for (level, table) in inputs {
-            let copy = self.copy_table((level, &table), job, &mut separator, (pace, new_tables));
-            step.added.extend(copy.await?.map(|meta| (level, meta)));
-            step.removed.push((level, table.meta().id));
-            drop(table);
-            let bytes: u64 = step.added.iter().map(|(_, meta)| meta.bytes).sum();
-            if bytes >= self.table_bytes_target() {
+            if step.bytes >= self.table_bytes_target() {
                 self.install_copies(std::mem::take(&mut step), &mut separator)
                     .await?;
+                if self.is_level_0_long() {
+                    self.scheduler.paused_collection.replace(job.files.clone());
+                    return Ok(());
+                }
                 self.unlink_obsolete().await;
             }
+            let copy = self.copy_table((level, &table), job, &mut separator, (pace, new_tables));
+            let copy = copy.await?;
+            step.bytes += copy.as_ref().map_or(0, |meta| meta.bytes) + job.bytes_in(&table);
+            step.added.extend(copy.map(|meta| (level, meta)));
+            step.removed.push((level, table.meta().id));
         }
         if !step.removed.is_empty() {
             self.install_copies(step, &mut separator).await?;
@@ -198,6 +206,13 @@ impl Store {
 }
 
 impl Collection {
+    /// Returns the length of the blobs that the job moves for `table`.
+    fn bytes_in(&self, table: &Table) -> u64 {
+        let files = table.blob_files().iter();
+        let moved = files.filter(|(file, _)| self.files.binary_search(&file.id()).is_ok());
+        moved.map(|(_, bytes)| bytes).sum()
+    }
+
     fn moves(&self, blob: &Blob) -> bool {
         self.files.binary_search(&blob.reference.file).is_ok()
     }

@@ -54,7 +54,7 @@ impl FileUsage {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GcPolicy {
     pub space: DiskSpace,
-    /// The disk space that a collection may use. It always takes at least one file.
+    /// The disk space that a collection may use, which is half of the spare space. It always takes at least one file.
     pub spare_bytes: u64,
     /// The target size of a table.
     pub table_target: u64,
@@ -71,16 +71,30 @@ pub(crate) struct Collection {
     pub files: Vec<u64>,
     /// The bytes to move out of them.
     pub live_bytes: u64,
-    /// True if garbage takes more space than the data, so that the collection goes before compactions.
-    pub is_overdue: bool,
+    /// True if the collection must not wait until no compaction is due: garbage takes more space than the data, disk
+    /// space is low, or the collection has been paused.
+    pub is_urgent: bool,
+}
+
+impl Collection {
+    fn of(chosen: &[FileUsage], is_urgent: bool) -> Option<Collection> {
+        let mut files: Vec<u64> = chosen.iter().map(|file| file.id).collect();
+        files.sort_unstable();
+        (!files.is_empty()).then(|| Collection {
+            files,
+            live_bytes: sum(chosen, |file| file.live_bytes),
+            is_urgent,
+        })
+    }
 }
 
 impl GcPolicy {
-    /// Garbage is tolerated up to the size of the blob files divided by this number.
-    fn garbage_divisor(&self) -> u64 {
+    /// Garbage is tolerated up to the size of the blob files divided by this number. On a large disk, space becomes low
+    /// only at the last moment, so the smaller share already applies once `garbage` exceeds the spare space.
+    fn garbage_divisor(&self, garbage: u64) -> u64 {
         match self.space {
-            DiskSpace::Ample => 3,
-            DiskSpace::Low => 6,
+            DiskSpace::Ample if garbage / 2 <= self.spare_bytes => 3,
+            DiskSpace::Ample | DiskSpace::Low => 6,
             DiskSpace::Full => 64,
         }
     }
@@ -109,21 +123,22 @@ pub(crate) fn pick(files: &[FileUsage], policy: &GcPolicy) -> Option<Collection>
         DiskSpace::Ample => for_small_files(files, policy),
         DiskSpace::Low | DiskSpace::Full => None,
     })?;
-    let mut ids: Vec<u64> = chosen.iter().map(|file| file.id).collect();
-    ids.sort_unstable();
     let data_bytes = sum(files, |file| file.live_bytes) + policy.table_bytes;
-    (!ids.is_empty()).then(|| Collection {
-        files: ids,
-        live_bytes: sum(&chosen, |file| file.live_bytes),
-        is_overdue: sum(files, FileUsage::garbage_bytes) > data_bytes,
-    })
+    let is_overdue = sum(files, FileUsage::garbage_bytes) > data_bytes;
+    Collection::of(&chosen, is_overdue || policy.space == DiskSpace::Low)
+}
+
+/// Returns the rest of a paused collection, if it still fits on the disk. `paused` holds its file ids in ascending
+/// order. A new choice of files would rewrite the finished tables again, and might never reach the last table.
+pub(crate) fn resume(files: &[FileUsage], paused: &[u64], policy: &GcPolicy) -> Option<Collection> {
+    let mut rest = files.to_vec();
+    rest.retain(|file| paused.binary_search(&file.id).is_ok());
+    Collection::of(&rest, true).filter(|job| job.live_bytes <= policy.spare_bytes)
 }
 
 fn for_garbage(files: &[FileUsage], policy: &GcPolicy) -> Option<Vec<FileUsage>> {
-    let (divisor, garbage) = (
-        policy.garbage_divisor(),
-        sum(files, FileUsage::garbage_bytes),
-    );
+    let garbage = sum(files, FileUsage::garbage_bytes);
+    let divisor = policy.garbage_divisor(garbage);
     if garbage * divisor <= sum(files, |file| file.bytes) {
         return None;
     }
@@ -192,6 +207,16 @@ mod tests {
         assert_eq!(picked(64, &[64, 20, 64], on(DiskSpace::Low)), [1]);
         assert!(picked(64, &[64, 60, 64], on(DiskSpace::Low)).is_empty());
         assert_eq!(picked(64, &[64, 60, 64], on(DiskSpace::Full)), [1]);
+    }
+
+    #[test]
+    fn collection_starts_early_once_garbage_exceeds_the_spare_space() {
+        let with_spare = |mib: u64| GcPolicy {
+            spare_bytes: mib * MIB / 2,
+            ..POLICY
+        };
+        assert!(picked(64, &[64, 20, 64], with_spare(44)).is_empty());
+        assert_eq!(picked(64, &[64, 20, 64], with_spare(43)), [1]);
     }
 
     #[test]

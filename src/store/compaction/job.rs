@@ -127,11 +127,13 @@ impl Store {
             Work::Scrub(table) => self.scrub(*table, pace, new_tables).await,
             Work::Verify(table) => self.verify(*table, pace).await,
             Work::Collect(job) => {
+                self.scheduler.is_turn_of_compaction.set(true);
                 let done = self.collect_garbage(job, pace, new_tables).await;
                 self.admission.compaction_pending_bytes.set(0);
                 done
             }
             Work::Compact(job) => {
+                self.scheduler.is_turn_of_compaction.set(false);
                 if job.from == 0 {
                     self.admission
                         .update_throttle(|throttle| throttle.compaction_started(self.rt.now()));
@@ -147,6 +149,12 @@ impl Store {
                 done
             }
         }
+    }
+
+    /// Returns true if level 0 has so many tables that writes are throttled. A long job of the compaction lane must
+    /// then make way for a compaction, or writes would stall until the job ends.
+    pub(crate) fn is_level_0_long(&self) -> bool {
+        self.levels().level(0).len() >= self.admission.l0_throttle_threshold()
     }
 
     /// Yields if the job has used up its time quantum. Returns `Closing` if the store is closing.

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::store::memtable::Memtable;
 use crate::store::space::disk_space::DiskSpace;
+use crate::store::table::Table;
 use crate::store::{State, Store};
 
 /// The age from which data is considered cold, that is, unlikely to change soon. Even a small gain then justifies
@@ -40,6 +42,10 @@ pub(crate) struct Scheduler {
     pub(in crate::store) release_due: Cell<Option<u64>>,
     /// The last flush failed because the disk was full, returned an error or damaged the new table.
     pub(in crate::store) flush_is_blocked: Cell<bool>,
+    /// The ids of the blob files that a paused garbage collection has yet to empty.
+    pub(super) paused_collection: RefCell<Vec<u64>>,
+    /// True if no compaction has started since the last garbage collection.
+    pub(super) is_turn_of_compaction: Cell<bool>,
     /// The id of the table whose blobs are to be verified next.
     pub(in crate::store) verification_due: Cell<Option<u64>>,
     /// The start of the current `VERIFICATION_INTERVAL`.
@@ -69,11 +75,15 @@ impl Scheduler {
         }
         let cleanup = store.next_cleanup_job(&state, &picker_policy(store, &state));
         let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
-        // Compactions go first, because they may free whole blob files without moving a value.
+        // Compactions go first, because they may free whole blob files without moving a value. Urgent
+        // collections alternate with them.
         match (compaction, store.next_collection(&state)) {
-            (compaction, Some(job)) if job.is_overdue && self.is_compaction_working() => {
-                let score = compaction.map_or(1.0, |(score, _)| score.max(1.0));
-                Some((score, Work::Collect(job)))
+            (compaction, Some(job)) if job.is_urgent && self.is_compaction_working() => {
+                let score = compaction.as_ref().map_or(1.0, |(score, _)| score.max(1.0));
+                match compaction.filter(|_| self.is_turn_of_compaction.get()) {
+                    Some((_, compaction)) => Some((score, Work::Compact(compaction))),
+                    None => Some((score, Work::Collect(job))),
+                }
             }
             (Some((score, job)), _) => Some((score, Work::Compact(job))),
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
@@ -186,13 +196,27 @@ pub(crate) fn freeze_if_cold(store: &Store) {
 }
 
 /// Returns the compaction that the picker would choose now, with its urgency.
-fn next_compaction(store: &Store, state: &State) -> Option<(f64, Compaction)> {
+pub(crate) fn next_compaction(store: &Store, state: &State) -> Option<(f64, Compaction)> {
     picker::pick(&state.levels.metas(), &picker_policy(store, state))
 }
 
-/// Returns true if a compaction or a garbage collection is due, either of which may free disk space.
-pub(crate) fn may_free_space(store: &Store, state: &State) -> bool {
-    next_compaction(store, state).is_some() || store.next_collection(state).is_some()
+/// Returns true if a job is due that frees space in blob files. That is a garbage collection or, if most of the data is
+/// in blob files, a compaction, which finds the values that have been overwritten.
+pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
+    let tables = state.levels.with_levels().map(|(_, table)| table);
+    blob_factor(tables) > 1 && next_compaction(store, state).is_some()
+        || store.next_collection(state).is_some()
+}
+
+/// Returns how many times larger these tables are with their blobs than without them, rounded down.
+fn blob_factor<'a>(tables: impl Iterator<Item = &'a Rc<Table>>) -> u64 {
+    let (with, without) = tables.fold((0, 0), |(with, without), table| {
+        (
+            with + table.meta_with_blobs().bytes,
+            without + table.meta().bytes,
+        )
+    });
+    with.checked_div(without).unwrap_or(1)
 }
 
 /// If separation is turned off, returns a compaction that moves references out of level 0, where garbage collection
@@ -230,7 +254,9 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
             false => store.options.l0_files_max,
         },
         expired_ms: store.expired_ms(),
-        upper_bytes_max: store.admission.spare_bytes(state) / 2,
+        // The picker counts tables with their blobs, but a compaction needs no space for those.
+        upper_bytes_max: (store.admission.spare_bytes(state) / 2)
+            .saturating_mul(blob_factor(state.levels.level(0).iter())),
         base_bytes: store
             .options
             .memtable_bytes

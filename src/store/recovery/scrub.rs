@@ -67,7 +67,7 @@ impl Store {
         let Some((level, table)) = tables.find(|(_, table)| table.meta().id == id) else {
             return Ok(());
         };
-        let damage = self.find_bad_parts(table, pace).await?;
+        let damage = self.find_bad_parts(table, pace, || true).await?;
         let Some(first) = damage.first() else {
             table.mark_healthy();
             return Ok(());
@@ -88,7 +88,8 @@ impl Store {
             .await
     }
 
-    /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next.
+    /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
+    /// verification ends early if level 0 needs a compaction.
     pub(crate) async fn verify(&self, id: u64, pace: &Pace) -> Result<(), JobError> {
         self.scheduler.verification_due.set(None);
         let levels = self.levels();
@@ -96,19 +97,22 @@ impl Store {
             .with_levels()
             .find(|(_, table)| table.meta().id == id)
         {
-            self.find_bad_parts(table, pace).await?;
+            self.find_bad_parts(table, pace, || !self.is_level_0_long())
+                .await?;
         }
         Ok(())
     }
 
-    /// Reads the whole table with its blobs, and returns the parts that cannot be read.
+    /// Reads the table with its blobs while `goes_on` returns true, and returns the parts that cannot be read.
     async fn find_bad_parts(
         &self,
         table: &Rc<Table>,
         pace: &Pace,
+        goes_on: impl Fn() -> bool,
     ) -> Result<Vec<BadPart>, JobError> {
         let mut damage = Vec::new();
-        for handle in (0..).map_while(|number| table.index().handle(number)) {
+        let blocks = (0..).map_while(|number| table.index().handle(number));
+        for handle in blocks.take_while(|_| goes_on()) {
             let read = table.read(handle.offset, handle.bytes as usize).await;
             match check(read, |bytes| parse_and_verify(table, handle, &bytes)) {
                 Ok(_) if table.blob_files().is_empty() => {}

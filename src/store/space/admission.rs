@@ -3,7 +3,8 @@
 //!
 //! Writers wait only for work that can be expected to finish. On a full disk, puts wait while a flush or a compaction
 //! may still free space, and are rejected otherwise. Deletions are accepted, and are soon flushed so that they free
-//! space.
+//! space. While space is low, writes wait for the jobs that free space in blob files, so that garbage does not fill
+//! the disk.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -151,9 +152,14 @@ impl Admission {
     /// Returns the limit on the WAL bytes per second, or `None` if writes are not throttled.
     pub(crate) fn write_rate(&self, state: &State, scheduler: &Scheduler) -> Option<f64> {
         let waiting = state.levels.level(0).len() + state.frozen.len();
-        let bounds = (2 * self.options.l0_files_max, self.l0_stall_threshold());
+        let bounds = (self.l0_throttle_threshold(), self.l0_stall_threshold());
         let rate = self.throttle.get().rate(waiting, bounds);
         rate.filter(|_| scheduler.is_compaction_working())
+    }
+
+    /// Returns the number of tables in level 0 from which writes are throttled.
+    pub(crate) fn l0_throttle_threshold(&self) -> usize {
+        2 * self.options.l0_files_max
     }
 
     /// Returns the number of tables in level 0 at which all writes stall.
@@ -169,13 +175,14 @@ impl Admission {
     }
 
     /// Decides which writes a writable shard accepts, and whether they must wait. `has_compaction` returns true if a
-    /// compaction or a garbage collection is due.
+    /// compaction is due, and `may_free_blobs` if a job is due that frees space in blob files.
     pub(crate) fn write_stall(
         &self,
         state: &State,
         needs: &SpaceNeeds,
         scheduler: &Scheduler,
         has_compaction: impl FnOnce() -> bool,
+        may_free_blobs: impl Fn() -> bool,
     ) -> WriteStall {
         if injected_bugs::is_active(Bug::ReserveSpent) {
             return WriteStall::Off;
@@ -200,7 +207,11 @@ impl Admission {
             true => WriteStall::DeletesOnlyWait,
             false => WriteStall::Wait,
         };
-        if memtables_full || l0_full {
+        // Writers can make garbage faster than it is collected, and a collection itself needs space.
+        let awaits_space = self.space_state.get() == DiskSpace::Low
+            && scheduler.is_compaction_working()
+            && may_free_blobs();
+        if memtables_full || l0_full || awaits_space {
             return wait;
         }
         if !is_full && !self.wal.is_out_of_segments() {
@@ -209,7 +220,7 @@ impl Admission {
         let flushes = !stuck && !state.frozen.is_empty();
         // A compaction that failed for lack of space may succeed at its next attempt.
         let may_compact = !scheduler.backoff(Lane::Compact).borrow().is_exhausted();
-        if flushes || may_compact && has_compaction() {
+        if flushes || may_compact && (has_compaction() || may_free_blobs()) {
             return wait;
         }
         if is_full {

@@ -2,6 +2,7 @@
 //! every operation are tested in `tests/sim`.
 
 mod damage;
+mod under_load;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
