@@ -1,5 +1,7 @@
 //! Pure. Conditional writes (compare-and-set): the condition, and the write that depends on it.
 
+pub(crate) mod update;
+
 use std::fmt;
 
 use super::record::OwnedEntry;

@@ -176,9 +176,25 @@ pub(crate) enum PurgeBug {
     OutdatedServes,
 }
 
+/// Injectable bugs in increments and changes of expiry. Like [`PurgeBug`], they cannot be part of [`Bug`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CounterBug {
+    /// The row of several increments holds the result of the first one.
+    IncrementsLost,
+    /// A preempted round forgets its proposal, so its increments may be applied on top of their own result.
+    AppliedTwice,
+    /// All increments of a round are answered with the result of the last one.
+    NumberRepeated,
+    /// An increment replaces the expiry of an existing value.
+    ExpiryReplaced,
+    /// A change of the expiry is acknowledged, but the old expiry stays.
+    ExpiryUnchanged,
+}
+
 thread_local! {
     static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
     static INJECTED_PURGE_BUG: Cell<Option<PurgeBug>> = const { Cell::new(None) };
+    static INJECTED_COUNTER_BUG: Cell<Option<CounterBug>> = const { Cell::new(None) };
 }
 
 /// Like [`inject`], but for a [`PurgeBug`].
@@ -190,6 +206,17 @@ pub(crate) fn inject_purge_bug(bug: Option<PurgeBug>) {
 /// Like [`is_active`], but for a [`PurgeBug`].
 pub(crate) fn is_purge_bug(bug: PurgeBug) -> bool {
     cfg!(test) && INJECTED_PURGE_BUG.get() == Some(bug)
+}
+
+/// Like [`inject`], but for a [`CounterBug`].
+#[cfg(test)]
+pub(crate) fn inject_counter_bug(bug: Option<CounterBug>) {
+    INJECTED_COUNTER_BUG.set(bug);
+}
+
+/// Like [`is_active`], but for a [`CounterBug`].
+pub(crate) fn is_counter_bug(bug: CounterBug) -> bool {
+    cfg!(test) && INJECTED_COUNTER_BUG.get() == Some(bug)
 }
 
 /// Switches one bug on for this thread, or all bugs off with `None`. It has no effect in a release build.

@@ -17,7 +17,7 @@ pub const VALUE_BYTES_MAX: usize = 8 << 20;
 /// means that the file is corrupt.
 pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
 /// The minimum time to live of a value. A shorter one gets 400.
-pub const TTL_MIN: Duration = Duration::from_secs(1);
+pub const TTL_MIN: Duration = Duration::from_millis(100);
 /// The maximum time to live of a value. A longer one gets 400.
 pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
@@ -27,6 +27,9 @@ pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_sec
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.
 pub const WAITING_PER_KEY_MAX: usize = 256;
+/// An increment gets 503 if this many requests are queued for its key. Increments share rounds, so they do not count
+/// towards `WAITING_PER_KEY_MAX`.
+pub(crate) const INCREMENTS_PER_KEY_MAX: usize = 4096;
 /// The maximum number of keys of one shard that have an open Paxos promise. Beyond it, the replica counts as busy.
 pub const PROMISES_OPEN_MAX: usize = 4096;
 /// The maximum payload of a table block that is compressed, which takes about one time quantum. Longer payloads are

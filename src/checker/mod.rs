@@ -6,12 +6,13 @@
 //! that one register per key explains all entries.
 //!
 //! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check,
-//! [`linearizability`].
+//! [`linearizability`]. So have keys with increments and changes of expiry, in `counters`.
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
 pub mod cas_workload;
 pub mod client;
+pub(crate) mod counters;
 pub mod encoding;
 pub mod history;
 pub mod linearizability;

@@ -10,6 +10,8 @@
 //!             has stored it without having promised a higher ballot.
 //! ```
 //!
+//! A new row is the change of one request (`request`), or of all increments that wait (`increments`).
+//!
 //! This is Paxos on a single key, with versions as ballots (docs/internals/cas.md). Any node may propose at any time.
 //! Queueing all requests of a key on one node only keeps proposers from preempting each other.
 //!
@@ -24,13 +26,21 @@
 //! Replies are counted in [`crate::cluster::quorum_tracker`], [`crate::cluster::read`] and [`crate::cluster::write`].
 //! The acceptor's promises are in `store::paxos::promises`.
 
+mod increments;
+mod request;
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
 
+use self::increments::SharedIncrements;
+use self::request::{Applied, Attempt, CurrentRow, Evaluation, NEVER_WRITTEN, Request};
+use crate::base::condition::update::{Rejection, Update};
 use crate::base::condition::{Condition, Proposal};
 use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
-use crate::base::limits::WAITING_PER_KEY_MAX;
-use crate::base::record::{Entry, OwnedEntry, State};
+use crate::base::injected_bugs::{Bug, CounterBug};
+use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
+use crate::base::record::OwnedEntry;
 use crate::base::row_meta::{Lineage, RowMeta};
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -45,17 +55,7 @@ pub struct CasQueue<A, F> {
     /// The requests that have arrived since the current step began.
     waiting: Vec<Request<A>>,
     /// The results that the caller has not yet collected.
-    results: VecDeque<(A, CasResult<F>)>,
-}
-
-/// One queued compare-and-set request.
-#[derive(Debug)]
-struct Request<A> {
-    waiter: A,
-    proposal: Proposal,
-    deadline: Instant,
-    /// The ballots under which this request's row was proposed and may still take effect, in ascending order.
-    proposed: Vec<Version>,
+    results: VecDeque<(A, Decision<F>)>,
 }
 
 /// The result of a compare-and-set request.
@@ -75,97 +75,14 @@ pub enum CasResult<F> {
     Unknown,
 }
 
-/// The row that stands in for a key that was never written: a tombstone with version zero.
-const NEVER_WRITTEN: Entry<'static> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
-
-/// The parts of a key's current row that conditions are evaluated against.
-struct CurrentRow {
-    lineage: Lineage,
-    /// The hash of the idempotency key of the request that wrote the row.
-    idempotency_hash: Option<u64>,
-    /// True if the row is a value that has not expired.
-    is_present: bool,
-}
-
-/// The result of evaluating one request against a row.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Evaluation {
-    /// The condition holds, so the request's row should be proposed.
-    Write,
-    /// The request has already taken effect, with this version.
-    Done(Version),
-    /// The condition is false.
-    False,
-    /// The request's row was proposed, but later writes hide whether it took effect.
-    Superseded,
-}
-
-impl CurrentRow {
-    fn of(state: Option<&OwnedEntry>, now_ms: u64) -> CurrentRow {
-        let entry = state.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
-        let (meta, _) = entry.split_meta();
-        let (first, base) = (entry.version, entry.version);
-        CurrentRow {
-            lineage: meta.lineage.unwrap_or(Lineage { first, base }),
-            idempotency_hash: meta.mark,
-            is_present: entry.is_live(now_ms),
-        }
-    }
-}
-
-impl<A> Request<A> {
-    /// Evaluates this request against the key's current row.
-    fn evaluate(&self, current: &CurrentRow) -> Evaluation {
-        let Lineage { first, base } = current.lineage;
-        let idempotency_hash = self.proposal.change.as_entry().split_meta().0.mark;
-        // A retry is recognised by its idempotency key, but only while the effect lasts: a client that repeats its
-        // request for a lock that has since expired does not hold the lock.
-        let is_repeated = idempotency_hash.is_some()
-            && idempotency_hash == current.idempotency_hash
-            && current.is_present == self.adds_data();
-        if self.proposed.contains(&first) || is_repeated {
-            return Evaluation::Done(first);
-        }
-        if self
-            .proposed
-            .first()
-            .is_some_and(|proposed| *proposed < first)
-            && !injected_bugs::is_active(Bug::OvertakenAgain)
-        {
-            return Evaluation::Superseded;
-        }
-        let holds = match self.proposal.condition {
-            // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
-            Condition::Missed(version)
-                if base >= version && !injected_bugs::is_active(Bug::BaseIgnored) =>
-            {
-                return Evaluation::Done(version);
-            }
-            Condition::Any | Condition::Missed(_) => true,
-            Condition::Absent => !current.is_present,
-            Condition::Present => current.is_present,
-            Condition::Is(version) => first == version,
-            Condition::Never => false,
-        };
-        if holds {
-            Evaluation::Write
-        } else {
-            Evaluation::False
-        }
-    }
-
-    /// True if a row was proposed for this request and its outcome is still unknown.
-    fn is_proposed(&self) -> bool {
-        !self.proposed.is_empty()
-    }
-
-    /// True if the request writes a value rather than a tombstone.
-    fn adds_data(&self) -> bool {
-        !self.proposal.change.as_entry().is_deletion()
-    }
+/// The result of any queued request. It extends [`CasResult`], whose list of variants is released.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Decision<F> {
+    Cas(CasResult<F>),
+    /// An increment took effect with this version, and produced this value.
+    Counted(Version, i64),
+    /// The update cannot be applied to the key's current version, which is given.
+    Rejected(Rejection, Version),
 }
 
 impl<A, F> Default for CasQueue<A, F> {
@@ -179,26 +96,37 @@ impl<A, F> Default for CasQueue<A, F> {
 }
 
 impl<A: Copy, F: Clone> CasQueue<A, F> {
-    /// True if the queue can take a request with this condition. Reads and plain writes that have met a promise are
-    /// always taken, because they are limited elsewhere.
-    #[must_use]
-    pub fn has_capacity_for(&self, condition: Condition) -> bool {
-        let is_plain = matches!(condition, Condition::Never | Condition::Missed(_));
-        is_plain || self.active.len() + self.waiting.len() < WAITING_PER_KEY_MAX
+    /// True if the queue can take such a request. Reads and plain writes that have met a promise are always taken,
+    /// because they are limited elsewhere.
+    pub(crate) fn has_capacity_for(&self, condition: Condition, update: Update) -> bool {
+        let queued = self.active.len() + self.waiting.len();
+        if update.increment().is_some() {
+            return queued < INCREMENTS_PER_KEY_MAX;
+        }
+        let others = self.active.iter().chain(&self.waiting);
+        matches!(condition, Condition::Never | Condition::Missed(_))
+            || queued < WAITING_PER_KEY_MAX
+            || others.filter(|it| !it.is_increment()).count() < WAITING_PER_KEY_MAX
     }
 
     /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
-    pub fn push(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
+    pub(crate) fn enqueue(
+        &mut self,
+        waiter: A,
+        (proposal, update): (Proposal, Update),
+        deadline: Instant,
+    ) {
         self.waiting.push(Request {
             waiter,
             proposal,
+            update,
             deadline,
-            proposed: Vec::new(),
+            attempts: Vec::new(),
         });
     }
 
     /// Removes and returns the next result, together with its waiter.
-    pub fn next_result(&mut self) -> Option<(A, CasResult<F>)> {
+    pub(crate) fn next_result(&mut self) -> Option<(A, Decision<F>)> {
         self.results.pop_front()
     }
 
@@ -206,6 +134,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// Returns false if no request is left.
     pub fn begin(&mut self, now: Instant) -> bool {
         self.active.append(&mut self.waiting);
+        if injected_bugs::is_counter_bug(CounterBug::AppliedTwice) {
+            self.active.iter_mut().for_each(|it| it.attempts.clear());
+        }
         self.give_up(|request| request.deadline <= now, &CasResult::Contended);
         !self.active.is_empty()
     }
@@ -223,13 +154,24 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         self.active.iter().any(Request::is_proposed)
     }
 
-    /// Returns the waiter of the request whose proposal is in doubt, if there is one.
-    #[must_use]
-    pub fn writer(&self) -> Option<A> {
-        self.active
-            .iter()
-            .find(|it| it.is_proposed())
-            .map(|it| it.waiter)
+    /// Returns the waiters of the requests whose proposal is in doubt.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = A> {
+        let writers = self.active.iter().filter(|it| it.is_proposed());
+        writers.map(|it| it.waiter)
+    }
+
+    /// True if increments have been proposed and further ones wait. Those will probably be written too, so a read
+    /// before their round would only delay them.
+    pub(crate) fn is_counting(&self) -> bool {
+        let is_proposed_increment = |it: &Request<A>| it.is_proposed() && it.is_increment();
+        self.active.iter().any(is_proposed_increment)
+            && self.waiting.iter().any(Request::is_increment)
+    }
+
+    /// The number of consecutive timestamps that the proposer must reserve for this step. The last one is the ballot.
+    pub(crate) fn versions_needed(&self) -> u64 {
+        let increments = self.active.iter().filter(|it| it.is_increment());
+        (increments.count() as u64).max(1)
     }
 
     /// True if every request of this step writes a value and none has a proposal in doubt. A round is then useful only
@@ -247,13 +189,20 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         let current = CurrentRow::of(state, now_ms);
         self.active.retain_mut(|request| {
             let evaluation = request.evaluate(&current);
-            request.proposed.clear();
+            request.attempts.clear();
+            let first = current.lineage.first;
             let result = match (evaluation, request.proposal.condition) {
                 (Evaluation::Write, _) => return true,
-                (Evaluation::Done(version), _) => CasResult::Done(version),
-                (Evaluation::False, Condition::Never) => CasResult::Holds(state.cloned()),
-                (Evaluation::False, _) => CasResult::Unmet(current.lineage.first),
-                (Evaluation::Superseded, _) => CasResult::Unknown,
+                (Evaluation::Done(Applied { version, count }), _) => match count {
+                    Some(count) => Decision::Counted(version, count),
+                    None => Decision::Cas(CasResult::Done(version)),
+                },
+                (Evaluation::False, Condition::Never) => {
+                    Decision::Cas(CasResult::Holds(state.cloned()))
+                }
+                (Evaluation::False, _) => Decision::Cas(CasResult::Unmet(first)),
+                (Evaluation::Rejected(why), _) => Decision::Rejected(why, first),
+                (Evaluation::Superseded, _) => Decision::Cas(CasResult::Unknown),
             };
             self.results.push_back((request.waiter, result));
             false
@@ -261,9 +210,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     }
 
     /// Builds the row to propose under `ballot`, given the newest row `state` from the prepare phase. The row is the
-    /// change of one request or, if no request may write now, `state` again.
+    /// change of one request, that of several increments or, if no request may write now, `state` again.
     ///
-    /// Also returns the number of acknowledgements that the writing request needs, or 0 if there is no such request.
+    /// Also returns the number of acknowledgements that the writing requests need, or 0 if there is no such request.
     /// `uses_paxos` is false on a node without a cluster, where no row is ever in doubt and rows need no lineage.
     pub fn build_proposal(
         &mut self,
@@ -282,29 +231,36 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         let is_done =
             |request: &Request<A>| matches!(request.evaluate(&current), Evaluation::Done(_));
         let (any_done, any_proposed) = (self.active.iter().any(is_done), self.is_in_doubt());
-        let writer = self.active.iter_mut().find(|request| {
+        let writer = self.active.iter().position(|request| {
             !any_done
                 && request.is_proposed() == any_proposed
                 && request.evaluate(&current) == Evaluation::Write
         });
-        let wrap = |entry: Entry<'_>, first| {
-            let (meta, state) = entry.split_meta();
-            let lineage = uses_paxos.then_some(Lineage { first, base });
-            RowMeta { lineage, ..meta }.wrap(ballot, state)
-        };
+        let lineage_from = |first| uses_paxos.then_some(Lineage { first, base });
+        let newest = state.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
         let row = match writer {
-            Some(writer) => {
-                let row = wrap(writer.proposal.change.as_entry(), ballot);
-                writer.proposed.push(row.version);
+            Some(at) if self.active[at].is_increment() => {
+                // Only the reserved timestamps above the current row can be versions of its successors.
+                let count_max = ballot.hlc.saturating_sub(newest.version.hlc).max(1);
+                let increments =
+                    SharedIncrements::collect(&self.active, &current, count_max, now_ms);
+                increments.propose(&mut self.active, ballot, lineage_from(ballot))
+            }
+            Some(at) => {
+                let (meta, content) = self.active[at].new_content(&current);
+                let lineage = lineage_from(ballot);
+                let row = RowMeta { lineage, ..meta }.wrap(ballot, content);
+                self.active[at].attempts.push(Attempt {
+                    ballot: row.version,
+                    applied: Some(Applied::at(row.version)),
+                });
                 row
             }
             None => {
-                let first = if injected_bugs::is_active(Bug::FirstLost) {
-                    ballot
-                } else {
-                    first
-                };
-                wrap(state.map_or(NEVER_WRITTEN, OwnedEntry::as_entry), first)
+                let is_lost = injected_bugs::is_active(Bug::FirstLost);
+                let lineage = lineage_from(if is_lost { ballot } else { first });
+                let (meta, content) = newest.split_meta();
+                RowMeta { lineage, ..meta }.wrap(ballot, content)
             }
         };
         let writers = self.active.iter().filter(|request| request.is_proposed());
@@ -317,19 +273,21 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         )
     }
 
-    /// Handles an accept phase in which no replica stored the row of `ballot`. The writing request fails with `why`, or
-    /// ends as unknown if an earlier proposal of it is in doubt. If no request was writing, all requests of the step
+    /// Handles an accept phase in which no replica stored the row of `ballot`. Each writing request fails with `why`,
+    /// or ends as unknown if an earlier proposal of it is in doubt. If no request was writing, all requests of the step
     /// fail.
     pub fn on_refused(&mut self, ballot: Version, why: F) {
-        let Some(at) = self.active.iter().position(Request::is_proposed) else {
+        if !self.is_in_doubt() {
             return self.on_failed(why);
-        };
-        let writer = self.active.remove(at);
-        let result = match writer.proposed == [ballot] {
-            true => CasResult::Failed(why),
-            false => CasResult::Unknown,
-        };
-        self.results.push_back((writer.waiter, result));
+        }
+        for writer in self.active.extract_if(.., |it| it.is_proposed()) {
+            let result = match writer.attempts.iter().all(|it| it.ballot == ballot) {
+                true => CasResult::Failed(why.clone()),
+                false => CasResult::Unknown,
+            };
+            self.results
+                .push_back((writer.waiter, Decision::Cas(result)));
+        }
     }
 
     /// Ends all requests of the current step, because the step cannot be completed. Requests with a proposal in doubt
@@ -346,7 +304,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 true => CasResult::Unknown,
                 false => result.clone(),
             };
-            self.results.push_back((request.waiter, result));
+            self.results
+                .push_back((request.waiter, Decision::Cas(result)));
         }
     }
 }

@@ -38,8 +38,6 @@ use crate::base::member::NodeId;
 pub struct Write {
     replicas: [Option<Replica>; REPLICAS_MAX],
     quorum: Quorum,
-    /// This node, if it is a replica.
-    local: Option<NodeId>,
     answered: bool,
     finished: bool,
 }
@@ -49,6 +47,8 @@ struct Replica {
     node: NodeId,
     state: WriteState,
     hinted: bool,
+    /// True if a client of the write is connected to this node, and must be able to read the write there.
+    is_awaited: bool,
 }
 
 /// What is known about the write at one replica.
@@ -154,7 +154,6 @@ impl Write {
         let mut write = Write {
             replicas: [None; REPLICAS_MAX],
             quorum: quorum.unless_injected(Bug::OneListWrites),
-            local,
             answered: false,
             finished: false,
         };
@@ -166,6 +165,7 @@ impl Write {
                     PeerState::Down => WriteState::Down,
                 },
                 hinted: false,
+                is_awaited: Some(target.node) == local,
             });
         }
         let (alive, needed) = write.quorum.progress(write.mask_of_state(WriteState::Sent));
@@ -181,6 +181,13 @@ impl Write {
             out.extend(sent.map(|replica| Action::Send(replica.node)));
         }
         write
+    }
+
+    /// Delays the answer until this node has replied too, if it is a replica.
+    pub(crate) fn await_replica(&mut self, node: NodeId) {
+        for replica in self.replicas.iter_mut().flatten() {
+            replica.is_awaited |= replica.node == node;
+        }
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
@@ -265,8 +272,7 @@ impl Write {
 
     fn waits_for_local(&self) -> bool {
         let mut replicas = self.replicas.iter().flatten();
-        replicas
-            .any(|replica| Some(replica.node) == self.local && replica.state == WriteState::Sent)
+        replicas.any(|replica| replica.is_awaited && replica.state == WriteState::Sent)
     }
 
     /// Once some replica holds the write, emits a hint for every replica that has missed it or may have.

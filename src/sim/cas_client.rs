@@ -116,9 +116,7 @@ impl CasClient {
                 ..
             }
         );
-        // When its replicas change, a key gets another proposer, and for a moment it has two.
-        let is_excused = invoke < self.recorder.changing_until.get()
-            && reply.show().contains("interrupted consensus");
+        let is_excused = self.recorder.is_excused(invoke, &reply);
         let recorded = match self.workload.record_reply(op, (invoke, complete), &reply) {
             _ if must_succeed && !done && !is_excused => {
                 Err("refused although nothing is wrong".to_owned())

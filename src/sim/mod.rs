@@ -20,6 +20,7 @@ mod cas_client;
 mod client;
 mod cluster;
 mod connection;
+mod counter_client;
 mod deleter;
 mod nemesis;
 mod operator;
@@ -44,7 +45,7 @@ use self::slowness::Slowness;
 use crate::base::consistency::ConsistencyLevel;
 use crate::checker::history::ReadKind;
 use crate::checker::request::{ClientRequest, Operation, Rows};
-use crate::checker::{history, linearizability};
+use crate::checker::{counters, history, linearizability};
 use crate::rt::sim::wall_ms_at;
 
 #[doc(hidden)]
@@ -81,7 +82,8 @@ pub fn run(plan: &Plan) -> Result<Report, Violation> {
     report.rotten = cluster.rotten_reads();
     report.trace = cluster.world.trace();
     let checked = history::check(&recorder.records(), &plan.rules())
-        .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()));
+        .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()))
+        .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()));
     let (key, what) = match (simulated, checked) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),
@@ -112,6 +114,7 @@ fn run_phases(
     }
     recorder.busy.set(usize::from(plan.clients));
     cas_client::start(cluster, plan, recorder);
+    counter_client::start(cluster, plan, recorder);
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     let mut nemesis = Nemesis::new(plan);
@@ -140,6 +143,7 @@ fn run_phases(
     until_idle(cluster, recorder, |_| {})?;
     if plan.contenders > 0 {
         cas_client::audit(cluster, plan, recorder);
+        counter_client::audit(cluster, plan, recorder);
         until_idle(cluster, recorder, |_| {})?;
     }
     if let Some(deleted) = deleted {

@@ -5,8 +5,10 @@ use std::cell::{Cell, Ref, RefCell};
 use super::Violation;
 use super::plan::Plan;
 use crate::base::time::Instant;
+use crate::checker::counters::call::CounterCall;
 use crate::checker::history::{Outcome, Record};
 use crate::checker::linearizability::{Call, CallResult};
+use crate::checker::response::Reply;
 
 /// The number of steps in a failure report.
 const STEPS_REPORTED: usize = 80;
@@ -109,6 +111,7 @@ struct Step {
 pub(super) struct Recorder {
     records: RefCell<Vec<Record>>,
     pub(super) calls: RefCell<Vec<Call>>,
+    pub(super) counter_calls: RefCell<Vec<CounterCall>>,
     steps: RefCell<Vec<Step>>,
     counts: RefCell<Report>,
     violation: RefCell<Option<Violation>>,
@@ -141,6 +144,17 @@ impl Recorder {
                 CallResult::Wrote(Outcome::NotApplied) | CallResult::Saw(..) => {}
             });
         }
+    }
+
+    pub(super) fn counter_call(&self, call: CounterCall) {
+        self.add_step(call.complete, Some(call.key), call.to_string());
+        self.counter_calls.borrow_mut().push(call);
+    }
+
+    /// True if a conditional write that began at `invoke` may fail in this way even without faults. When its replicas
+    /// change, a key gets another proposer, and for a moment it has two.
+    pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
+        invoke < self.changing_until.get() && reply.show().contains("interrupted consensus")
     }
 
     pub(super) fn records(&self) -> Ref<'_, [Record]> {

@@ -1,18 +1,26 @@
-//! Pure. The messages of protocol version 5, which extend `Scan` and `Page`. The released [`Message`] cannot get new
+//! Pure. The messages of protocol versions 5 and 6, which extend older ones. The released [`Message`] cannot get new
 //! variants or fields, so an extension travels beside the message that it extends.
 //!
 //! ```text
 //! 07 ScanWith  flags u8, [live_at_ms u64], the body of Scan      89 LivePage  the body of Page
+//! 2c DecideWith  update, the body of Decide                      ac Counted   value i64, the body of Verdict
+//!                                                                ad Rejected  rejection, the body of Verdict
 //!
 //! flags = 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows)
 //! ```
 //!
 //! `ScanWith` is sent only to a member that has announced version 5. The reply is `LivePage` if the responder has left
 //! out tombstones or expired values, and `Page` otherwise.
+//!
+//! `DecideWith` is sent only to a member that has announced version 6, and `wire::update` describes its fields. It can
+//! get `Counted`, `Rejected` or any reply to `Decide`.
 
 use super::codec::{Malformed, read_flags};
 use super::message::{Message, PAGE, SCAN};
+use super::paxos::{DECIDE, PaxosMessage, VERDICT};
+use super::update::{put_rejection, put_update, read_rejection, read_update};
 use crate::base::codec::Cursor;
+use crate::base::condition::update::{Rejection, Update};
 use crate::base::scan::{Direction, ScanOptions};
 
 /// What a frame carries in addition to its [`Message`].
@@ -23,10 +31,19 @@ pub(crate) enum Extension {
     ScanOptions(ScanOptions),
     /// The responder has left tombstones or expired values out of a `Page`.
     OmitsDeadRows,
+    /// The update of a `Decide`.
+    Update(Update),
+    /// The value that the increment of a `Verdict` has produced.
+    Counted(i64),
+    /// Why the update of a `Verdict` was not applied.
+    Rejected(Rejection),
 }
 
 const SCAN_WITH: u8 = 0x07;
 const LIVE_PAGE: u8 = 0x89;
+const DECIDE_WITH: u8 = 0x2c;
+const COUNTED: u8 = 0xac;
+const REJECTED: u8 = 0xad;
 
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
@@ -38,20 +55,35 @@ impl Extension {
         match (self, message) {
             (Extension::ScanOptions(_), Message::Scan(_)) => SCAN_WITH,
             (Extension::OmitsDeadRows, Message::Page { .. }) => LIVE_PAGE,
+            (Extension::Update(_), Message::Order(PaxosMessage::Decide { .. })) => DECIDE_WITH,
+            (Extension::Counted(_), Message::Order(PaxosMessage::Verdict { .. })) => COUNTED,
+            (Extension::Rejected(_), Message::Order(PaxosMessage::Verdict { .. })) => REJECTED,
             _ => message.kind(),
         }
     }
 
     /// Appends the body of that frame.
     pub(super) fn put_body(self, out: &mut Vec<u8>, message: &Message<'_>) {
-        if let (Extension::ScanOptions(options), Message::Scan(_)) = (self, message) {
-            let flag = |flag, is_set| if is_set { flag } else { 0 };
-            out.push(
-                flag(REVERSE, options.direction == Direction::Reverse)
-                    | flag(KEYS_ONLY, options.keys_only)
-                    | flag(LIVE_ONLY, options.live_at_ms.is_some()),
-            );
-            out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
+        match (self, message) {
+            (Extension::ScanOptions(options), Message::Scan(_)) => {
+                let flag = |flag, is_set| if is_set { flag } else { 0 };
+                out.push(
+                    flag(REVERSE, options.direction == Direction::Reverse)
+                        | flag(KEYS_ONLY, options.keys_only)
+                        | flag(LIVE_ONLY, options.live_at_ms.is_some()),
+                );
+                out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
+            }
+            (Extension::Update(update), Message::Order(PaxosMessage::Decide { .. })) => {
+                put_update(out, update)
+            }
+            (Extension::Counted(count), Message::Order(PaxosMessage::Verdict { .. })) => {
+                out.extend_from_slice(&count.to_le_bytes())
+            }
+            (Extension::Rejected(why), Message::Order(PaxosMessage::Verdict { .. })) => {
+                put_rejection(out, why)
+            }
+            _ => {}
         }
         message.put_body(out);
     }
@@ -74,6 +106,15 @@ impl Extension {
                 Ok((scan, Extension::ScanOptions(options)))
             }
             LIVE_PAGE => Ok((Message::read(PAGE, body)?, Extension::OmitsDeadRows)),
+            DECIDE_WITH | COUNTED | REJECTED => {
+                let mut cursor = Cursor::new(body);
+                let (extended, extension) = match kind {
+                    DECIDE_WITH => (DECIDE, Extension::Update(read_update(&mut cursor)?)),
+                    COUNTED => (VERDICT, Extension::Counted(cursor.u64()?.cast_signed())),
+                    _ => (VERDICT, Extension::Rejected(read_rejection(&mut cursor)?)),
+                };
+                Ok((Message::read(extended, cursor.rest())?, extension))
+            }
             _ => Ok((Message::read(kind, body)?, Extension::None)),
         }
     }

@@ -53,6 +53,8 @@ pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
 pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
 /// The first protocol version whose members skip a slow proposer, and refuse a `Decide` that is meant for a successor.
 pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
+/// The first protocol version whose members decide the updates of `wire::update`.
+pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
 /// The protocol version of this release.
 pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SUCCESSORS;
 

@@ -13,6 +13,7 @@
 //! 10 to 14                                    90 to 92: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
+//! 2c DecideWith                               ac Counted, ad Rejected: see `extension`
 //!
 //! rows    = count varint, (entry, key)*       key, from, after, to, resume = varint length, bytes
 //! entry   = state u8, version, [value]        value = varint length, bytes: only with a live state

@@ -39,6 +39,7 @@ pub mod message;
 pub mod paxos;
 pub mod proof;
 mod released;
+mod update;
 pub mod watch;
 
 #[doc(hidden)]

@@ -66,10 +66,10 @@ const NEWEST: u8 = 0x10;
 const PUT: u8 = 0x11;
 const LOOK: u8 = 0x12;
 const PROMISE: u8 = 0x13;
-const DECIDE: u8 = 0x14;
+pub(super) const DECIDE: u8 = 0x14;
 const BOUND: u8 = 0x90;
 const OUTBID: u8 = 0x91;
-const VERDICT: u8 = 0x92;
+pub(super) const VERDICT: u8 = 0x92;
 
 impl<'a> PaxosMessage<'a> {
     pub(super) fn kind(&self) -> u8 {

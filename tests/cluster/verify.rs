@@ -32,6 +32,7 @@ fn verify_runs_through_the_crash_and_restart_of_a_node() {
     let ended = child.wait().expect("it ends");
     assert_eq!(ended.code(), Some(0), "{text}");
     assert!(text.ends_with("all promises kept\n"), "{text}");
+    assert!(text.contains(" requests for counters "), "{text}");
     println!("{text}");
     // `verify` leaves no keys behind.
     cluster.wait_until_healthy();

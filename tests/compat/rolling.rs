@@ -375,6 +375,43 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
 }
 
 #[test]
+fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
+    let program = match released(RELEASED[1]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    let put = r#"{"key":"k","value":"1"}"#;
+    let requests = [
+        ("/incr?key=k", "", 200),
+        ("/expire?key=k&ttl=1h", "", 200),
+        ("/put?ttl=keep", put, 200),
+        ("/put?if=present,0000000000000001.00000001", put, 412),
+    ];
+    let ask = |node: &Node, target, body: &str| {
+        let answer = node.connect().post(target, body.as_bytes());
+        answer.expect("an answer")
+    };
+    mixed.restart(2, None);
+    mixed.restart(1, None);
+    for (target, body, _) in requests {
+        let (answer, old) = (
+            ask(&mixed.nodes[2], target, body),
+            format!(":{}", mixed.ports[0]),
+        );
+        let text = answer.text();
+        assert!(answer.status == 503 && text.contains(&old), "{text}");
+    }
+    mixed.restart(0, None);
+    for (target, body, status) in requests {
+        wait_until("upgraded", || {
+            let answer = ask(&mixed.nodes[2], target, body);
+            (answer.status == status).then_some(()).ok_or(answer.text())
+        });
+    }
+}
+
+#[test]
 fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
     for commit in RELEASED {
         let program = match released(commit) {

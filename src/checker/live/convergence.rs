@@ -171,6 +171,20 @@ pub fn clear_up(
     silent: &BTreeSet<usize>,
     observations: &Observations,
 ) -> io::Result<usize> {
+    let mut keys = written(&observations.history);
+    keys.extend(observations.calls.iter().map(|call| call.key));
+    delete_keys(plan, nodes, clock, stop, silent, keys)
+}
+
+/// Like [`clear_up`], for the given keys.
+pub(crate) fn delete_keys(
+    plan: &Plan,
+    nodes: &[Node],
+    clock: Clock,
+    stop: &Stop,
+    silent: &BTreeSet<usize>,
+    keys: BTreeSet<u16>,
+) -> io::Result<usize> {
     let mut http = TimedClient::new(plan, clock)?;
     let mut left = 0;
     let nodes: Vec<&Node> = (0..nodes.len())
@@ -179,8 +193,6 @@ pub fn clear_up(
         .collect();
     // An earlier signal has ended the run. The cleanup is not stopped by that signal.
     let was_raised = stop.is_raised();
-    let mut keys = written(&observations.history);
-    keys.extend(observations.calls.iter().map(|call| call.key));
     for key in keys {
         if stop.is_raised() && !was_raised {
             left += 1;

@@ -17,21 +17,23 @@ use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
-pub(crate) use self::convergence::settle_members;
 pub use self::convergence::{Settled, clear_up, settle};
+pub(crate) use self::convergence::{delete_keys, settle_members};
 pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
 pub use self::plan::Plan;
 pub use self::summary::{is_checkable, summary};
 use self::timed_client::TimedClient;
 use super::cas_workload::CasWorkload;
 use super::client::Client;
+use super::counters::call::CounterCall;
+use super::counters::workload::{CounterWorkload, needs_upgrade};
 use super::history::Record;
 use super::linearizability::Call;
 use super::response::Reply;
 use crate::base::limits::VERIFY_RECORDS_MAX;
 pub use crate::remote::Server as Node;
 use crate::rt::stop::Stop;
-use crate::rt::threaded::{Clock, threads};
+use crate::rt::threaded::{Clock, threads, wall_ms};
 
 /// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
 const REQUEST_PAUSE: Duration = Duration::from_millis(3);
@@ -56,6 +58,23 @@ pub struct Observations {
     pub full: bool,
 }
 
+/// What the clients have observed of the keys with increments. It is not part of [`Observations`], whose fields are
+/// released.
+#[derive(Debug, Default)]
+pub(crate) struct CounterObservations {
+    pub calls: Vec<CounterCall>,
+    /// True if a member runs a version without increments.
+    pub needs_upgrade: bool,
+}
+
+/// The requests that the clients send. Each choice includes the ones before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Workloads {
+    Plain,
+    Conditions,
+    Counters,
+}
+
 impl Observations {
     /// Records a response that no correct server gives, unless the limit has been reached.
     fn add_invalid_response(&mut self, what: String) {
@@ -70,6 +89,9 @@ enum ClientEvent {
     Observed(Vec<Record>),
     Unanswered,
     Called(Call),
+    Counted(CounterCall),
+    /// A member runs a version without increments.
+    NeedsUpgrade,
     /// See [`TimedReply::refusal`](caller::Heard::refusal).
     Refused(String),
     InvalidResponse(String),
@@ -78,7 +100,7 @@ enum ClientEvent {
 /// Runs the clients until the plan's duration has passed or `stop` is raised.
 #[must_use]
 pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
-    run_clients(plan, nodes, clock, stop, false)
+    run_clients(plan, nodes, clock, stop, Workloads::Plain).0
 }
 
 /// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
@@ -90,22 +112,24 @@ pub fn work_with_conditions(
     clock: Clock,
     stop: &Stop,
 ) -> Observations {
-    run_clients(plan, nodes, clock, stop, true)
+    run_clients(plan, nodes, clock, stop, Workloads::Conditions).0
 }
 
-fn run_clients(
+/// Like [`work`], with the given workloads.
+pub(crate) fn run_clients(
     plan: &Plan,
     nodes: &[Node],
     clock: Clock,
     stop: &Stop,
-    with_cas: bool,
-) -> Observations {
+    workloads: Workloads,
+) -> (Observations, CounterObservations) {
     let mut observations = Observations::default();
+    let mut counters = CounterObservations::default();
     // This flag is separate from the caller's, because reaching the limit must stop only these clients.
     let enough = Stop::default();
     let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
         let is_over = || stop.is_raised() || enough.is_raised();
-        if let Err(error) = client(plan, nodes, clock, &is_over, (id, with_cas), notify) {
+        if let Err(error) = client(plan, nodes, clock, &is_over, (id, workloads), notify) {
             notify(ClientEvent::InvalidResponse(format!(
                 "client {id}: {error}"
             )));
@@ -115,13 +139,15 @@ fn run_clients(
     threads::run(usize::from(plan.clients), body, |event| match event {
         ClientEvent::Observed(records) => {
             observations.history.extend(records);
-            if observations.history.len() + observations.calls.len() >= VERIFY_RECORDS_MAX {
+            let calls = observations.calls.len() + counters.calls.len();
+            if observations.history.len() + calls >= VERIFY_RECORDS_MAX {
                 observations.full = true;
                 enough.raise();
             }
         }
         ClientEvent::Called(call) => observations.calls.push(call),
-
+        ClientEvent::Counted(call) => counters.calls.push(call),
+        ClientEvent::NeedsUpgrade => counters.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
         ClientEvent::Refused(why) => {
             observations.refused = Some(why);
@@ -129,7 +155,7 @@ fn run_clients(
         }
         ClientEvent::InvalidResponse(what) => observations.add_invalid_response(what),
     });
-    observations
+    (observations, counters)
 }
 
 fn client(
@@ -137,7 +163,7 @@ fn client(
     nodes: &[Node],
     clock: Clock,
     is_over: &dyn Fn() -> bool,
-    (id, with_cas): (usize, bool),
+    (id, workloads): (usize, Workloads),
     notify: &dyn Fn(ClientEvent),
 ) -> io::Result<()> {
     let mut http = TimedClient::new(plan, clock)?;
@@ -146,8 +172,9 @@ fn client(
     // Each client has its own sequence of value numbers.
     let mut values = (1..).map(|nth| nth * u64::from(plan.clients) + u64::from(number));
     let mut new_value = || values.next().expect("numbers do not end");
-    let mut cas_workload =
-        with_cas.then(|| CasWorkload::new(number, plan.seed, plan.client_config().wording));
+    let encoding = plan.client_config().wording;
+    let mut counter_workload = CounterWorkload::new(number, plan.seed, encoding.keys.clone());
+    let mut cas_workload = CasWorkload::new(number, plan.seed, encoding);
     let mut node = id % nodes.len();
     let start = clock.now();
     loop {
@@ -167,30 +194,26 @@ fn client(
             notify(ClientEvent::Refused(format!("{needed}: {host}: {shown}")));
             return Ok(());
         }
-        notify(
-            match client.record_reply(&op, timed.invoke, timed.complete, &timed.reply) {
-                Ok(records) if records.is_empty() => ClientEvent::Unanswered,
-                Ok(records) => ClientEvent::Observed(records),
-                Err(what) => ClientEvent::InvalidResponse(describe_invalid(
-                    &nodes[node],
-                    &op,
-                    &what,
-                    &timed.reply,
-                )),
-            },
-        );
+        let recorded = client.record_reply(&op, timed.invoke, timed.complete, &timed.reply);
+        notify(match recorded {
+            Ok(records) if records.is_empty() => ClientEvent::Unanswered,
+            Ok(records) => ClientEvent::Observed(records),
+            Err(what) => invalid_response(&nodes[node], &op, &what, &timed.reply),
+        });
         if matches!(timed.reply, Reply::Lost | Reply::Unasked) {
             node = client.rng.usize(..nodes.len());
             http.sleep(FAILURE_PAUSE)?;
-        } else if let Some(workload) = cas_workload.as_mut().filter(|_| client.rng.bool()) {
-            let event = run_cas_op(
-                workload,
+        } else if workloads >= Workloads::Conditions && client.rng.bool() {
+            let key = (plan.contended_at(elapsed), new_value());
+            notify(run_cas_op(&mut cas_workload, &mut http, &nodes[node], key));
+        } else if workloads >= Workloads::Counters {
+            let key = (plan.counter_at(elapsed), new_value());
+            notify(run_counter_op(
+                &mut counter_workload,
                 &mut http,
                 &nodes[node],
-                (plan.contended_at(elapsed), new_value()),
-            );
-
-            notify(event);
+                key,
+            ));
         }
         http.sleep(REQUEST_PAUSE)?;
     }
@@ -210,10 +233,33 @@ fn run_cas_op(
     }
     match workload.record_reply(&cas_op, (timed.invoke, timed.complete), &timed.reply) {
         Ok(call) => call.map_or(ClientEvent::Unanswered, ClientEvent::Called),
-        Err(what) => {
-            ClientEvent::InvalidResponse(describe_invalid(node, &cas_op, &what, &timed.reply))
-        }
+        Err(what) => invalid_response(node, &cas_op, &what, &timed.reply),
     }
+}
+
+/// Sends one request of the counter workload, for the key that all clients increment.
+fn run_counter_op(
+    workload: &mut CounterWorkload,
+    http: &mut TimedClient<'_>,
+    node: &Node,
+    (key, unique): (u16, u64),
+) -> ClientEvent {
+    let request = workload.next(key, unique, wall_ms());
+    let timed = http.send(node, workload.request(&request));
+    if needs_upgrade(&timed.reply) {
+        return ClientEvent::NeedsUpgrade;
+    }
+    if let Some(needed) = timed.refusal() {
+        return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
+    }
+    match workload.record_reply(&request, (timed.invoke, timed.complete), &timed.reply) {
+        Ok(call) => call.map_or(ClientEvent::Unanswered, ClientEvent::Counted),
+        Err(what) => invalid_response(node, &request, &what, &timed.reply),
+    }
+}
+
+fn invalid_response(node: &Node, op: &impl Debug, what: &str, reply: &Reply) -> ClientEvent {
+    ClientEvent::InvalidResponse(describe_invalid(node, op, what, reply))
 }
 
 /// Describes a response that no correct server gives.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use crate::base::consistency::ConsistencyLevel;
 use crate::checker::cas_workload::FIRST_KEY;
 use crate::checker::client::{ClientConfig, OpMix};
+use crate::checker::counters;
+use crate::checker::counters::call::CounterCall;
 use crate::checker::encoding::{Encoding, Keys};
 use crate::checker::history::{Anomaly, Record, Rules, check};
 use crate::checker::linearizability;
@@ -25,6 +27,8 @@ const PER_KEY: Duration = Duration::from_secs(1);
 const KEYS_MAX: u64 = FIRST_KEY as u64;
 /// The maximum number of keys with conditional writes. Their numbers begin at `KEYS_MAX`.
 const CONTENDED_MAX: u32 = 5_000;
+/// The maximum number of keys with increments. Their numbers follow those of the keys with conditional writes.
+const COUNTERS_MAX: u32 = 500;
 /// The maximum number of keys that one request covers.
 const NEIGHBOURS: u16 = 4;
 
@@ -88,15 +92,28 @@ impl Plan {
         FIRST_KEY + (elapsed.as_nanos() / each.as_nanos()).min(CONTENDED_MAX.into()) as u16
     }
 
+    /// Returns the single key that the clients increment, `elapsed` after the start.
+    pub(super) fn counter_at(&self, elapsed: Duration) -> u16 {
+        let each = PER_KEY.max(self.duration / COUNTERS_MAX);
+        let nth = (elapsed.as_nanos() / each.as_nanos()).min(COUNTERS_MAX.into());
+        counters::workload::FIRST_KEY + nth as u16
+    }
+
     /// Checks whether the keys with conditional writes were linearizable.
     pub fn check_calls(&self, calls: &[Call]) -> Result<(), Anomaly> {
-        linearizability::check(
-            calls,
-            Tolerance {
-                clocks: None,
-                forgets: self.copies == 1,
-            },
-        )
+        linearizability::check(calls, self.tolerance())
+    }
+
+    /// Checks the keys with increments and changes of expiry.
+    pub(crate) fn check_counters(&self, calls: &[CounterCall]) -> Result<(), Anomaly> {
+        counters::check(calls, self.tolerance())
+    }
+
+    fn tolerance(&self) -> Tolerance {
+        Tolerance {
+            clocks: None,
+            forgets: self.copies == 1,
+        }
     }
 
     pub(super) fn client_config(&self) -> ClientConfig {

@@ -21,7 +21,9 @@ use std::time::Duration;
 use crate::base::units::{parse_seconds, show_duration};
 use crate::checker::history::Anomaly;
 use crate::checker::live;
-use crate::checker::live::{Node, Observations, Plan, Settled, is_checkable, summary};
+use crate::checker::live::{
+    CounterObservations, Node, Observations, Plan, Settled, Workloads, is_checkable, summary,
+};
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::authority;
 use crate::cli::config::{tls, tokens};
@@ -55,8 +57,8 @@ struct VerifyOptions {
     write_quorum: Option<u16>,
     read_quorum: Option<u16>,
     seed: Option<u64>,
-    /// Whether to test compare-and-set. It is off by default, because conditional writes prevent a downgrade to
-    /// versions before 0.5.0.
+    /// Whether to test compare-and-set and counters. It is off by default, because conditional writes prevent a
+    /// downgrade to versions before 0.5.0.
     conditions: bool,
     authorities: Vec<String>,
 }
@@ -97,10 +99,11 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
     print_plan(&plan, &nodes, out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
-    let mut observations = match options.conditions {
-        true => live::work_with_conditions(&plan, &nodes, clock, &stop),
-        false => live::work(&plan, &nodes, clock, &stop),
+    let workloads = match options.conditions {
+        true => Workloads::Counters,
+        false => Workloads::Plain,
     };
+    let (mut observations, counters) = live::run_clients(&plan, &nodes, clock, &stop, workloads);
     let settled = live::settle_members(
         &plan,
         &nodes,
@@ -120,16 +123,19 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         have_changed: last_epoch != epoch,
         absent,
     };
-    let code = report_results(&plan, &nodes, &members, &observations, &settled, out);
+    let observed = (&observations, &counters);
+    let code = report_results(&plan, &nodes, &members, observed, &settled, out);
     let skipped = &settled.silent | &members.absent;
     let left = live::clear_up(&plan, &nodes, clock, &stop, &skipped, &observations);
-    let left = left.map_err(local_error)?;
+    let counter_keys = counters.calls.iter().map(|call| call.key).collect();
+    let counters_left = live::delete_keys(&plan, &nodes, clock, &stop, &skipped, counter_keys);
+    let left = left.map_err(local_error)? + counters_left.map_err(local_error)?;
     if left > 0 {
-        let prefix = &plan.prefix;
-        print_to(
-            out,
-            &format!("warning: {left} keys {prefix}.. could not be deleted\n"),
+        let text = format!(
+            "warning: {left} keys {}.. could not be deleted\n",
+            plan.prefix
         );
+        print_to(out, &text);
     }
     Ok(code)
 }
@@ -358,7 +364,7 @@ fn report_results(
     plan: &Plan,
     nodes: &[Node],
     members: &Members,
-    observations: &Observations,
+    (observations, counters): (&Observations, &CounterObservations),
     settled: &Settled,
     out: &mut dyn Write,
 ) -> ExitCode {
@@ -381,7 +387,8 @@ fn report_results(
             "W + R is not more than N, so reads may miss writes; that is not checked\n",
         );
     }
-    let is_consistent = report_violations(plan, observations, members.have_changed, out);
+    let is_consistent =
+        report_violations(plan, (observations, counters), members.have_changed, out);
     report_convergence(members, nodes, settled, out);
     if let Some(why) = &observations.refused {
         print_to(out, &format!("{}\n", escape(why)));
@@ -412,7 +419,7 @@ fn report_results(
 /// Prints every wrong response and the first violated guarantee. Returns true if there is none.
 fn report_violations(
     plan: &Plan,
-    observations: &Observations,
+    (observations, counters): (&Observations, &CounterObservations),
     members_changed: bool,
     out: &mut dyn Write,
 ) -> bool {
@@ -422,7 +429,9 @@ fn report_violations(
         print_to(out, &format!("invalid response: {}\n", escape(what)));
     }
     let history_result = plan.check_history_across_changes(&observations.history, members_changed);
-    if let Err(unexplained) = check_linearizability(plan, observations, out).and(history_result) {
+    let calls_result = check_linearizability(plan, observations, out);
+    let counters_result = check_counters(plan, counters, out);
+    if let Err(unexplained) = calls_result.and(counters_result).and(history_result) {
         is_consistent = false;
         let (key, text) = (unexplained.key, unexplained.text);
         print_to(
@@ -457,6 +466,28 @@ fn check_linearizability(
         );
     }
     plan.check_calls(&observations.calls)
+}
+
+/// Checks the history of the keys with increments, and prints the number of requests checked.
+fn check_counters(
+    plan: &Plan,
+    counters: &CounterObservations,
+    out: &mut dyn Write,
+) -> Result<(), Anomaly> {
+    if counters.needs_upgrade {
+        print_to(
+            out,
+            "counters are checked only while all members run 0.9.0 or later\n",
+        );
+    }
+    let count = counters.calls.len();
+    if count > 0 {
+        print_to(
+            out,
+            &format!("{count} requests for counters and their expiry, checked\n"),
+        );
+    }
+    plan.check_counters(&counters.calls)
 }
 
 /// Prints whether the replicas have converged, and which nodes could not be compared.

@@ -15,6 +15,8 @@ pub(crate) enum Outcome {
     Found(Option<OwnedEntry>),
     /// The write is durable. The version is given for a single write, but not for a batch.
     Written(WriteKind, Option<Version>),
+    /// An increment is durable with this version, and has produced this value.
+    Counted(Version, i64),
     Failed(Failure),
     /// Some parts of a batch are durable, others are not.
     PartialBatch(Box<PartialBatch>),
@@ -52,6 +54,7 @@ impl Outcome {
             Outcome::Found(Some(entry)) => entry.as_entry().value().map_or(0, <[u8]>::len),
             Outcome::Found(None)
             | Outcome::Written(..)
+            | Outcome::Counted(..)
             | Outcome::Failed(_)
             | Outcome::PartialBatch(_)
             | Outcome::Backup(_)

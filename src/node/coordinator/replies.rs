@@ -129,6 +129,10 @@ impl Coordinator {
                 self.outcomes
                     .push((request_id, result.map_or_else(Outcome::Failed, succeeded)));
             }
+            (ReplyTo::WritingClient { request_id, .. }, Reply::Counted(version, count)) => {
+                self.outcomes
+                    .push((request_id, Outcome::Counted(version, count)));
+            }
             (ReplyTo::BatchPart { batch, items }, Reply::Written(outcome)) => {
                 self.finish_batch_part(batch, items, outcome.map(drop));
             }

@@ -231,13 +231,13 @@ impl Coordinator {
     }
 
     /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
-    /// The last argument is the node that has the client's connection. If that node is a replica, its acknowledgement
-    /// is awaited, so that the client can read its own write there.
+    /// The last argument lists the nodes that have the connections of the write's clients. If such a node is a
+    /// replica, its acknowledgement is awaited, so that the client can read its own write there.
     pub(super) fn start_replication(
         &mut self,
         mut request: WriteRequest,
         version: Version,
-        client_node: Option<NodeId>,
+        client_nodes: impl IntoIterator<Item = NodeId>,
     ) {
         let version = set_versions(
             request.rows.iter_mut().map(|row| &mut row.entry.version),
@@ -250,7 +250,10 @@ impl Coordinator {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let quorum = placement.quorum(Slice::of(request.hash.token()), targets, request.needed);
-        let state_machine = Write::with_quorum(targets, quorum, client_node, &mut actions);
+        let mut state_machine = Write::with_quorum(targets, quorum, None, &mut actions);
+        for node in client_nodes {
+            state_machine.await_replica(node);
+        }
         let ticket = self.pending.reserve();
         self.set_deadline(ticket);
         let pending = Box::new(PendingWrite {

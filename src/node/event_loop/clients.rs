@@ -15,7 +15,7 @@ use crate::node::api::conn::pipeline::Slot;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::counters::{Counters, Metric};
+use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::rt::net::Token;
@@ -94,6 +94,10 @@ impl EventLoop<'_> {
                     match (&outcome, conn.since(request_id.seq)) {
                         (Outcome::Written(written, _), Some(since)) => {
                             self.counters.add_write(*written, self.now.since(since));
+                        }
+                        (Outcome::Counted(..), Some(since)) => {
+                            self.counters
+                                .add_write(WriteKind::Put, self.now.since(since));
                         }
                         (Outcome::Found(_), Some(since)) => {
                             self.counters.add_read(self.rt.now().since(since));

@@ -16,7 +16,7 @@ use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
-use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
+use crate::node::shared::mesh::{CasRequest, Failure, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::EpochMessage;
 use crate::wire::extension::Extension;
@@ -187,6 +187,8 @@ impl InboundLink {
     pub(crate) fn deliver(&mut self, id: u64, reply: &Reply, digest: bool) {
         let extension = match reply {
             Reply::LivePage(_) => Extension::OmitsDeadRows,
+            Reply::Counted(_, count) => Extension::Counted(*count),
+            Reply::Written(Err(Failure::Rejected(why, _))) => Extension::Rejected(*why),
             _ => Extension::None,
         };
         if self.state == LinkState::Serving {
@@ -390,7 +392,9 @@ impl InboundLink {
                 context.status_requests.push(writer.request_id);
                 Ok(())
             }
-            Message::Order(order) => context.serve_paxos(writer, order, peer_has_reported),
+            Message::Order(order) => {
+                context.serve_paxos(writer, (order, extension), peer_has_reported)
+            }
             _ => Err(RefusalReason::Unsupported),
         }
     }

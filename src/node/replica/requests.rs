@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use super::link::{LinkContext, ReplyWriter};
 use crate::base::changefeed::FeedRequest;
 use crate::base::condition::Proposal;
+use crate::base::condition::update::Update;
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
@@ -111,7 +112,7 @@ impl LinkContext<'_> {
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,
-        message: PaxosMessage<'_>,
+        (message, extension): (PaxosMessage<'_>, Extension),
         peer_has_reported: bool,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
@@ -156,26 +157,38 @@ impl LinkContext<'_> {
                 needed,
                 change,
             } => {
-                let needed = needed.max(majority(self.members.replication_factor()));
                 let proposal = Proposal {
                     condition,
-                    needed,
+                    needed: needed.max(majority(self.members.replication_factor())),
                     change: change.to_owned(),
                 };
-                self.cas_requests.push((
-                    writer.request_id,
-                    CasRequest {
-                        key: key.into(),
-                        proposal,
-                        forwarded_by: self.members.peers.member_table.find(writer.name),
-                    },
-                ));
+                self.queue_forwarded(writer, key, proposal, extension);
                 Ok(())
             }
             PaxosMessage::Bound { .. }
             | PaxosMessage::Outbid { .. }
             | PaxosMessage::Verdict { .. } => Err(RefusalReason::Unsupported),
         }
+    }
+
+    /// Queues a forwarded compare-and-set for the coordinator.
+    fn queue_forwarded(
+        &mut self,
+        writer: &ReplyWriter<'_>,
+        key: &[u8],
+        proposal: Proposal,
+        extension: Extension,
+    ) {
+        let request = CasRequest {
+            key: key.into(),
+            proposal,
+            update: match extension {
+                Extension::Update(update) => update,
+                _ => Update::default(),
+            },
+            forwarded_by: self.members.peers.member_table.find(writer.name),
+        };
+        self.cas_requests.push((writer.request_id, request));
     }
 
     fn is_bootstrapping(&self, hash: KeyHash) -> bool {
@@ -323,10 +336,12 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
             version,
             partial: bootstrapping,
         })),
-        &Reply::Written(Ok(version)) => send(&Message::Order(PaxosMessage::Verdict {
-            done: true,
-            version,
-        })),
+        &Reply::Written(Ok(version)) | &Reply::Counted(version, _) => {
+            send(&Message::Order(PaxosMessage::Verdict {
+                done: true,
+                version,
+            }))
+        }
         Reply::Applied(Err(failure))
         | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
@@ -348,10 +363,12 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
 fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
         Failure::Preempted(by) => Message::Order(PaxosMessage::Outbid { by }),
-        Failure::ConditionFailed(version) => Message::Order(PaxosMessage::Verdict {
-            done: false,
-            version,
-        }),
+        Failure::ConditionFailed(version) | Failure::Rejected(_, version) => {
+            Message::Order(PaxosMessage::Verdict {
+                done: false,
+                version,
+            })
+        }
         _ => Message::Refused {
             why: failure.into(),
         },
@@ -376,6 +393,7 @@ impl From<Failure> for RefusalReason {
             | Failure::Lost
             | Failure::Stale
             | Failure::ConditionFailed(_)
+            | Failure::Rejected(..)
             | Failure::Preempted(_) => RefusalReason::Unknown,
         }
     }

@@ -40,6 +40,20 @@ impl Shards {
         self.clock.version_above(seen, self.rt.entropy())
     }
 
+    /// Assigns `count` versions above `seen` that have consecutive timestamps, and returns the highest.
+    pub(crate) fn reserve_versions_above(&mut self, seen: Version, count: u64) -> Version {
+        let lowest = self.next_version_above(seen);
+        let highest = Version {
+            hlc: lowest.hlc + (count - 1),
+            ..lowest
+        };
+        // The clock does not follow a version that was assigned far ahead of it.
+        if lowest == self.clock.current() {
+            self.clock.observe(highest);
+        }
+        highest
+    }
+
     /// Finds a version that none of these keys exceeds on this node. If the result is not returned, it is delivered
     /// later as a reply. `bootstrapping` is true if the local replica is known to be bootstrapping.
     pub(crate) fn newest_version(

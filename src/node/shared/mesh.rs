@@ -16,6 +16,7 @@ use super::purge_status::PurgeMessage;
 use super::send_buffer::SendBuffer;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::Proposal;
+use crate::base::condition::update::{Rejection, Update};
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
@@ -144,6 +145,7 @@ pub(crate) enum LocalRequest {
 pub(crate) struct CasRequest {
     pub key: Box<[u8]>,
     pub proposal: Proposal,
+    pub update: Update,
     /// The member that forwarded the request, if any. A forwarded request is not forwarded again.
     pub forwarded_by: Option<NodeId>,
 }
@@ -197,6 +199,8 @@ pub(crate) enum Reply {
     Got(Result<Option<OwnedEntry>, Failure>),
     /// The version under which a write is durable, or why it failed.
     Written(Result<Version, Failure>),
+    /// The version under which an increment is durable, and the value that it has produced.
+    Counted(Version, i64),
     /// Whether rows that already had their versions are durable on this node.
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
@@ -248,6 +252,8 @@ pub(crate) enum Failure {
     Damaged(&'static str),
     /// The condition is false for the current version, which is zero if the key was never written. Nothing happened.
     ConditionFailed(Version),
+    /// The update cannot be applied to the current version, which is given. Nothing happened.
+    Rejected(Rejection, Version),
     /// Too many conditional writes compete for this key; nothing happened.
     Contended,
     /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
@@ -268,6 +274,11 @@ pub(crate) enum FreeSpace {
 }
 
 impl Failure {
+    /// True if the key's state has refused the write. That is an answer to the client and no fault of the node.
+    pub(crate) fn is_caused_by_row(self) -> bool {
+        matches!(self, Failure::ConditionFailed(_) | Failure::Rejected(..))
+    }
+
     /// Whether a write that failed in this way may have been applied nevertheless.
     pub(crate) fn may_have_applied(self) -> bool {
         matches!(

@@ -26,6 +26,8 @@ pub(super) struct Client {
     pub(super) closed: Option<bool>,
     /// The `X-Kv-Next` header of the last response.
     pub(super) next: Option<String>,
+    /// The `X-KV-Version` header of the last response.
+    pub(super) version: Option<String>,
 }
 
 impl Client {
@@ -40,6 +42,7 @@ impl Client {
             input: Vec::new(),
             closed: None,
             next: None,
+            version: None,
         }
     }
 
@@ -136,8 +139,9 @@ impl Client {
                     let body = String::from_utf8_lossy(response.body);
                     let close = if response.keep_alive { "" } else { " close" };
                     let text = format!("{}{close} {body}", response.status);
-                    let next = response.field("X-Kv-Next");
-                    self.next = next.map(|next| String::from_utf8_lossy(next).into_owned());
+                    let field =
+                        |name| Some(String::from_utf8_lossy(response.field(name)?).into_owned());
+                    (self.next, self.version) = (field("X-Kv-Next"), field("X-KV-Version"));
                     self.input.drain(..consumed);
                     return text;
                 }

@@ -24,10 +24,13 @@ use super::options::{CommonOptions, WriteOptions};
 use super::progress::Progress;
 use super::{NOT_FOUND, not_done, warn};
 use crate::base::condition::Condition;
-use crate::base::limits::{IMPORT_BATCHES, TTL_MIN};
+use crate::base::limits::IMPORT_BATCHES;
 use crate::cli::StartError;
 use crate::rt::threaded::{threads, wall_ms};
 use crate::rt::tree;
+
+/// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
+const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
@@ -155,7 +158,7 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows,
             )),
             Expiry::After(ttl) => Some(ttl),
         };
-        if ttl.is_some_and(|ttl| ttl < TTL_MIN) {
+        if matches!(row.expiry, Expiry::At(_)) && ttl < Some(REMAINING_TTL_MIN) {
             skipped.expired += 1;
         } else if if_absent {
             let condition = Some(Condition::Absent);

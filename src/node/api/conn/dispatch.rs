@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::pipeline::{KeyBarrier, Slot, State};
 use super::responder::Responder;
+use crate::base::condition::update::Effect;
 use crate::base::condition::{Condition, Proposal};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record;
@@ -195,31 +196,41 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
     let coordinator = &mut *context.coordinator;
     let counters = &context.encoder.counters;
     match op {
-        Op::Put(item, write_options) => write(
-            context,
-            request_id,
-            (item.key.as_bytes(), record::State::text(&item.value)),
-            write_options,
-        ),
+        Op::Put(item, write_options) => {
+            let change = (record::State::text(&item.value), Effect::Replace);
+            write(
+                context,
+                request_id,
+                item.key.as_bytes(),
+                change,
+                write_options,
+            )
+        }
         Op::PutBytes {
             key,
             value,
             write_options,
         } => {
             let (value, text) = (&value[..], std::str::from_utf8(&value).is_ok());
-            write(
-                context,
-                request_id,
-                (&key, record::State::Live { value, text }),
-                write_options,
-            )
+            let change = (record::State::Live { value, text }, Effect::Replace);
+            write(context, request_id, &key, change, write_options)
         }
-        Op::Delete { key, write_options } => write(
-            context,
-            request_id,
-            (&key, record::State::Deleted),
+        Op::Delete { key, write_options } => {
+            let change = (record::State::Deleted, Effect::Replace);
+            write(context, request_id, &key, change, write_options)
+        }
+        Op::Increment {
+            key,
+            increment,
             write_options,
-        ),
+        } => {
+            let change = (record::State::text(""), Effect::Increment(increment));
+            write(context, request_id, &key, change, write_options)
+        }
+        Op::Expire { key, write_options } => {
+            let change = (record::State::text(""), Effect::KeepValue);
+            write(context, request_id, &key, change, write_options)
+        }
         Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
             .map(|it| State::PrefixDeletion(Box::new(it))),
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),
@@ -303,11 +314,12 @@ fn start_admin(
         .with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
 }
 
-/// Starts the write of one key.
+/// Starts the write of one key. The value in `state` is unused if `effect` derives the new value from the current one.
 fn write(
     context: &mut Context<'_>,
     request_id: RequestId,
-    (key, state): (&[u8], record::State<'_>),
+    key: &[u8],
+    (state, effect): (record::State<'_>, Effect),
     mut write_options: WriteOptions,
 ) -> Result<State, ApiError> {
     let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
@@ -318,12 +330,16 @@ fn write(
     {
         write_options.condition = Some(Condition::Any);
     }
+    let update = write_options.update(effect);
     let needed = match (write_options.condition, write_options.expiry) {
         (None, None) => coordinator.write_quorum(write_options.level)?,
         (None, Some(_)) => coordinator
             .may_use_row_meta()
             .and(coordinator.write_quorum(write_options.level))?,
-        (Some(_), _) => coordinator.cas_quorum(write_options.level)?,
+        (Some(_), _) if update.is_plain() => coordinator.cas_quorum(write_options.level)?,
+        (Some(_), _) => coordinator
+            .may_update()
+            .and(coordinator.cas_quorum(write_options.level))?,
     };
     let (written, metric) = match state {
         record::State::Deleted => (WriteKind::Delete, Metric::Deletes),
@@ -335,26 +351,24 @@ fn write(
         let proposal = Proposal {
             condition,
             needed: needed.count,
-            change: write_options.entry(state, now_ms),
+            change: write_options.entry(state, update, now_ms),
         };
         let cas_request = CasRequest {
             key: key.into(),
             proposal,
+            update,
             forwarded_by: None,
         };
-        coordinator.start_cas_any_of(
-            ReplyTo::WritingClient {
-                request_id,
-                written,
-            },
-            cas_request,
-            write_options.any_of,
-        );
+        let client = ReplyTo::WritingClient {
+            request_id,
+            written,
+        };
+        coordinator.start_cas_any_of(client, cas_request, write_options.any_of);
     } else {
         // Only a value with an expiry is copied, in order to put the row metadata in front of it.
         let expiring = write_options
             .expiry
-            .map(|_| write_options.entry(state, now_ms));
+            .map(|_| write_options.entry(state, update, now_ms));
         let entry = expiring
             .as_ref()
             .map_or(Entry { version, state }, OwnedEntry::as_entry);

@@ -11,7 +11,7 @@ use self::body::{BadBody, Item};
 use self::etags::TagLists;
 use self::op::{Op, PrefixDeleteRequest};
 use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
-use self::write_options::WriteOptions;
+use self::write_options::{KEEP_IN_BATCH, WriteOptions};
 use super::auth::access_policy;
 use super::auth::access_policy::AccessPolicy;
 use super::auth::scope::Scope;
@@ -31,7 +31,7 @@ use crate::http::parser::{FieldHints, UNWANTED_BODY_BYTES_MAX};
 use crate::http::query;
 use crate::http::query::BadQuery;
 use crate::http::request::{Method, Request};
-use crate::node::coordinator::batch::Content;
+use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::shared::backup_files::{BackupName, BackupRequest};
 
 pub(super) mod bad_body;
@@ -42,6 +42,7 @@ mod multi_row_query;
 pub(super) mod op;
 pub(super) mod routes;
 mod scope_check;
+mod update_query;
 mod watch_query;
 pub(crate) mod write_options;
 
@@ -51,6 +52,8 @@ const PARAMETER_BYTES_SHOWN: usize = 64;
 /// The result of decoding a request head: a complete operation, or one that still needs its body.
 enum DecodedHead<'a> {
     Complete(Op<'a>),
+    /// A complete operation that must not have a body.
+    WithoutBody(Op<'a>),
     Put(WriteOptions),
     PutBytes(Cow<'a, [u8]>, WriteOptions),
     Batch(WriteOptions),
@@ -72,9 +75,10 @@ pub(crate) fn body_limit(
     checks_host: bool,
 ) -> Option<usize> {
     match decode_head(request, policy, checks_host, &mut None).ok()? {
-        DecodedHead::Complete(_) | DecodedHead::Delete(..) | DecodedHead::DeletePrefix(_) => {
-            Some(UNWANTED_BODY_BYTES_MAX)
-        }
+        DecodedHead::Complete(_)
+        | DecodedHead::WithoutBody(_)
+        | DecodedHead::Delete(..)
+        | DecodedHead::DeletePrefix(_) => Some(UNWANTED_BODY_BYTES_MAX),
         DecodedHead::MultiGet(..) => Some(MGET_BODY_BYTES_MAX),
         DecodedHead::Reconfigure => Some(CHANGE_REQUEST_BYTES_MAX),
         DecodedHead::Put(_) => Some(PUT_BODY_BYTES_MAX),
@@ -110,6 +114,7 @@ fn decode_body<'a>(
     let key_fields = (!hints.lacks_idempotency_key).then_some(request.fields);
     match head {
         DecodedHead::Complete(op) => Ok(op),
+        DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),
         DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
         DecodedHead::MultiGet(level, format) => {
             multi_row_query::mget_body(request.body, (level, format))
@@ -143,14 +148,8 @@ fn decode_body<'a>(
             write_options: write_options.merge(&WriteOptions::default(), key_fields)?,
         }),
         DecodedHead::Batch(write_options) => {
-            let (mut items, body_options) = body::parse_batch(request.body)?;
-            let write_options = write_options.merge(&body_options, key_fields)?;
-            if let Some(expiry) = write_options.expiry {
-                for item in &mut items {
-                    item.expiry.get_or_insert(expiry);
-                }
-            }
-            Ok(Op::Batch(items, write_options.level))
+            let (items, body_options) = body::parse_batch(request.body)?;
+            batch(items, &write_options.merge(&body_options, key_fields)?)
         }
         DecodedHead::Delete(Some(key), write_options) => Ok(Op::Delete {
             key,
@@ -168,6 +167,19 @@ fn decode_body<'a>(
             })
         }
     }
+}
+
+/// Returns the operation of a batch. Items without an expiry get that of the whole batch.
+fn batch<'a>(mut items: Vec<BatchItem<'a>>, options: &WriteOptions) -> Result<Op<'a>, ApiError> {
+    if options.keeps_expiry {
+        return Err(ApiError::BadCondition(KEEP_IN_BATCH));
+    }
+    if let Some(expiry) = options.expiry {
+        for item in &mut items {
+            item.expiry.get_or_insert(expiry);
+        }
+    }
+    Ok(Op::Batch(items, options.level))
 }
 
 fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
@@ -265,10 +277,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         }
         (Target::Bytes, Method::Put) => {
             let key = key_from_path(request.path)?;
-            // A scan could not return any other key, because its response is JSON.
-            if std::str::from_utf8(&key).is_err() {
-                return Err(BadBody::new("a key must be UTF-8").into());
-            }
+            check_new_key(&key)?;
             return Ok(DecodedHead::PutBytes(key, put_options(request)?));
         }
         (Target::Delete, Method::Post | Method::Delete) => return delete_key_or_prefix(request),
@@ -279,6 +288,12 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
                 key,
                 parameters(request, &routes::KV_DELETE_PARAMS)?,
             );
+        }
+        (Target::Increment, Method::Post) => {
+            return update_query::increment(request).map(DecodedHead::WithoutBody);
+        }
+        (Target::Expire, Method::Post) => {
+            return update_query::expire(request).map(DecodedHead::WithoutBody);
         }
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Scan, Method::Get | Method::Head) => multi_row_query::scan(request)?,
@@ -351,6 +366,14 @@ fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
 fn key_from_path(path: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
     let key = query::decode_path(&path[BYTES_PATH.len()..])?;
     validate_key(key, "missing key: it must follow /kv/")
+}
+
+/// Refuses to create a key that is not UTF-8. A scan could not return it, because its response is JSON.
+fn check_new_key(key: &[u8]) -> Result<(), BadBody> {
+    match str::from_utf8(key) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(BadBody::new("a key must be UTF-8")),
+    }
 }
 
 /// Checks the length of a key. `missing` is the error text for an empty key.

@@ -7,6 +7,7 @@ use super::body::Item;
 use super::etags::TagLists;
 use super::write_options::WriteOptions;
 use crate::base::changefeed::WatchedKeys;
+use crate::base::condition::update::Increment;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::version::Version;
 use crate::cluster::change;
@@ -40,6 +41,16 @@ pub(crate) enum Op<'a> {
         write_options: WriteOptions,
     },
     DeletePrefix(Box<PrefixDeleteRequest>),
+    Increment {
+        key: Cow<'a, [u8]>,
+        increment: Increment,
+        write_options: WriteOptions,
+    },
+    /// A change of the expiry that keeps the value.
+    Expire {
+        key: Cow<'a, [u8]>,
+        write_options: WriteOptions,
+    },
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
     Scan {
         from: Option<Cow<'a, [u8]>>,
@@ -146,6 +157,10 @@ impl Op<'_> {
                 Op::PutBytes { key: own(key), value: own(value), write_options }
             }
             Op::Delete { key, write_options } => Op::Delete { key: own(key), write_options },
+            Op::Increment { key, increment, write_options } => {
+                Op::Increment { key: own(key), increment, write_options }
+            }
+            Op::Expire { key, write_options } => Op::Expire { key: own(key), write_options },
             Op::Batch(items, level) => Op::Batch(
                 items.into_iter().map(BatchItem::into_owned).collect(),
                 level,
@@ -179,6 +194,10 @@ impl Op<'_> {
             Op::PutBytes {
                 key, write_options, ..
             }
+            | Op::Increment {
+                key, write_options, ..
+            }
+            | Op::Expire { key, write_options }
             | Op::Delete { key, write_options } => Some((key, write_options)),
             _ => None,
         }
@@ -196,7 +215,12 @@ impl Op<'_> {
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, the deletion of a prefix waits for all earlier requests.
             Op::DeletePrefix(_) => Access::Scan,
-            Op::Put(..) | Op::PutBytes { .. } | Op::Delete { .. } | Op::Batch(..) => Access::Write,
+            Op::Put(..)
+            | Op::PutBytes { .. }
+            | Op::Delete { .. }
+            | Op::Increment { .. }
+            | Op::Expire { .. }
+            | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster
             | Op::Reconfigure(_)

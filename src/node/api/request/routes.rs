@@ -31,6 +31,8 @@ pub(in crate::node::api) enum Target {
     Scan,
     Watch,
     Delete,
+    Increment,
+    Expire,
     Bytes,
     Backup,
     Metrics,
@@ -57,6 +59,8 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/scan", Target::Scan, READS, READER),
     // Writes to this route, `/cluster` and `/backup` need a higher right; see the function `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
+    route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
+    route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
     // `POST /mget` only reads.
     route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/watch", Target::Watch, READS, READER),
@@ -81,6 +85,9 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
 pub(super) const GET_PARAMS: [&str; 3] = ["key", "consistency", "r"];
 pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
+pub(super) const INCR_PARAMS: [&str; 8] =
+    ["key", "by", "min", "max", "ttl", "ends", "consistency", "w"];
+pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consistency", "w"];
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
 pub(super) const DELETE_PARAMS: [&str; 8] = [
@@ -125,6 +132,8 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a[&delimiter=/]
   GET  /watch?prefix=a
   POST /delete?key=k, /delete?prefix=p
+  POST /incr?key=k[&by=n]
+  POST /expire?key=k&ttl=30m
   GET, PUT, DELETE /kv/k   (bytes)
   GET, POST, DELETE /backup?name=n
   GET  /openapi.json
@@ -161,6 +170,8 @@ impl Route {
             (Target::Bytes, Method::Get) => &KV_GET_PARAMS,
             (Target::Bytes, Method::Delete) => &KV_DELETE_PARAMS,
             (Target::Put | Target::Bytes, _) => &PUT_PARAMS,
+            (Target::Increment, _) => &INCR_PARAMS,
+            (Target::Expire, _) => &EXPIRE_PARAMS,
             (Target::Batch, _) => &BATCH_PARAMS,
             (Target::Delete, _) => &DELETE_PARAMS,
             (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,

@@ -11,9 +11,11 @@ use crate::node::api::auth::tokens::BadToken;
 /// until it has a rule here.
 pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), BadToken> {
     let is_inside = match op {
-        Op::Get { key, .. } | Op::PutBytes { key, .. } | Op::Delete { key, .. } => {
-            scope.contains(key)
-        }
+        Op::Get { key, .. }
+        | Op::PutBytes { key, .. }
+        | Op::Delete { key, .. }
+        | Op::Increment { key, .. }
+        | Op::Expire { key, .. } => scope.contains(key),
         Op::Put(item, _) => scope.contains(item.key.as_bytes()),
         Op::Batch(items, _) => items.iter().all(|item| scope.contains(item.key.as_bytes())),
         Op::MultiGet { keys, .. } => keys.iter().all(|key| scope.contains(key)),

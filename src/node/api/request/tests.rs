@@ -23,7 +23,7 @@ fn decode_to_text(text: &str) -> String {
         Next::Request { request, .. } => match decode(&request, hints, &policy, true) {
             Ok(op) => format!("{op:?}")
                 .replace(
-                    ", expiry: None, condition: None, any_of: [], idempotency_key: None",
+                    ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], idempotency_key: None",
                     "",
                 )
                 .replace(", tags: None", "")
@@ -291,6 +291,8 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/openapi.json", Some(Right::Read)),
     ("POST PUT", "/put", Some(Right::Write)),
     ("POST", "/batch", Some(Right::Write)),
+    ("POST", "/incr", Some(Right::Write)),
+    ("POST", "/expire", Some(Right::Write)),
     ("POST DELETE", "/delete", Some(Right::Write)),
     ("PUT DELETE", "/kv/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),

@@ -9,6 +9,7 @@ use super::bad_body::BadBody;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
 use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;
+use crate::base::condition::update::{Effect, Update};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
@@ -21,16 +22,20 @@ use crate::http::request::Request;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::expiry::Expiry;
 
-pub(crate) const BAD_TTL: &str = "ttl is from 1 second to 10 years: a whole number of seconds, or with a unit as in 90s, 30m, 12h, 7d";
+pub(crate) const BAD_TTL: &str = "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
 pub(super) const BAD_EXPIRY_TIME: &str =
     "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
 const EXPIRY_IN_SECONDS: &str =
     "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
 const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
 pub(super) const BAD_IF: &str =
-    "if is absent, present, any, or a version in the form of X-KV-Version";
+    "if is absent, present, any, a version in the form of X-KV-Version, or present,VERSION";
 pub(super) const IF_IN_BATCH: &str =
     "a batch takes no condition; send each conditional write to /put or /delete";
+pub(super) const KEEP_IN_BATCH: &str =
+    "ttl=keep is a conditional write, and a batch takes no condition; send it to /put";
+/// The value of `ttl` with which a put keeps the current expiry.
+pub(super) const KEEP: &[u8] = b"keep";
 
 /// The options of one write request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +43,10 @@ pub(crate) struct WriteOptions {
     pub level: ConsistencyLevel,
     pub expiry: Option<Expiry>,
     pub condition: Option<Condition>,
+    /// True for `if=present,VERSION`. `condition` then names the version.
+    pub if_present: bool,
+    /// True for `ttl=keep`.
+    pub keeps_expiry: bool,
     /// All versions that `If-Match` accepts, if there are several. `condition` then names the highest.
     pub any_of: Vec<Version>,
     /// The hash of the `Idempotency-Key`.
@@ -52,6 +61,14 @@ pub(crate) fn parse_ttl(text: &[u8]) -> Option<Duration> {
         None => parse_seconds(text)?,
     };
     (TTL_MIN..=TTL_MAX).contains(&ttl).then_some(ttl)
+}
+
+/// Parses a value of `if`. Returns the condition, and the value for [`WriteOptions::if_present`].
+pub(crate) fn parse_condition(text: &[u8]) -> Option<(Condition, bool)> {
+    match text.strip_prefix(b"present,") {
+        Some(version) => Some((Condition::Is(Version::parse(version)?), true)),
+        None => Some((Condition::parse(text)?, false)),
+    }
 }
 
 /// Parses a value of `ends`, the expiry time in milliseconds since 1970.
@@ -99,11 +116,14 @@ impl WriteOptions {
         [ttl, ends, condition]: [Option<&[u8]>; 3],
     ) -> Result<WriteOptions, ApiError> {
         let condition =
-            condition.map(|word| Condition::parse(word).ok_or(ApiError::BadCondition(BAD_IF)));
+            condition.map(|word| parse_condition(word).ok_or(ApiError::BadCondition(BAD_IF)));
+        let (condition, if_present) = condition.transpose()?.unzip();
         let (condition, any_of) = match request.is_conditional {
-            true => with_header_condition(request.fields, condition.transpose()?)?,
-            false => (condition.transpose()?, Vec::new()),
+            true => with_header_condition(request.fields, condition)?,
+            false => (condition, Vec::new()),
         };
+        let keeps_expiry = ttl == Some(KEEP);
+        let ttl = ttl.filter(|_| !keeps_expiry);
         let ttl = ttl.map(|text| parse_ttl(text).ok_or(ApiError::BadParameter(BAD_TTL)));
         let ends =
             ends.map(|text| parse_expiry_time(text).ok_or(ApiError::BadParameter(BAD_EXPIRY_TIME)));
@@ -112,6 +132,8 @@ impl WriteOptions {
             expiry: expiry_of(ttl.transpose()?, ends.transpose()?)
                 .map_err(ApiError::BadParameter)?,
             condition,
+            if_present: if_present == Some(true),
+            keeps_expiry,
             any_of,
             idempotency_key: None,
         })
@@ -124,7 +146,14 @@ impl WriteOptions {
         body: &WriteOptions,
         key_fields: Option<&[u8]>,
     ) -> Result<WriteOptions, ApiError> {
-        let condition = merge_option(self.condition, body.condition, "conditions")?;
+        let condition_of = |it: &WriteOptions| Some((it.condition?, it.if_present));
+        let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
+        let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
+        if keeps_expiry && self.expiry.or(body.expiry).is_some() {
+            return Err(BadBody::new("ttl=keep excludes ends and any other ttl").into());
+        }
+        let condition = condition.map(|(condition, _)| condition);
+        let condition = condition.or(keeps_expiry.then_some(Condition::Any));
         if let (Some(Expiry::After(_)), Some(Expiry::At(_)))
         | (Some(Expiry::At(_)), Some(Expiry::After(_))) = (self.expiry, body.expiry)
         {
@@ -134,6 +163,8 @@ impl WriteOptions {
             level: merge_levels(self.level, body.level)?,
             expiry: merge_option(self.expiry, body.expiry, "times to live")?,
             condition,
+            if_present: self.if_present || body.if_present,
+            keeps_expiry,
             any_of: self.any_of,
             idempotency_key: match key_fields {
                 Some(fields) => parse_idempotency_key(fields, condition.is_some())?,
@@ -142,10 +173,26 @@ impl WriteOptions {
         })
     }
 
+    /// Returns the update of a write that has the given effect unless it has `ttl=keep`.
+    pub(in crate::node::api) fn update(&self, effect: Effect) -> Update {
+        Update {
+            effect: match self.keeps_expiry {
+                true => Effect::KeepExpiry,
+                false => effect,
+            },
+            if_present: self.if_present,
+        }
+    }
+
     /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
     /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
     /// for a retry. All releases must compute the same hash, because a retry may reach any member.
-    pub(in crate::node::api) fn entry(&self, state: State<'_>, now_ms: u64) -> OwnedEntry {
+    pub(in crate::node::api) fn entry(
+        &self,
+        state: State<'_>,
+        update: Update,
+        now_ms: u64,
+    ) -> OwnedEntry {
         let mark = self
             .idempotency_key
             .zip(self.condition)
@@ -159,10 +206,27 @@ impl WriteOptions {
                     Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
                     Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
                 };
-                KeyHash::of(format!("{idempotency_key} {condition} {expiry} {value}").as_bytes())
-                    .token()
+                let present = if update.if_present { "present," } else { "" };
+                let kept = match update.effect {
+                    Effect::KeepExpiry => " keep expiry",
+                    Effect::KeepValue => " keep value",
+                    Effect::Replace | Effect::Increment(_) => "",
+                };
+                let text = format!("{idempotency_key} {present}{condition} {expiry} {value}{kept}");
+                KeyHash::of(text.as_bytes()).token()
             });
         let (meta, state) = match self.expiry {
+            // A time in the past must not delete a counter that exists.
+            Some(Expiry::At(ends_ms)) if update.increment().is_some() => {
+                let ends_ms = Some(ends_ms);
+                (
+                    RowMeta {
+                        ends_ms,
+                        ..RowMeta::default()
+                    },
+                    state,
+                )
+            }
             Some(expiry) => expiry.apply(state, now_ms),
             None => (RowMeta::default(), state),
         };

@@ -120,9 +120,14 @@ impl Encoder {
             Outcome::Found(entry) => {
                 self.found(out, options, entry.as_ref().map(OwnedEntry::as_entry));
             }
-            Outcome::Written(written, version) => self.written(out, options, *written, *version),
+            Outcome::Written(written, version) => {
+                self.written(out, options, confirmation(*written), *version)
+            }
+            Outcome::Counted(version, count) => {
+                self.written(out, options, count.to_string().as_bytes(), Some(*version))
+            }
             Outcome::Failed(failure) => {
-                if !options.is_read && !matches!(failure, Failure::ConditionFailed(_)) {
+                if !options.is_read && !failure.is_caused_by_row() {
                     self.counters.count(Metric::WritesFailed);
                 }
                 self.error(out, options, &(*failure).into());
@@ -264,14 +269,9 @@ impl Encoder {
         &self,
         out: &mut Vec<u8>,
         options: ResponseOptions,
-        written: WriteKind,
+        body: &[u8],
         version: Option<Version>,
     ) {
-        let body: &[u8] = match written {
-            WriteKind::Put => b"OK",
-            WriteKind::Delete => b"Deleted",
-            WriteKind::Batch => b"Batch Processed",
-        };
         let tag = version.map(ETag::of);
         let extra = tag.as_ref().map(ETag::fields);
         let extra = extra
@@ -286,7 +286,9 @@ impl Encoder {
     /// Writes an error response, and counts it in the metrics.
     pub(crate) fn error(&self, out: &mut Vec<u8>, options: ResponseOptions, error: &ApiError) {
         let problem = error.problem();
-        self.count(problem.status);
+        if problem.code != "not_found" {
+            self.count(problem.status);
+        }
         let current = error.current_version().map(ETag::of);
         let extra = current.iter().flat_map(ETag::fields);
         let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
@@ -449,6 +451,15 @@ impl Encoder {
             400.. => self.counters.count(Metric::BadRequests),
             _ => {}
         }
+    }
+}
+
+/// Returns the body of the response to a successful write.
+fn confirmation(written: WriteKind) -> &'static [u8] {
+    match written {
+        WriteKind::Put => b"OK",
+        WriteKind::Delete => b"Deleted",
+        WriteKind::Batch => b"Batch Processed",
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::base::condition::update::Rejection;
 use crate::base::limits::{
     BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX,
 };
@@ -233,6 +234,7 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             "unmatched",
             "the condition is false; nothing was done",
         ),
+        Failure::Rejected(why, _) => describe_rejection(why),
         Failure::Contended | Failure::Preempted(_) => (
             unavailable,
             "contended",
@@ -275,6 +277,31 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             unavailable,
             "unavailable",
             "a replica was lost during the request; try again",
+        ),
+    }
+}
+
+fn describe_rejection(why: Rejection) -> (Status, &'static str, &'static str) {
+    match why {
+        Rejection::NoValue => (
+            Status::NotFound,
+            "not_found",
+            "the key has no value; nothing was done",
+        ),
+        Rejection::NotAnInteger => (
+            Status::Conflict,
+            "not_an_integer",
+            "the value is not a decimal integer of 64 bits without a plus sign, leading zeros or white space; nothing was done",
+        ),
+        Rejection::Overflow => (
+            Status::Conflict,
+            "overflow",
+            "the result does not fit into a signed integer of 64 bits; nothing was done",
+        ),
+        Rejection::OutOfBounds => (
+            Status::PreconditionFailed,
+            "out_of_bounds",
+            "the result would be below min or above max; nothing was done",
         ),
     }
 }
@@ -471,10 +498,12 @@ impl ApiError {
         }
     }
 
-    /// Returns the key's current version after a false condition, if the key has a version.
+    /// Returns the key's current version after a false condition or a rejected update, if the key has a version.
     pub(crate) fn current_version(&self) -> Option<Version> {
         match self {
-            ApiError::Store(Failure::ConditionFailed(version)) if *version > Version::ZERO => {
+            ApiError::Store(Failure::ConditionFailed(version) | Failure::Rejected(_, version))
+                if *version > Version::ZERO =>
+            {
                 Some(*version)
             }
             _ => None,

@@ -31,6 +31,7 @@ impl Coordinator {
         let attempt = CasRequest {
             key: cas.key.clone(),
             proposal: cas.proposal.clone(),
+            update: cas.update,
             forwarded_by: cas.forwarded_by,
         };
         let any_of = AnyOf {

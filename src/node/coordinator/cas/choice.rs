@@ -103,7 +103,8 @@ impl Coordinator {
             needed: cas.proposal.needed,
             change: cas.proposal.change.as_entry(),
         });
-        self.send(node, Some(KeyHash::of(&cas.key)), request, &message)
+        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.members.peers;
+        peers.send_decide((node, KeyHash::of(&cas.key)), request, &message, cas.update)
     }
 
     /// Records whether a peer has served a request as this node's successor.

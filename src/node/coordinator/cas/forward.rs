@@ -11,6 +11,7 @@
 //! after a definite refusal, because it could otherwise be applied twice.
 
 use super::choice::RemoteProposer;
+use crate::base::condition::update::Update;
 use crate::base::condition::{Condition, Proposal};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
@@ -21,7 +22,7 @@ use crate::cluster::quorum::RequiredAcks;
 use crate::node::coordinator::outcome::Denied;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
-use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::peer::link::state::{CasVerdict, PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
 use crate::wire::message::RefusalReason;
@@ -53,6 +54,15 @@ impl Coordinator {
             .cluster
             .as_ref()
             .map_or(Ok(()), |cluster| cluster.members.may_write_row_meta());
+        may.map_err(|why| Denied::NotServing { why, write: true })
+    }
+
+    /// Fails if requests may not have an [`Update`] at present.
+    pub(crate) fn may_update(&self) -> Result<(), Denied> {
+        let may = self
+            .cluster
+            .as_ref()
+            .map_or(Ok(()), |cluster| cluster.members.may_update());
         may.map_err(|why| Denied::NotServing { why, write: true })
     }
 
@@ -114,6 +124,7 @@ impl Coordinator {
         CasRequest {
             key,
             proposal,
+            update: Update::default(),
             forwarded_by: None,
         }
     }
@@ -172,11 +183,14 @@ impl Coordinator {
             _ if cas.proposal.condition == Condition::Never => {
                 return self.forward_cas(reply_to, cas, proposer.position + 1);
             }
-            PeerResponse::CasResult {
-                done: true,
-                version,
-            } => Ok(version),
-            PeerResponse::CasResult { version, .. } => Err(Failure::ConditionFailed(version)),
+            PeerResponse::CasResult { version, verdict } => match verdict {
+                CasVerdict::Written => Ok(version),
+                CasVerdict::Counted(count) => {
+                    return self.reply(reply_to, Reply::Counted(version, count));
+                }
+                CasVerdict::Unmet => Err(Failure::ConditionFailed(version)),
+                CasVerdict::Rejected(why) => Err(Failure::Rejected(why, version)),
+            },
             PeerResponse::Refused(RefusalReason::Contended) => Err(Failure::Contended),
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
                 return self.forward_cas(reply_to, cas, proposer.position + 1);
@@ -212,6 +226,7 @@ impl Coordinator {
                 CasRequest {
                     key,
                     proposal,
+                    update: Update::default(),
                     forwarded_by: None,
                 },
             );

@@ -21,7 +21,7 @@ use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::cluster::cas::{CasQueue, CasResult};
+use crate::cluster::cas::{CasQueue, CasResult, Decision};
 use crate::cluster::latency::proposer::Successors;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
@@ -96,6 +96,7 @@ impl Coordinator {
         CasRequest {
             key,
             proposal,
+            update,
             forwarded_by,
         }: CasRequest,
     ) {
@@ -112,8 +113,8 @@ impl Coordinator {
         };
         let ticket = self.cas.by_key.get(&key);
         if let Some(Pending::Cas(round)) = ticket.and_then(|it| self.pending.get_mut(*it)) {
-            return match round.queue.has_capacity_for(condition) {
-                true => round.queue.push(waiter, proposal, deadline),
+            return match round.queue.has_capacity_for(condition, update) {
+                true => round.queue.enqueue(waiter, (proposal, update), deadline),
                 false => self.reply(reply_to, failure_reply(condition, Failure::Contended)),
             };
         }
@@ -128,7 +129,7 @@ impl Coordinator {
             seen: Version::ZERO,
             lost_rounds: 0,
         });
-        round.queue.push(waiter, proposal, deadline);
+        round.queue.enqueue(waiter, (proposal, update), deadline);
         round.step = self.begin_attempt(ReplyTo::Cas(ticket), &mut round, false);
         self.reply_and_save_round(ticket, round);
     }
@@ -165,16 +166,7 @@ impl Coordinator {
             result,
         )) = round.queue.next_result()
         {
-            let reply = match result {
-                CasResult::Done(version) => Reply::Written(Ok(version)),
-                CasResult::Holds(row) => Reply::Got(Ok(row)),
-                CasResult::Unmet(version) => {
-                    failure_reply(condition, Failure::ConditionFailed(version))
-                }
-                CasResult::Contended => failure_reply(condition, Failure::Contended),
-                CasResult::Failed(failure) => failure_reply(condition, failure),
-                CasResult::Unknown => failure_reply(condition, Failure::Undecided),
-            };
+            let reply = reply_of(result, condition);
             match reply_to {
                 // These recipients enqueue another write, which requires every queue to be back in its slot.
                 ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => {
@@ -230,14 +222,17 @@ impl Coordinator {
                         entry: row.clone(),
                     }],
                 };
-                let client_node = round.queue.writer().and_then(|waiter| waiter.forwarded_by);
-                self.start_replication(request, ballot, client_node.or(self.me()));
+                let me = self.me();
+                let client_nodes = round.queue.writers().map(|it| it.forwarded_by.or(me));
+                let if_no_writer = me.filter(|_| !round.queue.is_in_doubt());
+                self.start_replication(request, ballot, client_nodes.flatten().chain(if_no_writer));
                 CasStep::Accept(row)
             }
             CasStep::Accept(row) => {
                 round.lost_rounds = 0;
+                let is_counting = round.queue.is_counting();
                 round.queue.on_chosen(Some(&row), now_ms);
-                self.begin_attempt(this_round, round, round.queue.has_active())
+                self.begin_attempt(this_round, round, is_counting || round.queue.has_active())
             }
         }
     }
@@ -302,7 +297,7 @@ impl Coordinator {
             self.read_majority(this_round, &round.key, round.hash);
             return CasStep::Read;
         }
-        let ballot = self.shards.next_version_above(round.seen).with_meta(true);
+        let ballot = self.reserve_versions(round).with_meta(true);
         round.seen = ballot;
         self.send_prepare(
             this_round,
@@ -310,6 +305,12 @@ impl Coordinator {
             (ballot, round.queue.only_adds_data()),
         );
         CasStep::Prepare(ballot, self.epoch())
+    }
+
+    /// Reserves a version for each request that may share the next row, and returns the highest.
+    fn reserve_versions(&mut self, round: &CasRound) -> Version {
+        let count = round.queue.versions_needed();
+        self.shards.reserve_versions_above(round.seen, count)
     }
 
     fn read_for_cas_standalone(&mut self, this_round: ReplyTo, round: &mut CasRound) -> CasStep {
@@ -333,7 +334,7 @@ impl Coordinator {
         round: &mut CasRound,
         state: Option<&OwnedEntry>,
     ) -> CasStep {
-        let version = self.shards.next_version_above(round.seen);
+        let version = self.reserve_versions(round);
         let (row, _) = round
             .queue
             .build_proposal(state, version, self.shards.now_ms(), false);
@@ -417,4 +418,19 @@ impl Coordinator {
             );
         }
     }
+}
+
+/// Converts the result of a request with this condition into its reply.
+fn reply_of(decision: Decision<Failure>, condition: Condition) -> Reply {
+    let failure = match decision {
+        Decision::Counted(version, count) => return Reply::Counted(version, count),
+        Decision::Cas(CasResult::Done(version)) => return Reply::Written(Ok(version)),
+        Decision::Cas(CasResult::Holds(row)) => return Reply::Got(Ok(row)),
+        Decision::Rejected(why, version) => Failure::Rejected(why, version),
+        Decision::Cas(CasResult::Unmet(version)) => Failure::ConditionFailed(version),
+        Decision::Cas(CasResult::Contended) => Failure::Contended,
+        Decision::Cas(CasResult::Failed(failure)) => failure,
+        Decision::Cas(CasResult::Unknown) => Failure::Undecided,
+    };
+    failure_reply(condition, failure)
 }

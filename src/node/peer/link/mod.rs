@@ -7,3 +7,4 @@ mod peer_status;
 pub(in crate::node) mod peers;
 mod scan_request;
 pub(in crate::node) mod state;
+mod update_request;

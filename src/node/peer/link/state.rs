@@ -4,6 +4,7 @@
 //! is idle again.
 
 use crate::base::changefeed::FeedResponse;
+use crate::base::condition::update::Rejection;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
@@ -205,14 +206,25 @@ pub(crate) enum PeerResponse {
     Changes(Box<FeedResponse>),
     /// The peer has promised this higher Paxos ballot.
     Preempted(Version),
-    /// The result of a compare-and-set request.
+    /// The result of a compare-and-set request, with the version that was written or else the current one.
     CasResult {
-        done: bool,
+        verdict: CasVerdict,
         version: Version,
     },
     /// The link closed before the response arrived, or the response was not understood. The outcome of the request is
     /// unknown.
     Lost,
+}
+
+/// How the proposer has decided a forwarded write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CasVerdict {
+    Written,
+    /// An increment has produced this value.
+    Counted(i64),
+    /// The condition is false.
+    Unmet,
+    Rejected(Rejection),
 }
 
 impl RequestKind {
@@ -337,7 +349,13 @@ impl PeerResponse {
             },
             Message::Order(PaxosMessage::Outbid { by }) => PeerResponse::Preempted(by),
             Message::Order(PaxosMessage::Verdict { done, version }) => {
-                PeerResponse::CasResult { done, version }
+                let verdict = match extension {
+                    Extension::Counted(count) => CasVerdict::Counted(count),
+                    Extension::Rejected(why) => CasVerdict::Rejected(why),
+                    _ if done => CasVerdict::Written,
+                    _ => CasVerdict::Unmet,
+                };
+                PeerResponse::CasResult { verdict, version }
             }
             _ => PeerResponse::Lost,
         }

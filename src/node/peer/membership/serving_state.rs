@@ -175,10 +175,27 @@ impl Membership {
     /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
     /// misread them.
     pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
-        let old = self
-            .peers
-            .others()
-            .filter(|node| self.peers.predates_paxos(*node));
+        self.check_upgraded(
+            Peers::predates_paxos,
+            "conditions and ttl need kvstore 0.5.0 or later",
+        )
+    }
+
+    /// Checks whether updates may be requested. They may if every member that might be their proposer can decide them.
+    pub(crate) fn may_update(&self) -> Result<(), NotServing> {
+        self.check_upgraded(
+            Peers::predates_updates,
+            "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
+        )
+    }
+
+    /// Fails if any other member `is_older`. `requirement` begins the message.
+    fn check_upgraded(
+        &self,
+        is_older: fn(&Peers, NodeId) -> bool,
+        requirement: &str,
+    ) -> Result<(), NotServing> {
+        let old = self.peers.others().filter(|it| is_older(&self.peers, *it));
         let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
         if old.is_empty() {
             return Ok(());
@@ -186,7 +203,7 @@ impl Membership {
         let (code, why) = (
             "upgrading",
             format!(
-                "conditions and ttl need kvstore 0.5.0 or later on every member; nothing was done; upgrade and start {}",
+                "{requirement} on every member; nothing was done; upgrade and start {}",
                 old.join(", ")
             ),
         );

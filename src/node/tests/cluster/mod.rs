@@ -18,6 +18,7 @@ use crate::wire::message::Message;
 use crate::wire::proof::Secret;
 
 mod clocks;
+mod counters;
 mod epoch_fence;
 mod fixture;
 mod large_values;

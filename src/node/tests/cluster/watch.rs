@@ -173,6 +173,26 @@ fn an_expiry_is_sent_as_a_deletion_also_to_a_resumed_watch() {
 }
 
 #[test]
+fn watches_and_long_polls_see_increments_and_follow_a_changed_expiry() {
+    for cluster in [standalone(), TestCluster::running(1)] {
+        let update = |target, expected| assert_eq!(cluster.request(A, &post(target, "")), expected);
+        let mut all = cluster.open(A, "/watch", "");
+        let mut waiting = cluster.open(A, "/kv/a?wait=5s", "");
+        assert_eq!(all.events(MOMENT), ["begin", "end"]);
+        update("/incr?key=a&ttl=2", "200 1");
+        assert_eq!(waiting.response(), "200 close 1");
+        assert_eq!(all.events(MOMENT), ["a=1"]);
+        let tag = format!("If-None-Match: \"{}\"\r\n", all.version);
+        let mut waiting = cluster.open(A, "/kv/a?wait=5s", &tag);
+        update("/expire?key=a&ttl=1h", "200 OK");
+        assert_eq!(waiting.response(), "200 close 1");
+        assert_eq!(all.events(Duration::from_secs(4)), ["a=1"]);
+        update("/expire?key=a&ttl=100ms", "200 OK");
+        assert_eq!(all.events(MOMENT).last().unwrap(), "-a");
+    }
+}
+
+#[test]
 fn a_long_poll_waits_until_the_key_changes() {
     for node in [A, B, C] {
         let cluster = with_replication_factor(0, 2);
@@ -296,7 +316,7 @@ fn a_write_on_only_one_replica_is_not_mistaken_for_a_restore() {
 }
 
 /// Starts a standalone node with one core and one shard.
-fn standalone() -> TestCluster {
+pub(super) fn standalone() -> TestCluster {
     standalone_with_memory(MemoryPool::default().size())
 }
 

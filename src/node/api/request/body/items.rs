@@ -11,7 +11,7 @@ use super::{
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::status::Status;
-use crate::node::api::request::write_options::{IF_IN_BATCH, WriteOptions};
+use crate::node::api::request::write_options::{IF_IN_BATCH, KEEP_IN_BATCH, WriteOptions};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
 /// Parses a batch in which every item writes a text value.
@@ -65,6 +65,9 @@ impl RawOptions<'_> {
         let has = |value: &Value<'_, Skip>| !matches!(value, Value::Absent | Value::Null);
         let field = match (has(&self.consistency), has(&self.w)) {
             _ if has(&self.condition) => return Err(FieldError::new("if", IF_IN_BATCH.to_owned())),
+            _ if self.keeps_expiry() => {
+                return Err(FieldError::new("ttl", KEEP_IN_BATCH.to_owned()));
+            }
             (true, _) => "consistency",
             (_, true) => "w",
             _ => {

@@ -21,9 +21,9 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use self::field_names::{FieldName, Misspellings};
 use super::write_options::{
-    BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, WriteOptions, expiry_of, parse_expiry_time, parse_ttl,
+    BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition,
+    parse_expiry_time, parse_ttl,
 };
-use crate::base::condition::Condition;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::status::Status;
@@ -328,19 +328,26 @@ impl<'a> RawOptions<'a> {
         let bad = || BadBody::new(BAD_IF);
         let condition = match &self.condition {
             Value::Absent | Value::Null => None,
-            Value::Text(word) => Some(Condition::parse(word.as_bytes()).ok_or_else(bad)?),
+            Value::Text(word) => Some(parse_condition(word.as_bytes()).ok_or_else(bad)?),
             _ => return Err(bad()),
         };
         Ok(WriteOptions {
             level: self.level()?,
             expiry: self.expiry().map_err(|error| error.bad)?,
-            condition,
+            condition: condition.map(|(condition, _)| condition),
+            if_present: condition.is_some_and(|(_, if_present)| if_present),
+            keeps_expiry: self.keeps_expiry(),
             ..WriteOptions::default()
         })
     }
 
+    fn keeps_expiry(&self) -> bool {
+        matches!(&self.ttl, Value::Text(text) if text.as_bytes() == KEEP)
+    }
+
     fn expiry(&self) -> Result<Option<Expiry>, FieldError> {
         let ttl = number(&self.ttl, parse_ttl)
+            .filter(|_| !self.keeps_expiry())
             .map(|ttl| ttl.ok_or_else(|| FieldError::new("ttl", BAD_TTL.to_owned())));
         let ends = number(&self.ends, parse_expiry_time)
             .map(|ends| ends.ok_or_else(|| FieldError::new("ends", BAD_EXPIRY_TIME.to_owned())));

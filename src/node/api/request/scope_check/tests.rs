@@ -30,6 +30,8 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("POST DELETE", "/delete?key=KEY", r#"{"key":"app1/a"}"#, Rule::Keys),
     ("POST DELETE", "/delete", r#"{"key":"KEY"}"#, Rule::Keys),
     ("POST DELETE", "/delete?prefix=KEY&start=app1/a", "", Rule::Keys),
+    ("POST", "/incr?key=KEY", "", Rule::Keys),
+    ("POST", "/expire?key=KEY&ttl=1", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY&delimiter=/&reverse", "", Rule::Keys),
     ("GET HEAD", "/scan?start=KEY&end=KEYz&count", "", Rule::Keys),

@@ -1,0 +1,217 @@
+//! Pure. The counter workload: mostly increments, mixed with changes of expiry, puts and reads of the same key, all
+//! with majority quorums.
+
+use serde::Deserialize;
+
+use super::call::{CounterCall, CounterOp, CounterResult, NEVER_MS, PUT_STEP};
+use crate::base::condition::update::parse_integer;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::checker::encoding::Keys;
+use crate::checker::record::Outcome;
+use crate::checker::response::{Reply, write_outcome};
+use crate::http::client::put_query_value;
+use crate::http::request::Method;
+use crate::remote::Request;
+
+/// The number of the first key of this workload. Other workloads use only lower numbers.
+pub(crate) const FIRST_KEY: u16 = 65_001;
+/// How far ahead an expiry time is that no run reaches, even with wrong clocks.
+const DISTANT_MS: u64 = 365 * 24 * 3600 * 1000;
+
+/// One client of the counter workload.
+pub(crate) struct CounterWorkload {
+    pub rng: fastrand::Rng,
+    keys: Keys,
+    /// The last response that has named a version.
+    last: Option<CounterCall>,
+    /// True once the nodes have acknowledged an increment.
+    is_supported: bool,
+}
+
+/// One request of the counter workload.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CounterRequest {
+    pub key: u16,
+    pub op: CounterOp,
+    /// The client's wall clock, in milliseconds since 1970.
+    pub wall_ms: u64,
+}
+
+/// The row that a read returns.
+#[derive(Deserialize)]
+struct ReadRow {
+    value: String,
+    version: String,
+    ends: Option<u64>,
+}
+
+impl CounterWorkload {
+    pub(crate) fn new(id: u16, seed: u64, keys: Keys) -> CounterWorkload {
+        CounterWorkload {
+            rng: fastrand::Rng::with_seed(seed.wrapping_mul(43) ^ u64::from(id)),
+            keys,
+            last: None,
+            is_supported: false,
+        }
+    }
+
+    /// Draws the next request for a key. `unique` must be a number above 0 that no other request uses. Until an
+    /// increment has succeeded, only increments are drawn, which older nodes refuse without writing anything.
+    pub(crate) fn next(&mut self, key: u16, unique: u64, wall_ms: u64) -> CounterRequest {
+        let last = self.last.filter(|it| it.key == key);
+        let last_value = last.and_then(|it| match it.result {
+            CounterResult::Applied { count: value, .. } | CounterResult::Saw { value, .. } => {
+                Some(value)
+            }
+            _ => None,
+        });
+        let ends_ms = match self.rng.u8(..8) {
+            0 => wall_ms + self.rng.u64(1..400),
+            1..4 => NEVER_MS,
+            _ => wall_ms + DISTANT_MS + unique,
+        };
+        let value = unique.cast_signed() * PUT_STEP;
+        let op = match self.rng.u8(..40) * u8::from(self.is_supported) {
+            0..22 => CounterOp::Increment { max: None, ends_ms },
+            22..26 => CounterOp::Increment {
+                max: last_value.map(|it| it + self.rng.i64(1..4)),
+                ends_ms,
+            },
+            roll @ 26..31 => CounterOp::Expire {
+                if_version: last.and_then(|it| it.version()).filter(|_| roll < 28),
+                ends_ms,
+            },
+            31 => CounterOp::Put { value, ends_ms },
+            32 => CounterOp::PutKeepingExpiry { value },
+            _ => CounterOp::Get,
+        };
+        CounterRequest { key, op, wall_ms }
+    }
+
+    pub(crate) fn request(&self, request: &CounterRequest) -> Request {
+        let name = self.keys.name(request.key);
+        let ends = |ends_ms| (ends_ms != NEVER_MS).then(|| format!("&ends={ends_ms}"));
+        let (path, value, parameters) = match request.op {
+            CounterOp::Increment { max, ends_ms } => (
+                "/incr",
+                None,
+                [ends(ends_ms), max.map(|it| format!("&max={it}"))],
+            ),
+            CounterOp::Expire {
+                if_version,
+                ends_ms,
+            } => {
+                let expiry = ends(ends_ms).or(Some("&ttl=none".to_owned()));
+                let condition = if_version.map(|it| format!("&if=present,{it}"));
+                ("/expire", None, [expiry, condition])
+            }
+            CounterOp::Put { value, ends_ms } => ("/put", Some(value), [ends(ends_ms), None]),
+            CounterOp::PutKeepingExpiry { value } => {
+                ("/put", Some(value), [Some("&ttl=keep".to_owned()), None])
+            }
+            // Only this form of a read shows the exact expiry time.
+            CounterOp::Get => ("/mget", None, [Some("&format=ndjson".to_owned()), None]),
+        };
+        let mut target = format!("{path}?consistency=quorum");
+        target.extend(parameters.into_iter().flatten());
+        if value.is_none() {
+            target.push_str("&key=");
+            put_query_value(&mut target, name.as_bytes());
+        }
+        let method = match request.op {
+            CounterOp::Get => Method::Get,
+            _ => Method::Post,
+        };
+        let body = value.map(|it| serde_json::json!({ "key": name, "value": it.to_string() }));
+        Request {
+            body: body.map(|it| it.to_string().into_bytes()),
+            ..Request::new(method, target)
+        }
+    }
+
+    /// Turns a reply into a history entry, or `None` if the reply says nothing about a version of the key. Fails if no
+    /// correct server can give this reply.
+    pub(crate) fn record_reply(
+        &mut self,
+        request: &CounterRequest,
+        (invoke, complete): (Instant, Instant),
+        reply: &Reply,
+    ) -> Result<Option<CounterCall>, String> {
+        let CounterRequest { key, op, wall_ms } = *request;
+        let result = match reply {
+            Reply::Nonsense(text) => return Err(text.clone()),
+            Reply::Lost => (op != CounterOp::Get).then_some(CounterResult::Unknown),
+            Reply::Unasked => None,
+            Reply::Answer { status, body, .. } if op == CounterOp::Get => {
+                read_result(*status, body)?
+            }
+            Reply::Answer {
+                status,
+                version,
+                body,
+            } => write_result(op, *status, *version, body)?,
+        };
+        let call = result.map(|result| CounterCall {
+            key,
+            invoke,
+            complete,
+            invoke_ms: wall_ms,
+            op,
+            result,
+        });
+        self.is_supported |= call.is_some_and(|it| it.is_applied());
+        self.last = call.filter(|it| it.version().is_some()).or(self.last);
+        Ok(call)
+    }
+}
+
+/// True if the reply says that the node, or another member, runs a version without these requests.
+pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
+    matches!(reply, Reply::Answer { status: 404 | 503, body, .. }
+        if body.starts_with(b"no such endpoint") || body.starts_with(b"/incr, "))
+}
+
+fn read_result(status: u16, body: &[u8]) -> Result<Option<CounterResult>, String> {
+    let line = body.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    // The response names no version for a key without a value.
+    if status >= 500 || status == 200 && (line.is_empty() || line.starts_with(b"{\"end\"")) {
+        return Ok(None);
+    }
+    let row = serde_json::from_slice::<ReadRow>(line).ok();
+    let seen = row.filter(|_| status == 200).and_then(|row| {
+        Some(CounterResult::Saw {
+            version: Version::parse(row.version.as_bytes())?,
+            value: parse_integer(row.value.as_bytes())?,
+            ends_ms: row.ends.unwrap_or(NEVER_MS),
+        })
+    });
+    seen.map(Some)
+        .ok_or_else(|| "an answer that no read gets".to_owned())
+}
+
+fn write_result(
+    op: CounterOp,
+    status: u16,
+    version: Option<Version>,
+    body: &[u8],
+) -> Result<Option<CounterResult>, String> {
+    let named = version.unwrap_or_default();
+    let applied = |count| CounterResult::Applied {
+        version: named,
+        count,
+    };
+    Ok(match (op, status, parse_integer(body)) {
+        (CounterOp::Increment { .. }, 200, Some(count @ 1..)) => Some(applied(count)),
+        (CounterOp::Increment { .. }, 200, _) => {
+            return Err("a number that no increment gets".to_owned());
+        }
+        (CounterOp::Expire { .. }, 404, _) => Some(CounterResult::Absent(named)),
+        (_, 412, _) => Some(CounterResult::Unmet(named)),
+        _ => match write_outcome("OK", status, version, body)? {
+            Outcome::Acked(_) => Some(applied(0)),
+            Outcome::Unknown => Some(CounterResult::Unknown),
+            Outcome::NotApplied => None,
+        },
+    })
+}

@@ -1,0 +1,95 @@
+//! Pure. Combines the increments that wait for one key into one row.
+//!
+//! The increments are applied in order of arrival, and the row holds the last result. The last increment gets the
+//! ballot as its version, and the others get the timestamps directly below it, which the proposer has reserved. Each
+//! increment remembers its result under the ballot, so that a later round that finds the row answers with that result
+//! instead of applying the increment again.
+
+use super::request::{Applied, Attempt, CurrentRow, Request};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::CounterBug;
+use crate::base::record::{OwnedEntry, State};
+use crate::base::row_meta::{Lineage, RowMeta};
+use crate::base::version::Version;
+
+/// The increments that share one row.
+pub(super) struct SharedIncrements {
+    /// The position of each increment among the requests, and its result, in the order in which they are applied.
+    results: Vec<(usize, i64)>,
+    ends_ms: Option<u64>,
+}
+
+impl SharedIncrements {
+    /// Applies up to `count_max` of the increments to `current`. An increment that is rejected at its turn is left out,
+    /// and is evaluated again on the chosen row. While increments are in doubt, no others are included.
+    pub(super) fn collect<A>(
+        requests: &[Request<A>],
+        current: &CurrentRow<'_>,
+        count_max: u64,
+        now_ms: u64,
+    ) -> SharedIncrements {
+        let is_in_doubt = requests.iter().any(Request::is_proposed);
+        let (mut count, mut ends_ms) = (current.count, current.ends_ms);
+        let mut is_present = current.is_present();
+        let mut results = Vec::new();
+        for (at, request) in requests.iter().enumerate() {
+            let increment = request.update.increment();
+            let increment = increment.filter(|_| request.is_proposed() == is_in_doubt);
+            let Some(Ok(sum)) = increment.map(|it| it.add_to(count)) else {
+                continue;
+            };
+            if !is_present || injected_bugs::is_counter_bug(CounterBug::ExpiryReplaced) {
+                ends_ms = request.proposed_meta().ends_ms;
+            }
+            // An increment may create a value that has expired already. The next one then starts from 0 again.
+            is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
+            count = Some(if is_present { sum } else { 0 });
+            results.push((at, sum));
+            if results.len() as u64 >= count_max {
+                break;
+            }
+        }
+        SharedIncrements { results, ends_ms }
+    }
+
+    /// Builds the row, and records it as an attempt of every request that it concerns.
+    pub(super) fn propose<A>(
+        self,
+        requests: &mut [Request<A>],
+        ballot: Version,
+        lineage: Option<Lineage>,
+    ) -> OwnedEntry {
+        let stored = match injected_bugs::is_counter_bug(CounterBug::IncrementsLost) {
+            true => self.results.first(),
+            false => self.results.last(),
+        };
+        let stored = stored.map_or(0, |(_, count)| *count);
+        let meta = RowMeta {
+            ends_ms: self.ends_ms,
+            mark: None,
+            lineage,
+        };
+        let row = meta.wrap(ballot, State::text(&stored.to_string()));
+        let ballot = row.version;
+        // A request in doubt that this row leaves out has certainly had no effect if this row is chosen.
+        for request in requests.iter_mut().filter(|it| it.is_proposed()) {
+            request.attempts.push(Attempt {
+                ballot,
+                applied: None,
+            });
+        }
+        for (later, (at, count)) in (0..).zip(self.results.into_iter().rev()) {
+            let is_repeated = injected_bugs::is_counter_bug(CounterBug::NumberRepeated);
+            let applied = Some(Applied {
+                version: Version {
+                    hlc: ballot.hlc - later,
+                    ..ballot
+                },
+                count: Some(if is_repeated { stored } else { count }),
+            });
+            requests[at].attempts.pop_if(|it| it.ballot == ballot);
+            requests[at].attempts.push(Attempt { ballot, applied });
+        }
+        row
+    }
+}

@@ -1,0 +1,131 @@
+//! Tests of increments that share a round, when the round succeeds and when it is preempted.
+
+use super::*;
+use crate::base::condition::update::{Effect, Increment};
+use crate::base::record::State;
+
+type Queue = CasQueue<usize, ()>;
+
+fn version(hlc: u64) -> Version {
+    Version { hlc, origin: 1 }.with_meta(true)
+}
+
+/// Returns a row that a round has first written with the timestamp `first`.
+fn row(value: &str, first: u64) -> OwnedEntry {
+    let (first, base) = (version(first), Version::ZERO);
+    let meta = RowMeta {
+        lineage: Some(Lineage { first, base }),
+        ..RowMeta::default()
+    };
+    meta.wrap(first, State::text(value))
+}
+
+/// Queues one increment by 1 for each upper bound, and begins a step.
+fn add(queue: &mut Queue, bounds: &[i64]) {
+    for (waiter, &max) in bounds.iter().enumerate() {
+        let proposal = Proposal {
+            condition: Condition::Any,
+            needed: 2,
+            change: RowMeta::default().wrap(Version::ZERO, State::text("")),
+        };
+        let update = Update {
+            effect: Effect::Increment(Increment { by: 1, min: 0, max }),
+            if_present: false,
+        };
+        queue.enqueue(waiter, (proposal, update), Instant(1));
+    }
+    assert!(queue.begin(Instant(0)));
+}
+
+fn propose(queue: &mut Queue, state: &OwnedEntry, ballot: u64) -> OwnedEntry {
+    queue
+        .build_proposal(Some(state), version(ballot), 0, true)
+        .0
+}
+
+/// Reports the row as chosen, and returns its value and the decisions.
+fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<Decision<()>>) {
+    queue.on_chosen(Some(row), 0);
+    let value = row.as_entry().client_view(0).0.value().unwrap();
+    let decisions = std::iter::from_fn(|| queue.next_result()).map(|(_, it)| it);
+    (
+        String::from_utf8(value.to_vec()).unwrap(),
+        decisions.collect(),
+    )
+}
+
+fn counted(hlc: u64, count: i64) -> Decision<()> {
+    Decision::Counted(version(hlc), count)
+}
+
+#[test]
+fn increments_share_a_row_and_get_their_own_numbers_and_versions() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9, 6, 9]);
+    let proposed = propose(&mut queue, &row("5", 10), 20);
+    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(20));
+    let decisions = vec![counted(19, 6), beyond, counted(20, 7)];
+    assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
+}
+
+#[test]
+fn no_increment_gets_a_version_below_the_row_that_it_follows() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9, 9, 9]);
+    let proposed = propose(&mut queue, &row("5", 18), 20);
+    let decisions = vec![counted(19, 6), counted(20, 7)];
+    assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
+    assert!(queue.has_active());
+}
+
+#[test]
+fn a_preempted_round_that_finds_its_own_row_does_not_count_again() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9, 9]);
+    let preempted = propose(&mut queue, &row("5", 10), 20);
+    add(&mut queue, &[9]);
+    let again = propose(&mut queue, &preempted, 30);
+    let decisions = vec![counted(19, 6), counted(20, 7)];
+    assert_eq!(choose(&mut queue, &again), ("7".to_owned(), decisions));
+    assert!(
+        queue.has_active(),
+        "the third increment gets the next round"
+    );
+}
+
+#[test]
+fn the_attempt_that_takes_effect_determines_the_answers() {
+    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(30));
+    for (finds_first, value, decisions) in [
+        (true, "7", vec![counted(19, 6), counted(20, 7)]),
+        (false, "7", vec![counted(30, 7), beyond]),
+    ] {
+        let mut queue = Queue::default();
+        add(&mut queue, &[7, 7]);
+        let first = propose(&mut queue, &row("5", 10), 20);
+        let second = propose(&mut queue, &row("6", 15), 30);
+        let third = propose(&mut queue, if finds_first { &first } else { &second }, 40);
+        assert_eq!(choose(&mut queue, &third), (value.to_owned(), decisions));
+    }
+}
+
+#[test]
+fn increments_that_a_later_write_hides_are_unknown_and_not_repeated() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[99, 99]);
+    propose(&mut queue, &row("5", 10), 20);
+    let again = propose(&mut queue, &row("8", 25), 30);
+    let decisions = vec![Decision::Cas(CasResult::Unknown); 2];
+    assert_eq!(choose(&mut queue, &again), ("8".to_owned(), decisions));
+}
+
+#[test]
+fn waiting_increments_have_their_own_limit() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9; INCREMENTS_PER_KEY_MAX - 1]);
+    let increment = queue.active[0].update;
+    assert!(queue.has_capacity_for(Condition::Any, increment));
+    add(&mut queue, &[9]);
+    assert!(!queue.has_capacity_for(Condition::Any, increment));
+    assert!(queue.has_capacity_for(Condition::Any, Update::default()));
+}

@@ -1,0 +1,88 @@
+//! Pure. Decodes `POST /incr` and `POST /expire`, which change a key's row without sending a value.
+
+use super::op::Op;
+use super::write_options::WriteOptions;
+use super::{BadBody, check_new_key, key_from_query, level, parameters, routes};
+use crate::base::condition::Condition;
+use crate::base::condition::update::{Increment, parse_integer};
+use crate::http::fields;
+use crate::http::request::Request;
+use crate::node::api::response::error::ApiError;
+
+const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
+const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
+const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
+                              would be counted again";
+const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
+const NO_EXPIRY: &str = "/expire needs a ttl such as 30m, ttl=none to remove the expiry, or ends";
+
+/// Decodes `POST /incr`.
+pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
+    let [key, by, min, max, ttl, ends, consistency, replicas] =
+        parameters(request, &routes::INCR_PARAMS)?;
+    let key = key_from_query(key)?;
+    check_new_key(&key)?;
+    let integer = |text: Option<&[u8]>, default| {
+        let number = text.map_or(Some(default), parse_integer);
+        number.ok_or(ApiError::BadParameter(BAD_NUMBER))
+    };
+    let increment = Increment {
+        by: integer(by.as_deref(), 1)?,
+        min: integer(min.as_deref(), i64::MIN)?,
+        max: integer(max.as_deref(), i64::MAX)?,
+    };
+    if increment.min > increment.max {
+        return Err(ApiError::BadParameter(EMPTY_RANGE));
+    }
+    if fields::values(request.fields, "Idempotency-Key")
+        .next()
+        .is_some()
+    {
+        return Err(ApiError::BadCondition(NO_IDEMPOTENCY));
+    }
+    let options = [ttl.as_deref(), ends.as_deref(), None];
+    let mut write_options =
+        WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
+    if write_options.keeps_expiry {
+        return Err(ApiError::BadParameter(NOTHING_TO_KEEP));
+    }
+    write_options.condition = Some(Condition::Any);
+    Ok(Op::Increment {
+        key,
+        increment,
+        write_options,
+    })
+}
+
+/// Decodes `POST /expire`.
+pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
+    let [key, ttl, ends, condition, consistency, replicas] =
+        parameters(request, &routes::EXPIRE_PARAMS)?;
+    let key = key_from_query(key)?;
+    let removes = ttl.as_deref() == Some(b"none");
+    let options = [
+        ttl.as_deref().filter(|_| !removes),
+        ends.as_deref(),
+        condition.as_deref(),
+    ];
+    let mut write_options =
+        WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
+    if write_options.expiry.is_some() == removes {
+        return Err(ApiError::BadParameter(NO_EXPIRY));
+    }
+    write_options.condition.get_or_insert(Condition::Any);
+    Ok(Op::Expire {
+        key,
+        write_options: write_options.merge(&WriteOptions::default(), Some(request.fields))?,
+    })
+}
+
+/// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.
+pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BadBody> {
+    match request.body.is_empty() {
+        true => Ok(()),
+        false => Err(BadBody::new(
+            "/incr and /expire take no body; give the key and the options in the query",
+        )),
+    }
+}
