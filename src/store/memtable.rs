@@ -125,6 +125,11 @@ impl Memtable {
         self.map.len() as u64
     }
 
+    /// Frees the keys and values at once, and the tree as the returned iterator is consumed, one entry per item.
+    pub(super) fn into_freeing(self) -> impl Iterator<Item = ()> + use<> {
+        self.map.into_iter().map(drop)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
     }

@@ -14,6 +14,7 @@ use super::job::JobError;
 use super::new_tables::NewTables;
 use super::pace::Pace;
 use crate::base::limits::MEMTABLE_BYTES_LARGE;
+use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, TableMeta};
@@ -23,6 +24,8 @@ use crate::store::space::disk_space::DiskSpace;
 
 /// The number of entries that are copied to the writer between two checks of the time quantum.
 const STEP_ENTRIES: usize = 32;
+/// The number of entries of a flushed memtable that are freed between two yields, which takes about one time quantum.
+const FREE_STEP_ENTRIES: usize = 4096;
 
 impl Store {
     /// Flushes the oldest frozen memtable, if there is one.
@@ -58,9 +61,9 @@ impl Store {
         self.install_tables(&[], vec![(0, table)], |state| {
             state.frozen.drain(..count);
         });
-        drop(memtables);
-        if bytes >= MEMTABLE_BYTES_LARGE {
-            self.rt.trim_heap();
+        match bytes >= MEMTABLE_BYTES_LARGE {
+            true => self.rt.spawn(free_in_steps(self.rt.clone(), memtables)),
+            false => drop(memtables),
         }
         self.scheduler.flush_is_blocked.set(false);
         self.update_admission();
@@ -105,5 +108,55 @@ impl Store {
             .join()
             .await
             .map_err(JobError::Disk)
+    }
+}
+
+/// Frees flushed memtables, except those that a reader still holds. Freeing a tree of 100 000 keys in one step would
+/// keep requests waiting for about 5 ms.
+async fn free_in_steps(rt: Rt, memtables: Vec<Rc<RefCell<Memtable>>>) {
+    for memtable in memtables.into_iter().filter_map(Rc::into_inner) {
+        let mut entries = memtable.into_inner().into_freeing();
+        while entries.nth(FREE_STEP_ENTRIES - 1).is_some() {
+            rt.yield_now().await;
+        }
+    }
+    rt.trim_heap();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
+    use super::*;
+    use crate::base::record::{Entry, State};
+    use crate::base::version::Version;
+    use crate::rt::sim::World;
+
+    #[test]
+    fn a_flushed_memtable_is_freed_in_steps_unless_a_reader_holds_it() {
+        const STEPS: usize = 3;
+        let entry = Entry {
+            version: Version { hlc: 1, origin: 0 },
+            state: State::text("v"),
+        };
+        let filled = || {
+            let mut memtable = Memtable::default();
+            for key in 0..STEPS * FREE_STEP_ENTRIES {
+                memtable.insert(&key.to_be_bytes(), entry, false, 1);
+            }
+            Rc::new(RefCell::new(memtable))
+        };
+        let world = World::new(1);
+        let rt = world.boot(1, 1).remove(0);
+        let (read, mut polls) = (filled(), 0);
+        let mut freeing = pin!(free_in_steps(rt.clone(), vec![Rc::clone(&read), filled()]));
+        let counted = poll_fn(|cx| {
+            polls += 1;
+            freeing.as_mut().poll(cx)
+        });
+        world.run(&rt, counted);
+        assert!(polls > STEPS, "{polls} polls");
+        assert_eq!(read.borrow().entries() as usize, STEPS * FREE_STEP_ENTRIES);
     }
 }
