@@ -1,8 +1,8 @@
 //! The consistency level of a request: how many replicas it waits for.
 
-/// The consistency level that a request chooses with `?consistency=`, `?w=` or `?r=`.
+/// A consistency level that counts the replicas of all zones alike. Its list of variants is released.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ConsistencyLevel {
+pub enum GlobalLevel {
     /// The W or R that is configured for the node.
     #[default]
     Default,
@@ -12,30 +12,72 @@ pub enum ConsistencyLevel {
     Exactly(u16),
 }
 
-impl ConsistencyLevel {
+impl GlobalLevel {
     /// Returns the number of replicas that this level requires with the replication factor `replication_factor`, or
     /// `None` if that number is not between 1 and `replication_factor`.
     #[must_use]
     pub fn needed(self, default: u16, replication_factor: u16) -> Option<u16> {
         let needed = match self {
-            ConsistencyLevel::Default => default,
-            ConsistencyLevel::One => 1,
-            ConsistencyLevel::Quorum => replication_factor / 2 + 1,
-            ConsistencyLevel::All => replication_factor,
-            ConsistencyLevel::Exactly(needed) => needed,
+            GlobalLevel::Default => default,
+            GlobalLevel::One => 1,
+            GlobalLevel::Quorum => replication_factor / 2 + 1,
+            GlobalLevel::All => replication_factor,
+            GlobalLevel::Exactly(needed) => needed,
         };
         (1..=replication_factor).contains(&needed).then_some(needed)
     }
+}
+
+/// The consistency level that a request chooses with `?consistency=`, `?w=` or `?r=`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ConsistencyLevel {
+    /// What is configured for the node.
+    #[default]
+    Default,
+    One,
+    Quorum,
+    All,
+    Exactly(u16),
+    /// A majority of the replicas in the zone of the node that takes the request.
+    LocalQuorum,
+}
+
+impl ConsistencyLevel {
+    /// The names of the levels, for error messages.
+    pub(crate) const NAMES: &str = "one, quorum, local_quorum or all";
 
     /// Parses the value of `?consistency=`.
-    #[must_use]
-    pub fn parse(text: &[u8]) -> Option<ConsistencyLevel> {
+    pub(crate) fn parse(text: &[u8]) -> Option<ConsistencyLevel> {
         match text {
             b"one" => Some(ConsistencyLevel::One),
             b"quorum" => Some(ConsistencyLevel::Quorum),
+            b"local_quorum" => Some(ConsistencyLevel::LocalQuorum),
             b"all" => Some(ConsistencyLevel::All),
             _ => None,
         }
+    }
+
+    /// Returns this level as a [`GlobalLevel`], or `None` if it counts the replicas of one zone.
+    pub(crate) fn global(self) -> Option<GlobalLevel> {
+        Some(match self {
+            ConsistencyLevel::Default => GlobalLevel::Default,
+            ConsistencyLevel::One => GlobalLevel::One,
+            ConsistencyLevel::Quorum => GlobalLevel::Quorum,
+            ConsistencyLevel::All => GlobalLevel::All,
+            ConsistencyLevel::Exactly(needed) => GlobalLevel::Exactly(needed),
+            ConsistencyLevel::LocalQuorum => return None,
+        })
+    }
+
+    /// Returns W and R of a node that has this level as its setting. `configured` applies unless the level names a
+    /// number of all replicas.
+    pub(crate) fn quorums(self, configured: (u16, u16), replication_factor: u16) -> (u16, u16) {
+        let needed = |default| {
+            let global = self.global();
+            let needed = global.and_then(|level| level.needed(default, replication_factor));
+            needed.unwrap_or(default)
+        };
+        (needed(configured.0), needed(configured.1))
     }
 }
 
@@ -46,12 +88,12 @@ mod tests {
     #[test]
     fn levels_are_numbers_between_one_and_all() {
         for (level, of_one, of_three, of_four) in [
-            (ConsistencyLevel::Default, Some(1), Some(1), Some(1)),
-            (ConsistencyLevel::One, Some(1), Some(1), Some(1)),
-            (ConsistencyLevel::Quorum, Some(1), Some(2), Some(3)),
-            (ConsistencyLevel::All, Some(1), Some(3), Some(4)),
-            (ConsistencyLevel::Exactly(3), None, Some(3), Some(3)),
-            (ConsistencyLevel::Exactly(0), None, None, None),
+            (GlobalLevel::Default, Some(1), Some(1), Some(1)),
+            (GlobalLevel::One, Some(1), Some(1), Some(1)),
+            (GlobalLevel::Quorum, Some(1), Some(2), Some(3)),
+            (GlobalLevel::All, Some(1), Some(3), Some(4)),
+            (GlobalLevel::Exactly(3), None, Some(3), Some(3)),
+            (GlobalLevel::Exactly(0), None, None, None),
         ] {
             let needed = [1, 3, 4].map(|replication_factor| level.needed(1, replication_factor));
             assert_eq!(needed, [of_one, of_three, of_four], "{level:?}");

@@ -191,7 +191,17 @@ pub(crate) enum CounterBug {
     ExpiryUnchanged,
 }
 
+/// Injectable bugs in `local_quorum`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ZoneBug {
+    /// One replica of the zone is enough for a request.
+    OneReplicaSuffices,
+    /// A membership change keeps each row on enough replicas of the cluster, but not of each zone.
+    StreamsIgnoreZones,
+}
+
 thread_local! {
+    static INJECTED_ZONE_BUG: Cell<Option<ZoneBug>> = const { Cell::new(None) };
     static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
     static INJECTED_PURGE_BUG: Cell<Option<PurgeBug>> = const { Cell::new(None) };
     static INJECTED_COUNTER_BUG: Cell<Option<CounterBug>> = const { Cell::new(None) };
@@ -217,6 +227,17 @@ pub(crate) fn inject_counter_bug(bug: Option<CounterBug>) {
 /// Like [`is_active`], but for a [`CounterBug`].
 pub(crate) fn is_counter_bug(bug: CounterBug) -> bool {
     cfg!(test) && INJECTED_COUNTER_BUG.get() == Some(bug)
+}
+
+/// Like [`inject`], but for a [`ZoneBug`].
+#[cfg(test)]
+pub(crate) fn inject_zone_bug(bug: Option<ZoneBug>) {
+    INJECTED_ZONE_BUG.set(bug);
+}
+
+/// Like [`is_active`], but for a [`ZoneBug`].
+pub(crate) fn is_zone_bug(bug: ZoneBug) -> bool {
+    cfg!(test) && INJECTED_ZONE_BUG.get() == Some(bug)
 }
 
 /// Switches one bug on for this thread, or all bugs off with `None`. It has no effect in a release build.

@@ -17,7 +17,7 @@ pub mod follow {
 }
 
 pub mod level {
-    pub use crate::base::consistency::ConsistencyLevel as Level;
+    pub use crate::base::consistency::GlobalLevel as Level;
 }
 
 pub mod planted {
@@ -59,7 +59,7 @@ pub(crate) mod in_limits {
 mod methods {
     use crate::base::budget::{Budget, WaitQueue};
     use crate::base::condition::Condition;
-    use crate::base::consistency::ConsistencyLevel;
+    use crate::base::consistency::{ConsistencyLevel, GlobalLevel};
     use crate::base::record::{Entry, OwnedEntry, State};
     use crate::base::row_meta::RowMeta;
     use crate::base::slices::Slices;
@@ -97,10 +97,10 @@ mod methods {
         }
     }
 
-    impl ConsistencyLevel {
+    impl GlobalLevel {
         #[doc(hidden)]
-        pub fn of_word(text: &[u8]) -> Option<ConsistencyLevel> {
-            Self::parse(text)
+        pub fn of_word(text: &[u8]) -> Option<GlobalLevel> {
+            ConsistencyLevel::parse(text)?.global()
         }
     }
 

@@ -10,7 +10,7 @@ use super::record::{Outcome, ReadKind};
 use super::request::{ClientRequest, Operation};
 use super::response::{Reply, value_got, write_outcome};
 use crate::base::condition::Condition;
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::remote::Request;
@@ -94,7 +94,7 @@ impl CasWorkload {
 
     #[must_use]
     pub fn request(&self, op: &CasOp) -> Request {
-        let (operation, level) = (op.operation.clone(), ConsistencyLevel::Quorum);
+        let (operation, level) = (op.operation.clone(), GlobalLevel::Quorum);
         let mut request = ClientRequest {
             ask: operation,
             level,

@@ -7,7 +7,7 @@ use super::encoding::Encoding;
 use super::history::{Outcome, ReadKind, Record, RecordedOp};
 use super::request::{ClientRequest, Operation, Rows};
 use super::response::{Reply, recorded_ops};
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -114,12 +114,12 @@ impl Client {
         };
         let level = match self.rng.u8(..100) < odds.explicit {
             true => match self.rng.u8(..4) {
-                0 => ConsistencyLevel::One,
-                1 => ConsistencyLevel::Quorum,
-                2 => ConsistencyLevel::All,
-                _ => ConsistencyLevel::Exactly(self.rng.u16(1..=self.config.copies)),
+                0 => GlobalLevel::One,
+                1 => GlobalLevel::Quorum,
+                2 => GlobalLevel::All,
+                _ => GlobalLevel::Exactly(self.rng.u16(1..=self.config.copies)),
             },
-            false => ConsistencyLevel::Default,
+            false => GlobalLevel::Default,
         };
         ClientRequest { ask, level }
     }
@@ -212,9 +212,9 @@ mod tests {
         ClientRequest {
             ask: ask.clone(),
             level: if is_last {
-                ConsistencyLevel::One
+                GlobalLevel::One
             } else {
-                ConsistencyLevel::Default
+                GlobalLevel::Default
             },
         }
     }

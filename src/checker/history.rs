@@ -14,6 +14,8 @@
 //!   for a value that an earlier read has returned: it is on at least one replica, or on half of the replicas if a
 //!   majority `get` returned it (on N - R + 1 unless [`Rules::ordered`]).
 //! - A write to a majority is newer than every write that a majority acknowledged before it began ([`Rules::ordered`]).
+//! - A `local_quorum` read returns what a `local_quorum` write in the same zone has acknowledged, or something newer,
+//!   and of two such writes the later is newer.
 //! - Once all faults are healed, each replica holds everything that was acknowledged or ever read, and all replicas are
 //!   equal. A deletion has a version too, so a deleted key stays deleted until it is written again.
 //!
@@ -29,11 +31,21 @@ use crate::base::version::Version;
 
 /// Checks that one register per key explains the whole history.
 pub fn check(history: &[Record], rules: &Rules) -> Result<(), Anomaly> {
+    check_with_zones(history, rules, &|_| None)
+}
+
+/// Like [`check`], for a history with `local_quorum` requests. Their records have a quorum of 0, and `zone_of` returns
+/// the zone in which such a request was made.
+pub(crate) fn check_with_zones(
+    history: &[Record],
+    rules: &Rules,
+    zone_of: &dyn Fn(&Record) -> Option<usize>,
+) -> Result<(), Anomaly> {
     let keys: BTreeSet<u16> = history.iter().map(|record| record.key).collect();
     for key in keys {
         let of_key = |record: &&Record| record.key == key;
         let records: Vec<&Record> = history.iter().filter(of_key).collect();
-        let mut register = Register::new(records, *rules);
+        let mut register = Register::new(records, *rules, zone_of);
         register.check().map_err(|text| Anomaly { key, text })?;
     }
     Ok(())
@@ -43,6 +55,8 @@ pub fn check(history: &[Record], rules: &Rules) -> Result<(), Anomaly> {
 struct Register<'h> {
     records: Vec<&'h Record>,
     rules: Rules,
+    /// Returns the zone of a `local_quorum` request.
+    zone_of: &'h dyn Fn(&Record) -> Option<usize>,
     /// The possible states of the key. The first is the initial absence.
     states: Vec<State>,
     /// The index in `states` of each written value.
@@ -84,7 +98,11 @@ struct Observation {
 }
 
 impl<'h> Register<'h> {
-    fn new(records: Vec<&'h Record>, rules: Rules) -> Register<'h> {
+    fn new(
+        records: Vec<&'h Record>,
+        rules: Rules,
+        zone_of: &'h dyn Fn(&Record) -> Option<usize>,
+    ) -> Register<'h> {
         let absent = State {
             write: None,
             version: Some(Version::ZERO),
@@ -93,6 +111,7 @@ impl<'h> Register<'h> {
         Register {
             records,
             rules,
+            zone_of,
             states: vec![absent],
             by_value: BTreeMap::new(),
             order: OrderGraph::default(),
@@ -269,16 +288,24 @@ impl<'h> Register<'h> {
         let writes: Vec<(usize, usize)> = (0..)
             .zip(&self.states)
             .filter_map(|(state, of)| Some((state, of.write?)))
-            .filter(|(_, write)| 2 * self.records[*write].quorum > self.rules.copies)
             .collect();
+        let is_majority = |write: &Record| 2 * write.quorum > self.rules.copies;
         for &(a, earlier) in &writes {
             for &(b, later) in &writes {
-                let may_constrain = self.is_acked(earlier) && !self.is_refused(b);
-                if may_constrain && self.records[earlier].complete < self.records[later].invoke {
+                let (first, second) = (self.records[earlier], self.records[later]);
+                let overlap =
+                    is_majority(first) && is_majority(second) || self.share_zone(first, second);
+                let may_constrain = overlap && self.is_acked(earlier) && !self.is_refused(b);
+                if may_constrain && first.complete < second.invoke {
                     self.order.add(a, b, Reason::RealTime { earlier, later });
                 }
             }
         }
+    }
+
+    /// True if both records are of `local_quorum` requests in the same zone.
+    fn share_zone(&self, a: &Record, b: &Record) -> bool {
+        (self.zone_of)(a).is_some_and(|zone| (self.zone_of)(b) == Some(zone))
     }
 
     fn is_acked(&self, write: usize) -> bool {
@@ -384,6 +411,7 @@ impl<'h> Register<'h> {
             } => true,
             RecordedOp::Read { .. } | RecordedOp::Write { .. } => {
                 held_by + later.quorum > replication_factor
+                    || is_write && self.share_zone(earlier, later)
             }
         }
     }

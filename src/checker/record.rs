@@ -10,7 +10,7 @@ use crate::base::version::Version;
 pub struct Record {
     pub client: u16,
     pub key: u16,
-    /// The number of replicas that the request required (W or R).
+    /// The number of replicas that the request required (W or R), or 0 if it counted only those of one zone.
     pub quorum: u16,
     /// When the request was sent.
     pub invoke: Instant,

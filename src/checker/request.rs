@@ -2,7 +2,7 @@
 
 use super::encoding::{Encoding, value_text};
 use super::history::ReadKind;
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::base::version::Version;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
@@ -14,7 +14,7 @@ pub struct ClientRequest {
     /// The operation.
     pub ask: Operation,
     /// The consistency level.
-    pub level: ConsistencyLevel,
+    pub level: GlobalLevel,
 }
 
 /// A client operation. Keys and values are identified by number.
@@ -139,11 +139,11 @@ impl ClientRequest {
     /// Returns the query parameter for the consistency level.
     fn level_text(&self) -> String {
         match self.level {
-            ConsistencyLevel::Default => String::new(),
-            ConsistencyLevel::One => "&consistency=one".to_owned(),
-            ConsistencyLevel::Quorum => "&consistency=quorum".to_owned(),
-            ConsistencyLevel::All => "&consistency=all".to_owned(),
-            ConsistencyLevel::Exactly(needed) => {
+            GlobalLevel::Default => String::new(),
+            GlobalLevel::One => "&consistency=one".to_owned(),
+            GlobalLevel::Quorum => "&consistency=quorum".to_owned(),
+            GlobalLevel::All => "&consistency=all".to_owned(),
+            GlobalLevel::Exactly(needed) => {
                 let name = if self.ask.is_write() { "w" } else { "r" };
                 format!("&{name}={needed}")
             }
@@ -193,25 +193,25 @@ mod tests {
         for (ask, level, keys, line) in [
             (
                 Operation::get(1, ReadKind::Get),
-                ConsistencyLevel::Exactly(2),
+                GlobalLevel::Exactly(2),
                 Keys::Odd,
                 "GET /get?key=k1%26%2B%20%25/%22%C3%A9&r=2",
             ),
             (
                 put,
-                ConsistencyLevel::All,
+                GlobalLevel::All,
                 Keys::Odd,
                 "POST /put?&consistency=all",
             ),
             (
                 scan,
-                ConsistencyLevel::Default,
+                GlobalLevel::Default,
                 Keys::Odd,
                 "GET /scan?start=k0&end=k3&limit=2",
             ),
             (
                 Operation::Delete { key: 3 },
-                ConsistencyLevel::Exactly(2),
+                GlobalLevel::Exactly(2),
                 prefixed(),
                 "POST /delete?key=kvstore-verify:1:00003&w=2",
             ),
@@ -227,7 +227,7 @@ mod tests {
             after: Version { hlc: 10, origin: 2 },
             how: ReadKind::Get,
         };
-        let request_text = text(with_min_version, ConsistencyLevel::Default, Keys::Odd);
+        let request_text = text(with_min_version, GlobalLevel::Default, Keys::Odd);
         assert!(request_text.contains("X-KV-After: 000000000000000a.00000002\r\n"));
     }
 }

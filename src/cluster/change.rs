@@ -7,11 +7,12 @@
 //! 3. Check the nodes' reports: the nodes involved must be reachable, members must be complete, joining nodes must be
 //!    empty, and receivers must have enough disk space.
 
+mod settings;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::REPLICAS_MAX;
 use super::epoch::{Configuration, Epoch, MemberConfig};
 use super::epoch_rpc::Report;
 use super::placement::Placement;
@@ -35,7 +36,7 @@ pub struct ChangeRequest {
     /// Maps the name of each replaced member to the name of its replacement. The names are equal for a member with a
     /// new disk.
     pub replace: BTreeMap<String, String>,
-    /// The settings to change. A key is `n`, `virtual_nodes`, or `zone:` followed by a member's name.
+    /// The settings to change. A key is `n`, `replicas`, `virtual_nodes`, or `zone:` followed by a member's name.
     pub set: BTreeMap<String, Setting>,
     /// The members in `remove` and `replace` whose disks are lost.
     pub lost: Vec<String>,
@@ -54,6 +55,10 @@ pub enum Setting {
 
 /// The [`ReportFailure::why`] of a node that has replied, but runs a release without epochs.
 pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
+
+/// The [`ReportFailure::why`] of a node that has replied, but runs a release that cannot place replicas by zone.
+pub(crate) const NO_ZONE_REPLICAS: &str =
+    "its version is too old for replicas per zone; upgrade it";
 
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -262,6 +267,19 @@ fn refused<T>(why: String) -> Result<T, ChangeError> {
     Err(ChangeError::Refused(why))
 }
 
+/// Returns the refusal for a member that is too old for a change, or may be. `why` is why it has sent no report.
+fn unsupported_member(name: &str, why: &str) -> String {
+    match why {
+        EARLIER_VERSION => {
+            format!("{name} must run kvstore 0.7.0 or later before members can change: {why}")
+        }
+        NO_ZONE_REPLICAS => format!("{name} cannot take part: {why}"),
+        _ => format!(
+            "{name} cannot be reached ({why}); start it, so that its version can be checked before members change"
+        ),
+    }
+}
+
 /// The inputs for planning one change.
 struct Planner<'a> {
     current: &'a Epoch,
@@ -327,8 +345,8 @@ impl Planner<'_> {
                 .unwrap_or_default();
             let since = current.number + 1;
             let (zone, token_name) = match before {
-                Some(before) => (before.zone.clone(), before.place.clone()),
-                None if taken().any(|config| config.place == *name) => {
+                Some(before) => (before.zone.clone(), before.token_name().to_owned()),
+                None if taken().any(|config| config.token_name() == name) => {
                     (zone, format!("{name}#{since}"))
                 }
                 None => (zone, name.clone()),
@@ -349,10 +367,7 @@ impl Planner<'_> {
             });
         }
         next.seats.sort_by(|a, b| a.name.cmp(&b.name));
-        request
-            .set
-            .iter()
-            .try_for_each(|(name, value)| apply_setting(&mut next, name, &value.text()))?;
+        settings::apply(request, &current.list, &mut next)?;
         if next == current.list {
             return refused(format!("{}: that is so already", request.description()));
         }
@@ -390,15 +405,7 @@ impl Planner<'_> {
                 may_be_old: true,
             })) = self.reports.get(&config.name)
             {
-                let name = &config.name;
-                return refused(match why == EARLIER_VERSION {
-                    true => format!(
-                        "{name} must run kvstore 0.7.0 or later before members can change: {why}"
-                    ),
-                    false => format!(
-                        "{name} cannot be reached ({why}); start it, so that its version can be checked before members change"
-                    ),
-                });
+                return refused(unsupported_member(&config.name, why));
             }
         }
         let all = epoch.list.seats.len();
@@ -578,33 +585,6 @@ pub fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
         "nothing was changed: {replies} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
          start those that are left with -reform"
     ))
-}
-
-/// Applies one entry of [`ChangeRequest::set`] to a configuration.
-fn apply_setting(config: &mut Configuration, name: &str, value: &str) -> Result<(), ChangeError> {
-    let number = |max: u32| {
-        let number = value
-            .parse()
-            .ok()
-            .filter(|number| (1..=max).contains(number));
-        number.ok_or_else(|| ChangeError::Bad(format!("{name} is a whole number from 1 to {max}")))
-    };
-    match (name, name.strip_prefix("zone:").map(ring_name)) {
-        ("n", _) => config.n = number(REPLICAS_MAX as u32)? as u16,
-        ("virtual_nodes" | "virtual-nodes", _) => {
-            config.virtual_nodes = number(super::ring::VIRTUAL_NODES_MAX)?
-        }
-        (_, Some(member)) => match config.seats.iter_mut().find(|entry| entry.name == member) {
-            Some(entry) => value.clone_into(&mut entry.zone),
-            None => return refused(format!("{member:.80?} is no member")),
-        },
-        _ => {
-            return Err(ChangeError::Bad(format!(
-                "{name:.80?} cannot be set; n, virtual-nodes and zone:HOST:PORT can"
-            )));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

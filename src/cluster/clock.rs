@@ -19,6 +19,9 @@
 //! median is the middle clock that is nearer to the local one, because two members that disagree cannot tell which of
 //! them is wrong.
 //!
+//! While too few clocks of the cluster are known, as when the other zones are cut off, the median of more than half of
+//! the clocks in this node's zone decides instead. The zone never overrules what the whole cluster has found.
+//!
 //! A node that refuses writes does not resume them for lack of evidence. In that state, the median is the middle clock
 //! that is farther from the local one. While too few clocks are known, the majority's last known time is extrapolated
 //! with the local monotonic clock.
@@ -71,6 +74,10 @@ pub struct SkewDetector {
     samples: Vec<Option<Sample>>,
     /// The number of members, including this node.
     members: usize,
+    /// The other members in this node's zone.
+    zone: Vec<NodeId>,
+    /// True if the majority's time was last taken from the clocks of this node's zone alone.
+    follows_zone: bool,
     /// For each member, whether its skew has been logged and is not yet resolved.
     skew_logged: Vec<bool>,
     /// The local wall clock minus the local monotonic clock, at the last check.
@@ -104,6 +111,8 @@ impl SkewDetector {
         SkewDetector {
             samples: vec![None; members],
             members,
+            zone: Vec::new(),
+            follows_zone: false,
             skew_logged: vec![false; members],
             ours_ms: 0,
             offset_ms: 0,
@@ -123,6 +132,11 @@ impl SkewDetector {
         for (node, sample) in (0..).map(NodeId).zip(&mut self.samples) {
             *sample = sample.filter(|_| others.contains(&node));
         }
+    }
+
+    /// Sets the other members in this node's zone.
+    pub(crate) fn set_zone(&mut self, others: Vec<NodeId>) {
+        self.zone = others;
     }
 
     /// Records the pong to a ping that was sent at `sent`. The peer's wall clock showed `wall_ms` at some time between
@@ -161,7 +175,7 @@ impl SkewDetector {
         self.events.clear();
         let ours = lead_ms(now, wall_ms);
         self.ours_ms = ours;
-        let mut offsets = vec![0];
+        let (mut offsets, mut zone_offsets) = (vec![0], vec![0]);
         for (index, slot) in self.samples.iter_mut().enumerate() {
             let Some(sample) = slot.filter(|sample| now.since(sample.at) < SAMPLE_LIFETIME) else {
                 *slot = None;
@@ -170,6 +184,7 @@ impl SkewDetector {
             let offset = certain_offset(sample.lead_ms.saturating_sub(ours), sample.uncertainty);
             offsets.push(offset);
             let node = NodeId(index as u16);
+            zone_offsets.extend(self.zone.contains(&node).then_some(offset));
             let skew_logged = &mut self.skew_logged[index];
             if !*skew_logged && offset.unsigned_abs() > CLOCK_SKEW_LOGGED.as_millis() as u64 {
                 *skew_logged = true;
@@ -184,8 +199,16 @@ impl SkewDetector {
             .iter()
             .filter(|offset| offset.unsigned_abs() <= limit);
         self.confirmed = 2 * close.count() > self.members;
-        self.offset_ms = match (2 * offsets.len() > self.members, self.refuses_writes) {
+        let knows_cluster = 2 * offsets.len() > self.members;
+        let knows_zone = zone_offsets.len() > 1 && 2 * zone_offsets.len() > self.zone.len() + 1;
+        if knows_cluster || !self.refuses_writes {
+            self.follows_zone = !knows_cluster;
+        }
+        self.offset_ms = match (knows_cluster, self.refuses_writes) {
             (true, refuses_writes) => median(&mut offsets, refuses_writes),
+            (false, refuses_writes) if self.follows_zone && knows_zone => {
+                median(&mut zone_offsets, refuses_writes)
+            }
             (false, true) => self.majority_ms.saturating_sub(ours),
             (false, false) => 0,
         };

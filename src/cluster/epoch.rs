@@ -14,8 +14,11 @@
 //!
 //! These types are serialized as JSON, both between members and in the file `EPOCH`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use super::ring::zone_replicas::ZoneReplicas;
 use super::ring::{Member, Topology};
 
 #[doc(hidden)]
@@ -27,7 +30,8 @@ pub struct MemberConfig {
     pub name: String,
     pub zone: String,
     /// The name from which the member's tokens are computed: its own, or the one inherited from the member that it
-    /// replaced.
+    /// replaced. If the replicas of each zone were chosen, `=` and the number of replicas in the member's zone follow.
+    /// No name contains `=`, so releases that cannot place replicas by zone refuse such a configuration.
     pub place: String,
     /// The member number contained in the versions that this member assigns. Numbers are allocated round-robin.
     pub number: u8,
@@ -82,6 +86,11 @@ impl MemberConfig {
     pub fn matches_directory(&self, node: &str) -> bool {
         self.node.is_empty() || self.node == node
     }
+
+    /// Returns the name from which the member's tokens are computed.
+    pub(crate) fn token_name(&self) -> &str {
+        self.place.split_once('=').map_or(&self.place, |it| it.0)
+    }
 }
 
 impl Configuration {
@@ -93,14 +102,49 @@ impl Configuration {
                     name: config.name.clone(),
                     zone: config.zone.clone(),
                 },
-                config.place.clone(),
+                config.token_name().to_owned(),
             )
         };
         Topology::with_token_names(
             self.seats.iter().map(member).collect(),
             usize::from(self.n),
             self.virtual_nodes,
-        )
+        )?
+        .with_zone_replicas(self.zone_replicas()?)
+    }
+
+    /// True if the replicas of each zone were chosen.
+    pub(crate) fn has_zone_replicas(&self) -> bool {
+        self.seats.iter().any(|config| config.place.contains('='))
+    }
+
+    /// Returns the replicas of each zone if they were chosen. Fails if the members' entries contradict each other.
+    pub(crate) fn zone_replicas(&self) -> Result<Option<ZoneReplicas>, String> {
+        if !self.has_zone_replicas() {
+            return Ok(None);
+        }
+        let counts = self.seats.iter().map(|config| {
+            let count: u16 = config.place.split_once('=')?.1.parse().ok()?;
+            Some((config.zone.as_str(), count))
+        });
+        let counts: Option<BTreeSet<_>> = counts.collect();
+        let replicas = counts
+            .and_then(|counts| ZoneReplicas::new(counts.into_iter().filter(|it| it.1 > 0)))
+            .filter(|replicas| replicas.total() == self.n);
+        let invalid = || "the replicas per zone are invalid".to_owned();
+        replicas.map(Some).ok_or_else(invalid)
+    }
+
+    /// Records the replicas of each zone, and their sum as N. With `None`, N alone decides the placement. The members
+    /// must suffice ([`ZoneReplicas::check`]).
+    pub(super) fn set_zone_replicas(&mut self, replicas: Option<&ZoneReplicas>) {
+        for config in &mut self.seats {
+            config.place = match replicas {
+                Some(replicas) => format!("{}={}", config.token_name(), replicas.of(&config.zone)),
+                None => config.token_name().to_owned(),
+            };
+        }
+        self.n = replicas.map_or(self.n, ZoneReplicas::total);
     }
 
     /// Returns the member with this name.
@@ -146,19 +190,27 @@ impl Epoch {
         } else {
             n.max(replication_factor)
         };
+        let mut list = Configuration {
+            seats: configs,
+            n,
+            virtual_nodes: topology.virtual_nodes(),
+        };
+        list.set_zone_replicas(topology.zone_replicas());
         Epoch {
             era: cluster_id,
             number: 0,
-            last_number: (configs.len() - 1) as u8,
-            list: Configuration {
-                seats: configs,
-                n,
-                virtual_nodes: topology.virtual_nodes(),
-            },
+            last_number: (list.seats.len() - 1) as u8,
+            list,
             next: None,
             lost: Vec::new(),
             what: String::new(),
         }
+    }
+
+    /// True if the replicas of each zone were chosen in either configuration.
+    pub(crate) fn has_zone_replicas(&self) -> bool {
+        let mut lists = self.next.iter().chain([&self.list]);
+        lists.any(Configuration::has_zone_replicas)
     }
 
     /// Returns the acceptors that decide the next epoch: the members of `list` that are not lost.

@@ -14,10 +14,13 @@
 //!
 //! A row that k old replicas hold thus ends up on at least k new replicas, or on all of them. Filling a joining replica
 //! from an arbitrary old one would not be enough: in the first case, if `d` were filled from `b`, a write stored on `a`
-//! and `c` would be left on `a` alone.
+//! and `c` would be left on `a` alone. The same rule is applied once more among the replicas of each zone (`zones`).
+
+mod zones;
 
 use std::rc::Rc;
 
+use self::zones::Zones;
 use super::epoch::{Configuration, Epoch};
 use super::quorum::{Quorum, QuorumGroup, RequiredAcks, mask_of};
 use super::ring::Ring;
@@ -42,6 +45,7 @@ pub struct Placement {
     /// For each slice of a joint epoch, the staying, leaving and joining replicas, in that order. Empty in a stable
     /// epoch.
     joint: Vec<Rc<[NodeId]>>,
+    zones: Zones,
 }
 
 impl Placement {
@@ -67,6 +71,7 @@ impl Placement {
             next: epoch.next.as_ref().map(ring).transpose()?,
             lost: epoch.lost.iter().map(|name| id(name)).collect(),
             joint: Vec::new(),
+            zones: Zones::new(epoch, &id, id_limit),
         };
         if placement.next.is_some() {
             let runs = placement.runs();
@@ -123,12 +128,12 @@ impl Placement {
     /// configuration.
     fn replica_roles(&self, slice: Slice) -> [Vec<NodeId>; 3] {
         let new = self.next.as_ref().unwrap_or(&self.ring).replicas(slice);
-        let old = self
-            .ring
-            .replicas(slice)
-            .iter()
-            .copied()
-            .filter(|node| !self.lost.contains(node));
+        self.roles_among(self.ring.replicas(slice), new)
+    }
+
+    /// Like [`Placement::replica_roles`], for the given old and new replicas.
+    fn roles_among(&self, old: &[NodeId], new: &[NodeId]) -> [Vec<NodeId>; 3] {
+        let old = old.iter().copied().filter(|node| !self.lost.contains(node));
         let (staying, leaving): (Vec<_>, Vec<_>) = old.partition(|node| new.contains(node));
         let joining = new
             .iter()
@@ -233,41 +238,10 @@ impl Placement {
     /// Returns the (sender, receiver) pairs that stream the rows of a slice.
     #[must_use]
     pub fn stream_pairs(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
-        let [staying, leaving, joining] = self.replica_roles(slice);
-        let (old, new) = (
-            [&staying[..], &leaving].concat(),
-            [&staying[..], &joining].concat(),
-        );
-        let senders = if injected_bugs::is_active(Bug::AnySource) && !staying.is_empty() {
-            &staying
-        } else {
-            &leaving
-        };
-        let mut all: Vec<_> = senders
-            .iter()
-            .copied()
-            .zip(joining.iter().copied())
-            .take(leaving.len())
-            .collect();
-        let paired = all.len();
-        let mut add = |from: &[NodeId], to: &[NodeId]| {
-            all.extend(
-                from.iter()
-                    .flat_map(|from| to.iter().map(|to| (*from, *to)))
-                    .filter(|(from, to)| from != to),
-            );
-        };
-        let lost = usize::from(self.ring.replication_factor()) - old.len();
-        let sources = if injected_bugs::is_active(Bug::LostOneSource) {
-            old.len().min(1)
-        } else {
-            old.len()
-        };
-        add(&old[..sources], &joining[paired..]);
-        match lost > joining.len() - paired {
-            true => add(&old, &new),
-            false => add(&leaving[paired..], &new),
-        }
+        let mut roles = self.replica_roles(slice);
+        self.align_by_zone(&mut roles);
+        let mut all = pairs_for(&roles, usize::from(self.ring.replication_factor()));
+        all.extend(self.pairs_within_zones(slice));
         all.sort_unstable();
         all.dedup();
         all
@@ -287,6 +261,44 @@ impl Placement {
             .map(|((from, to), slices)| SliceTransfer { from, to, slices })
             .collect()
     }
+}
+
+/// Returns the (sender, receiver) pairs for these staying, leaving and joining replicas. `old_count` is the number of
+/// old replicas, including the lost ones.
+fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)> {
+    let [staying, leaving, joining] = roles.each_ref().map(Vec::as_slice);
+    let (old, new) = ([staying, leaving].concat(), [staying, joining].concat());
+    let senders = if injected_bugs::is_active(Bug::AnySource) && !staying.is_empty() {
+        staying
+    } else {
+        leaving
+    };
+    let mut all: Vec<_> = senders
+        .iter()
+        .copied()
+        .zip(joining.iter().copied())
+        .take(leaving.len())
+        .collect();
+    let paired = all.len();
+    let mut add = |from: &[NodeId], to: &[NodeId]| {
+        all.extend(
+            from.iter()
+                .flat_map(|from| to.iter().map(|to| (*from, *to)))
+                .filter(|(from, to)| from != to),
+        );
+    };
+    let lost = old_count - old.len();
+    let sources = if injected_bugs::is_active(Bug::LostOneSource) {
+        old.len().min(1)
+    } else {
+        old.len()
+    };
+    add(&old[..sources], &joining[paired..]);
+    match lost > joining.len() - paired {
+        true => add(&old, &new),
+        false => add(&leaving[paired..], &new),
+    }
+    all
 }
 
 /// The slices that one member must stream to another.

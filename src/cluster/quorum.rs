@@ -14,7 +14,7 @@
 
 use super::{REPLICAS_MAX, majority};
 use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::injected_bugs::{Bug, ZoneBug};
 
 #[doc(hidden)]
 pub use crate::cluster::released::in_quorum::*;
@@ -60,6 +60,35 @@ impl RequiredAcks {
             2.. if 2 * count == of => replication_factor.div_ceil(2),
             _ => count.min(replication_factor),
         }
+    }
+}
+
+/// The replicas that a client's request waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Required {
+    /// A number of the key's replicas, in whichever zones they are.
+    Global(RequiredAcks),
+    /// A majority of the key's replicas in the coordinator's zone.
+    LocalQuorum,
+}
+
+impl Required {
+    /// Returns the requirement of a majority of `of` replicas, in whichever zones they are.
+    pub(crate) fn majority(of: u16) -> Required {
+        Required::Global(RequiredAcks::majority(of))
+    }
+
+    /// Returns the number of replicas that the request is certain to reach, in whichever zones they are.
+    pub(crate) fn count(self) -> u16 {
+        match self {
+            Required::Global(acks) => acks.count,
+            Required::LocalQuorum => 1,
+        }
+    }
+
+    /// True if the replicas are a majority of all zones together, so that they meet those of every Paxos round.
+    pub(crate) fn is_majority(self) -> bool {
+        matches!(self, Required::Global(acks) if acks.is_majority())
     }
 }
 
@@ -133,6 +162,20 @@ impl Quorum {
             );
         }
         Quorum(groups.map(|group| (group, required.scaled(group.copies))))
+    }
+
+    /// Returns the quorum that requires a majority of each group.
+    pub(super) fn majorities(groups: [QuorumGroup; 2]) -> Quorum {
+        let needed = |copies| match injected_bugs::is_zone_bug(ZoneBug::OneReplicaSuffices) {
+            true => 1,
+            false => majority(copies),
+        };
+        Quorum(groups.map(|group| (group, needed(group.copies))))
+    }
+
+    /// True if the reply of the replica at index `index` counts in either configuration.
+    pub(crate) fn counts(self, index: usize) -> bool {
+        (self.0[0].0.places | self.0[1].0.places) >> index & 1 == 1
     }
 
     /// Returns the quorum of a stable epoch, whose replicas are the first `len` targets.

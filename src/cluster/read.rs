@@ -372,7 +372,8 @@ impl Read {
             return None;
         }
         if !gathered {
-            let alone = self.quorum.is_one() && !self.quorum.is_joint() && self.newest.is_some();
+            let has_local_row = self.local_is_bootstrapping && self.newest.is_some();
+            let alone = self.quorum.is_one() && !self.quorum.is_joint() && has_local_row;
             return Some(match alone && self.digest.version >= self.after {
                 true => Outcome::Found,
                 false => self.unavailable(),
@@ -384,10 +385,11 @@ impl Read {
         if self.digest.version < self.after {
             while self.request(RequestKind::Full, out) {}
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
-            // purged.
-            let all = self.quorum.with(|n| n);
-            let is_purged =
-                self.digest.version == Version::ZERO && all.is_met(self.counted_replies());
+            // purged. The replicas of other zones must have replied too, although they may be outside the quorum.
+            let (all, replied) = (self.quorum.with(|n| n), self.counted_replies());
+            let is_purged = self.digest.version == Version::ZERO
+                && all.is_met(replied)
+                && replied == self.mask_where(|_| true);
             return match (self.any(Replica::is_reading), is_purged) {
                 (true, _) => None,
                 (false, true) => Some(Outcome::Found),

@@ -13,6 +13,8 @@
 //! without a zone count as one zone, because nothing says that they fail independently. If there are at most N zones,
 //! the only member of a zone replicates every slice, whatever that does to its load; see [`Ring::load`].
 //!
+//! If the topology says how many replicas each zone keeps, one pass takes every member whose zone still lacks one.
+//!
 //! Invariants:
 //! - A ring depends only on the topology, and a topology does not depend on the order in which its members were given.
 //!   Members that agree on [`Topology::digest`] therefore agree on every slice without communicating.
@@ -23,11 +25,14 @@
 //!
 //! A ring is immutable, and each epoch has its own. It knows nothing about liveness, which never changes the replicas.
 
+pub(crate) mod zone_replicas;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::zone_replicas::ZoneReplicas;
 use crate::base::limits::{MEMBERS_MAX, TOPOLOGY_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice};
@@ -61,6 +66,8 @@ pub struct Topology {
     token_names: Vec<String>,
     replication_factor: usize,
     virtual_nodes: u32,
+    /// The replicas of each zone, if they were chosen. Their sum is then the replication factor.
+    zone_replicas: Option<ZoneReplicas>,
 }
 
 impl Topology {
@@ -118,14 +125,43 @@ impl Topology {
             members,
             token_names,
             virtual_nodes,
+            zone_replicas: None,
         };
-        let bytes = topology.fields().len();
+        topology.within_limit()
+    }
+
+    /// Returns this topology with the given replicas in each zone, or unchanged for `None`. The error is a message for
+    /// the operator.
+    pub(crate) fn with_zone_replicas(
+        self,
+        zone_replicas: Option<ZoneReplicas>,
+    ) -> Result<Topology, String> {
+        let Some(replicas) = &zone_replicas else {
+            return Ok(self);
+        };
+        replicas.check(self.members.iter().map(|it| (&*it.name, &*it.zone)))?;
+        let topology = Topology {
+            replication_factor: usize::from(replicas.total()),
+            zone_replicas,
+            ..self
+        };
+        topology.within_limit()
+    }
+
+    /// Returns the replicas of each zone, if they were chosen.
+    pub(crate) fn zone_replicas(&self) -> Option<&ZoneReplicas> {
+        self.zone_replicas.as_ref()
+    }
+
+    /// Fails if the topology is too long for a handshake.
+    fn within_limit(self) -> Result<Topology, String> {
+        let bytes = self.fields().len();
         if bytes > TOPOLOGY_BYTES_MAX {
             return Err(format!(
                 "names and zones of the members take {bytes} bytes, more than {TOPOLOGY_BYTES_MAX}"
             ));
         }
-        Ok(topology)
+        Ok(self)
     }
 
     /// Returns the members, sorted by name.
@@ -165,8 +201,11 @@ impl Topology {
     /// Parses the text that [`Topology::fields`] returns. Returns `None` for any other text.
     #[must_use]
     pub fn of_fields(fields: &str) -> Option<Topology> {
-        let mut parts = fields.split(';');
-        let mut part = |name: &str| parts.next()?.strip_prefix(name)?.strip_prefix('=');
+        let part = |name: &str| {
+            let mut parts = fields.split(';');
+            parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+        };
+        let zone_replicas = part("replicas").map(ZoneReplicas::parse).transpose().ok()?;
         let (names, zones) = (part("members")?, part("zones")?);
         let (replication_factor, virtual_nodes) =
             (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
@@ -184,12 +223,14 @@ impl Topology {
             replication_factor,
             virtual_nodes,
         )
+        .and_then(|topology| topology.with_zone_replicas(zone_replicas))
         .ok()?;
         (topology.fields() == fields).then_some(topology)
     }
 
     /// Returns the text that the digest covers, such as `members=a,b;zones=east,;n=2;vnodes=10`. The zones are in the
-    /// order of the members. A suffix such as `;places=a,c` follows if a member has the tokens of another name.
+    /// order of the members. A suffix such as `;replicas=east:2` follows if the replicas of each zone were chosen, and
+    /// one such as `;places=a,c` if a member has the tokens of another name.
     #[must_use]
     pub fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
@@ -198,8 +239,10 @@ impl Topology {
             true => String::new(),
             false => format!(";places={}", self.token_names.join(",")),
         };
+        let replicas = self.zone_replicas.as_ref();
+        let replicas = replicas.map_or_else(String::new, |it| format!(";replicas={it}"));
         format!(
-            "members={};zones={};n={};vnodes={}{token_names}",
+            "members={};zones={};n={};vnodes={}{replicas}{token_names}",
             names.join(","),
             zones.join(","),
             self.replication_factor,
@@ -281,6 +324,10 @@ impl Ring {
             zones: zones.len(),
             replication_factor: topology.replication_factor,
             fallback: Vec::new(),
+            zone_replicas: topology.zone_replicas.as_ref().map(|replicas| {
+                let counts = zones.iter().map(|zone| usize::from(replicas.of(zone)));
+                counts.collect()
+            }),
         };
         let mut replicas = Vec::with_capacity(SLICES * topology.replication_factor);
         let (mut first, mut before) = (0, None);
@@ -389,12 +436,17 @@ struct ReplicaChooser {
     replication_factor: usize,
     /// The members that the second pass would take, in ring order.
     fallback: Vec<NodeId>,
+    /// The replicas of each zone by its number, if they were chosen.
+    zone_replicas: Option<Vec<usize>>,
 }
 
 impl ReplicaChooser {
     /// Runs both passes in one walk, and appends the chosen members to `replicas`. The walk ends once no further zone
     /// can be added and `fallback` fills the remaining positions.
     fn choose(&mut self, clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
+        if let Some(counts) = &self.zone_replicas {
+            return self.choose_per_zone(counts, clockwise, replicas);
+        }
         let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];
         self.fallback.clear();
@@ -412,6 +464,27 @@ impl ReplicaChooser {
         }
         replicas.extend_from_slice(&self.fallback);
         replicas.truncate(from + self.replication_factor);
+    }
+
+    /// Appends to `replicas` the first members of each zone, as many as `counts` says.
+    fn choose_per_zone(
+        &self,
+        counts: &[usize],
+        clockwise: impl Iterator<Item = NodeId>,
+        replicas: &mut Vec<NodeId>,
+    ) {
+        let from = replicas.len();
+        let zone = |node: &NodeId| self.zone_of[node.index()];
+        for node in clockwise {
+            let chosen = &replicas[from..];
+            if chosen.len() == self.replication_factor {
+                break;
+            }
+            let in_zone = chosen.iter().filter(|other| zone(other) == zone(&node));
+            if in_zone.count() < counts[zone(&node)] && !chosen.contains(&node) {
+                replicas.push(node);
+            }
+        }
     }
 }
 

@@ -62,8 +62,8 @@ pub struct ScanPlanner {
     members: Vec<(PeerState, Option<Box<Slices>>)>,
     /// The distance of each member, indexed by [`NodeId`]. Members without an entry count as near.
     distances: Vec<Distance>,
-    /// The cached plans, by R.
-    cache: BTreeMap<usize, Result<Vec<NodeSlices>, NoScanPlan>>,
+    /// The cached plans, by R. The key `None` stands for the plan within this node's zone.
+    cache: BTreeMap<Option<usize>, Result<Vec<NodeSlices>, NoScanPlan>>,
 }
 
 impl ScanPlanner {
@@ -93,6 +93,27 @@ impl ScanPlanner {
         needed: usize,
         members: impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone,
     ) -> Result<&[NodeSlices], NoScanPlan> {
+        self.cached_plan(Some(needed), |_| needed, |_| true, members)
+    }
+
+    /// Like [`ScanPlanner::plan`], among the members of this node's zone, of which `needed` read each slice. The two
+    /// functions must be the same in every call.
+    pub(crate) fn plan_local<'a>(
+        &mut self,
+        needed: impl Fn(Slice) -> usize,
+        is_local: impl Fn(NodeId) -> bool,
+        members: impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone,
+    ) -> Result<&[NodeSlices], NoScanPlan> {
+        self.cached_plan(None, needed, is_local, members)
+    }
+
+    fn cached_plan<'a>(
+        &mut self,
+        key: Option<usize>,
+        needed: impl Fn(Slice) -> usize,
+        may_read: impl Fn(NodeId) -> bool,
+        members: impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone,
+    ) -> Result<&[NodeSlices], NoScanPlan> {
         let mut now = members.clone().enumerate();
         let same = now.all(|(at, (state, incomplete))| {
             let before = self.members.get(at);
@@ -107,13 +128,14 @@ impl ScanPlanner {
         }
         let (ring, members) = (&self.ring, &self.members);
         let state = |slice, node: NodeId| match &members[node.index()] {
+            _ if !may_read(node) => PeerState::Down,
             (_, Some(incomplete)) if incomplete.contains(slice) => PeerState::Down,
             (state, _) => *state,
         };
         let replicas = |slice| ring.replicas(slice);
-        let cache = self.cache.entry(needed);
+        let cache = self.cache.entry(key);
         let membership = (members.len(), self.me, &self.distances[..]);
-        match cache.or_insert_with(|| greedy_plan(replicas, state, membership, |_| needed)) {
+        match cache.or_insert_with(|| greedy_plan(replicas, state, membership, needed)) {
             Ok(streams) => Ok(streams),
             Err(error) => Err(*error),
         }

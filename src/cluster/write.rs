@@ -301,6 +301,12 @@ impl Write {
             .is_met(mask_of(self.replicas.iter().flatten(), counts))
     }
 
+    /// Returns how many acknowledgements the write needs, in the configuration that lacks the most.
+    pub(crate) fn needed(&self) -> u16 {
+        let applied = self.mask_of_state(WriteState::Applied);
+        self.quorum.progress(applied).1
+    }
+
     fn mask_of_state(&self, state: WriteState) -> ReplicaMask {
         mask_of(self.replicas.iter().flatten(), |r| r.state == state)
     }

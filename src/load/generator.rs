@@ -81,8 +81,12 @@ impl<'a> RequestGenerator<'a> {
             (None, _) => space.keys.count() / thread.count as u64 * thread.index as u64,
         };
         let must_exist_below = match &plan.work {
-            // With consistency level `one`, a read may reach a replica that does not have the key yet.
-            Work::Mix { .. } if plan.query == "consistency=one" => 0,
+            // With the level `one` or `local_quorum`, a read may reach a replica that does not have the key yet.
+            Work::Mix { .. }
+                if ["consistency=one", "consistency=local_quorum"].contains(&&*plan.query) =>
+            {
+                0
+            }
             Work::Mix { acts, .. } if plan.verify && plan.loaded => {
                 let deletes = acts.iter().any(|(op, _)| *op == WorkloadOp::Delete);
                 if deletes { 0 } else { space.keys.count() }

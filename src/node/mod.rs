@@ -97,6 +97,7 @@ use self::shards::Shards;
 use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
@@ -135,6 +136,24 @@ pub struct Config {
     pub credentials: Option<Latest<Credentials>>,
     /// The cluster of which this node is a member, or `None` for a standalone node.
     pub cluster: Option<ClusterConfig>,
+}
+
+/// The settings of a node that the released [`Config`] has no field for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExtraConfig {
+    /// The length from which values are stored in blob files, or `None` to keep all values in tables.
+    pub blob_threshold: Option<usize>,
+    /// The consistency level of requests that name none.
+    pub default_level: ConsistencyLevel,
+}
+
+impl Default for ExtraConfig {
+    fn default() -> ExtraConfig {
+        ExtraConfig {
+            blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
+            default_level: ConsistencyLevel::Default,
+        }
+    }
 }
 
 /// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.
@@ -176,15 +195,15 @@ pub async fn run(
     announce: Announce,
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
-    let config = (config, Some(BLOB_THRESHOLD_DEFAULT));
+    let config = (config, ExtraConfig::default());
     run_with(rt, port, config, announce, log_handler).await
 }
 
-/// Like [`run`], with the length from which values are stored in blob files, which the released [`Config`] lacks.
+/// Like [`run`], with the settings that the released [`Config`] lacks.
 pub(crate) async fn run_with(
     rt: Rt,
     port: Port<Msg>,
-    (config, blob_threshold): (Config, Option<usize>),
+    (config, extra): (Config, ExtraConfig),
     announce: Announce,
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
@@ -192,7 +211,7 @@ pub(crate) async fn run_with(
     let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
     shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
-    shared.separate_values(blob_threshold);
+    shared.separate_values(extra.blob_threshold);
     shared.use_request_memory_for_wal_queues(&rt);
     shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());
@@ -206,7 +225,8 @@ pub(crate) async fn run_with(
             fields: cluster.topology.fields(),
         };
         let cluster = Rc::new(cluster.clone());
-        let members = Membership::new(&rt, &cluster, identity, &dir, logger.clone());
+        let settings = (&cluster, extra.default_level);
+        let members = Membership::new(&rt, settings, identity, &dir, logger.clone());
         Box::new(ClusterState::new(&rt, members))
     });
     let node = config.cluster.as_ref().map_or(0, |it| u32::from(it.me.0));

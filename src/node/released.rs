@@ -25,7 +25,7 @@ pub(crate) mod in_peer_config {
 pub(crate) mod in_peer {
 
     pub mod cluster {
-        pub use crate::base::consistency::ConsistencyLevel as Level;
+        pub use crate::base::consistency::GlobalLevel as Level;
         pub use crate::node::peer::config::{
             AntiEntropyConfig as Comparing, ClusterConfig as Cluster,
         };

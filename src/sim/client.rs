@@ -9,9 +9,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::connection::Connection;
-use super::plan::Plan;
+use super::plan::{OpMix, Plan};
 use super::recorder::Recorder;
 use super::scenarios::rolling_restart::is_ready;
+use super::zones::UNKNOWN_ZONE_CLIENT;
 use crate::base::time::Instant;
 use crate::checker::client;
 use crate::checker::encoding::Encoding;
@@ -35,6 +36,8 @@ pub(super) struct Client {
     recorder: Rc<Recorder>,
     connection: Connection,
     node: u16,
+    /// For a client that uses `local_quorum`, the zone of its node and the epoch in which that node joined.
+    local_to: Option<(usize, u64)>,
 }
 
 impl Client {
@@ -49,6 +52,7 @@ impl Client {
             recorder: Rc::clone(recorder),
             connection: Connection::new(rt),
             node: plan.target_node(1),
+            local_to: None,
         }
     }
 
@@ -71,6 +75,33 @@ impl Client {
         }
         self.connection.close();
         self.recorder.busy.set(self.recorder.busy.get() - 1);
+    }
+
+    /// Sends as many requests as the plan has bursts, with `local_quorum` and to the members of one zone.
+    pub(super) async fn work_in_zone(mut self, zone: usize) {
+        let (plan, recorder) = (Rc::clone(&self.plan), Rc::clone(&self.recorder));
+        let odds = OpMix {
+            explicit: 0,
+            ..plan.odds
+        };
+        for _ in 0..plan.bursts {
+            let membership = |node| recorder.zones.borrow().membership(node);
+            let mut nodes = recorder.stable_members.borrow().clone();
+            nodes.retain(|node| {
+                plan.victim != Some(*node) && membership(*node).is_some_and(|it| it.0 == zone)
+            });
+            if let Some(node) = self.workload.rng.choice(nodes) {
+                (self.node, self.local_to) = (node, membership(node));
+                let op = self
+                    .workload
+                    .next(&odds, 0..plan.keys, || recorder.next_value());
+                self.execute(node, &[op]).await;
+            }
+            let think_us = self.workload.rng.u64(1..=plan.think_ms_max * 1_000);
+            self.sleep(Duration::from_micros(think_us)).await;
+        }
+        self.connection.close();
+        recorder.busy.update(|busy| busy - 1);
     }
 
     /// Sends requests only to nodes that report themselves ready, until the rolling restart is over.
@@ -100,10 +131,7 @@ impl Client {
 
     /// Sends a burst and records the results. Returns true if every request succeeded.
     pub(super) async fn execute(&mut self, node: u16, burst: &[ClientRequest]) -> bool {
-        let requests: Vec<Vec<u8>> = burst
-            .iter()
-            .map(|op| op.request(&self.encoding).bytes("node"))
-            .collect();
+        let requests: Vec<Vec<u8>> = burst.iter().map(|op| self.encode(op)).collect();
         let invoke = self.rt.now();
         // The timeout is longer than the node's own, so that its response is not missed.
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
@@ -122,6 +150,25 @@ impl Client {
         all_succeeded
     }
 
+    fn encode(&self, op: &ClientRequest) -> Vec<u8> {
+        let mut request = op.request(&self.encoding);
+        if self.local_to.is_some() {
+            request.target.push_str("&consistency=local_quorum");
+        }
+        request.bytes("node")
+    }
+
+    /// Marks records as those of a `local_quorum` request, if they are.
+    fn mark_local(&self, records: &mut [Record]) {
+        let is_in_zone = self.recorder.zones.borrow().membership(self.node) == self.local_to;
+        for record in records.iter_mut().filter(|_| self.local_to.is_some()) {
+            record.quorum = 0;
+            if !is_in_zone {
+                record.client = UNKNOWN_ZONE_CLIENT;
+            }
+        }
+    }
+
     /// Records a reply. Returns true if the request succeeded.
     fn record_reply(
         &mut self,
@@ -130,7 +177,10 @@ impl Client {
         complete: Instant,
         reply: &Reply,
     ) -> Result<bool, String> {
-        let records = self.workload.record_reply(op, invoke, complete, reply)?;
+        let outside_zone = self.local_to.and_then(|_| without_local_replica(reply));
+        let reply = outside_zone.as_ref().unwrap_or(reply);
+        let mut records = self.workload.record_reply(op, invoke, complete, reply)?;
+        self.mark_local(&mut records);
         self.count(op, reply, &records);
         let done = matches!(
             reply,
@@ -143,7 +193,7 @@ impl Client {
             let text = format!("client {} {op:?}: {}", self.id, reply.show());
             self.recorder.step(complete, &text);
         }
-        if !done && self.plan.faults.are_none() {
+        if !done && outside_zone.is_none() && self.plan.faults.are_none() {
             return Err("refused although nothing is wrong".to_owned());
         }
         for record in records {
@@ -174,5 +224,20 @@ impl Client {
                 },
             }
         });
+    }
+}
+
+/// If a `local_quorum` request was refused because its zone has no replica of a key, returns a reply with the same
+/// effect. A batch may have been applied in part if the membership changed while it ran.
+fn without_local_replica(reply: &Reply) -> Option<Reply> {
+    let Reply::Answer {
+        status: 400, body, ..
+    } = reply
+    else {
+        return None;
+    };
+    match String::from_utf8_lossy(body).find("local_quorum needs a replica")? {
+        0 => Some(Reply::Unasked),
+        _ => Some(Reply::Lost),
     }
 }

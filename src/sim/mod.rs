@@ -5,7 +5,7 @@
 //!
 //! 1. A [`Plan`] is drawn from the seed, and the nodes start.
 //! 2. Clients send HTTP requests over the simulated network, and every response is recorded. Meanwhile the nemesis
-//!    injects faults, links and disks become slow, and the operator changes the membership.
+//!    injects faults, links and disks become slow, zones are cut off, and the operator changes the membership.
 //! 3. All faults are healed. After a wait, every key is read at every node, before and after a read of all replicas.
 //! 4. Some seeds continue with a rolling restart under load, and some with exhausted memory and disks.
 //! 5. The checker validates the recorded history.
@@ -22,6 +22,7 @@ mod cluster;
 mod connection;
 mod counter_client;
 mod deleter;
+mod local_quorum;
 mod nemesis;
 mod operator;
 pub mod plan;
@@ -30,19 +31,21 @@ mod released;
 pub mod scenarios;
 mod slowness;
 mod watcher;
+mod zones;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use self::client::{Client, client_host};
 use self::cluster::{HostResources, SimCluster};
+use self::local_quorum::ZoneCuts;
 use self::nemesis::Nemesis;
 use self::operator::Operator;
 use self::plan::Plan;
 use self::recorder::Recorder;
 pub use self::recorder::Report;
 use self::slowness::Slowness;
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::checker::history::ReadKind;
 use crate::checker::request::{ClientRequest, Operation, Rows};
 use crate::checker::{counters, history, linearizability};
@@ -81,7 +84,8 @@ pub fn run(plan: &Plan) -> Result<Report, Violation> {
     let mut report = recorder.counts();
     report.rotten = cluster.rotten_reads();
     report.trace = cluster.world.trace();
-    let checked = history::check(&recorder.records(), &plan.rules())
+    let zone_of = |record: &history::Record| recorder.zones.borrow().zone_of(record);
+    let checked = history::check_with_zones(&recorder.records(), &plan.rules(), &zone_of)
         .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()))
         .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()));
     let (key, what) = match (simulated, checked) {
@@ -117,11 +121,14 @@ fn run_phases(
     counter_client::start(cluster, plan, recorder);
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
+    local_quorum::start_clients(cluster, plan, recorder);
+    let mut zone_cuts = ZoneCuts::new(plan);
     let mut nemesis = Nemesis::new(plan);
     let mut slowness = Slowness::of(plan);
     let mut operator = Operator::new(cluster, plan, recorder);
     until_idle(cluster, recorder, |cluster| {
         nemesis.tick(cluster, recorder);
+        zone_cuts.tick(cluster, recorder);
         slowness.iter_mut().for_each(|it| it.tick(cluster));
         operator
             .iter_mut()
@@ -243,19 +250,19 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
     };
     if let Some(how) = unread {
         for (key, node) in key_node_pairs(&plan) {
-            requests.push((node, get(key, how, ConsistencyLevel::One)));
+            requests.push((node, get(key, how, GlobalLevel::One)));
         }
     }
     for key in 0..plan.keys {
-        requests.push((1, get(key, ReadKind::Get, ConsistencyLevel::All)));
+        requests.push((1, get(key, ReadKind::Get, GlobalLevel::All)));
     }
     let last = requests.len();
     for (key, node) in key_node_pairs(&plan) {
-        requests.push((node, get(key, ReadKind::Last, ConsistencyLevel::One)));
+        requests.push((node, get(key, ReadKind::Last, GlobalLevel::One)));
     }
     for node in 1..=plan.nodes {
         requests.push((node, scan_of_all(&plan)));
-        let level = ConsistencyLevel::All;
+        let level = GlobalLevel::All;
         let ask = Operation::Put {
             // This key is outside the range that the clients use.
             key: plan.keys,
@@ -283,7 +290,7 @@ fn scan_of_all(plan: &Plan) -> ClientRequest {
         to: plan.keys - 1,
         rows_max: None,
     });
-    let level = ConsistencyLevel::All;
+    let level = GlobalLevel::All;
     ClientRequest { ask, level }
 }
 

@@ -1,6 +1,6 @@
 //! A simulated operator, which changes the membership amid all other activity. It adds, removes and replaces members,
-//! sets N, cancels changes, and sometimes requests two at once. Once all faults are healed it adds every node, and the
-//! cluster must reach a stable epoch.
+//! sets N or the replicas of each zone, cancels changes, and sometimes requests two at once. Once all faults are healed
+//! it adds every node, and the cluster must reach a stable epoch.
 //!
 //! The operator sends its requests over HTTP, but reads the decided epochs from the disks. There it also checks that no
 //! epoch number has two different contents, that no disk goes back to an older epoch, and that no two members have the
@@ -16,6 +16,7 @@ use super::cluster::SimCluster;
 use super::connection::Connection;
 use super::plan::Plan;
 use super::recorder::Recorder;
+use super::zones::draw_replicas;
 use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
@@ -37,6 +38,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Operator {
     rt: Rt,
     rng: fastrand::Rng,
+    /// Draws the changes of the replicas per zone, so that the other draws are not affected.
+    zone_rng: fastrand::Rng,
     plan: Rc<Plan>,
     recorder: Rc<Recorder>,
     /// For each node: the UUID of its disk, and the raw and decoded content of its epoch file.
@@ -61,6 +64,7 @@ impl Operator {
         Some(Operator {
             rt: cluster.world.boot(client_host(ID), 1).remove(0),
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6f70_6572),
+            zone_rng: fastrand::Rng::with_seed(plan.seed ^ 0x7a72_6570),
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             disks: BTreeMap::new(),
@@ -117,6 +121,10 @@ impl Operator {
                 .changing_until
                 .set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         }
+        self.recorder
+            .zones
+            .borrow_mut()
+            .follow(cluster.names(), epoch);
         let stays = |name: &str| {
             epoch.list.member(name).is_some()
                 && epoch
@@ -133,6 +141,9 @@ impl Operator {
     }
 
     fn record_epoch(&mut self, epoch: &Epoch) {
+        if let Some(next) = &epoch.next {
+            self.recorder.zones.borrow_mut().on_change(next);
+        }
         match self.epochs.insert(epoch.number, epoch.clone()) {
             Some(other) if other != *epoch => self
                 .recorder
@@ -187,7 +198,9 @@ impl Operator {
             return;
         }
         for _ in 0..1 + usize::from(self.rng.u8(..4) == 0) {
-            let change = self.draw(cluster);
+            let change = self
+                .draw_zone_replicas()
+                .unwrap_or_else(|| self.draw(cluster));
             self.send(cluster, Some(change));
         }
     }
@@ -197,6 +210,27 @@ impl Operator {
         cluster
             .node_ids()
             .partition(|node| self.latest().member(&cluster.name(*node)).is_some())
+    }
+
+    /// Draws a quarter of the changes of a cluster with zones: other replicas per zone, or a plain number again.
+    fn draw_zone_replicas(&mut self) -> Option<ChangeRequest> {
+        if !self.plan.zones || self.zone_rng.u8(..4) > 0 {
+            return None;
+        }
+        let (list, rng) = (self.latest().list.clone(), &mut self.zone_rng);
+        let total = match self.plan.changes?.varies_copies {
+            true => rng.u16(self.plan.replication_factor_min()..=5),
+            false => self.plan.copies,
+        };
+        let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
+        let replicas = match list.has_zone_replicas() && rng.u8(..3) == 0 {
+            true => total.to_string(),
+            false => draw_replicas(rng, total, zones)?.to_string(),
+        };
+        Some(ChangeRequest {
+            set: [("replicas".to_owned(), Setting::Text(replicas))].into(),
+            ..ChangeRequest::default()
+        })
     }
 
     fn draw(&mut self, cluster: &mut SimCluster) -> ChangeRequest {

@@ -4,6 +4,7 @@ use std::cell::{Cell, Ref, RefCell};
 
 use super::Violation;
 use super::plan::Plan;
+use super::zones::ZoneView;
 use crate::base::time::Instant;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::history::{Outcome, Record};
@@ -124,6 +125,7 @@ pub(super) struct Recorder {
     pub(super) stable_members: RefCell<Vec<u16>>,
     /// The time until which a membership change may be in progress, or not yet known to all members.
     pub(super) changing_until: Cell<Instant>,
+    pub(super) zones: RefCell<ZoneView>,
 }
 
 impl Recorder {

@@ -55,6 +55,8 @@ pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
 pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
 /// The first protocol version whose members decide the updates of `wire::update`.
 pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
+/// The first protocol version whose members can place a chosen number of replicas in each zone.
+pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;
 /// The protocol version of this release.
 pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SUCCESSORS;
 

@@ -51,3 +51,4 @@ mod tls;
 mod verify;
 mod watch;
 mod write_order;
+mod zones;

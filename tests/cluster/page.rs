@@ -210,6 +210,28 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     wait_for_element_text(browser, "tbody tr:last-child", "up – – –");
 }
 
+fn a_zone_that_is_cut_off_is_named(browser: &mut Browser, all: &Value) {
+    let local =
+        |available| json!({"w": 1, "local_quorum": {"default": true, "available": available}});
+    let mut all = with_fields(all, &local(true));
+    (0..2).for_each(|at| all["members"][at]["zone"] = "east".into());
+    let west = json!({"zone": "west", "state": "down"});
+    mock_response(browser, &all, &west);
+    for words in [
+        "Zone west is down or cut off",
+        "Zone east still serves local_quorum.",
+    ] {
+        wait_for_element_text(browser, "#sentence", words);
+    }
+    all["members"][1]["state"] = "down".into();
+    mock_response(browser, &with_fields(&all, &local(false)), &west);
+    wait_for_element_text(
+        browser,
+        "#sentence",
+        "b:1 and c:1 are down, so writes and reads fail",
+    );
+}
+
 fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
     let change =
         json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
@@ -277,6 +299,7 @@ fn each_problem_has_its_message_and_counters_become_rates() {
         mock_response(browser, &all, &serde_json::from_str(fields).expect(fields));
         wait_for_element_text(browser, "#sentence", words);
     }
+    a_zone_that_is_cut_off_is_named(browser, &all);
     a_change_of_members_is_shown(browser, &all);
     assert_eq!(browser.complaints, [""; 0]);
 }

@@ -452,6 +452,63 @@ fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
 }
 
 #[test]
+fn replicas_per_zone_need_all_nodes_upgraded_and_prevent_a_downgrade() {
+    let program = match released(RELEASED[1]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    let zones = mixed
+        .ports
+        .map(|port| format!(r#""zone:localhost:{port}":"east""#));
+    let set = |node: &Node, replicas: &str| {
+        let body = format!(
+            r#"{{"set":{{{},"replicas":"{replicas}"}}}}"#,
+            zones.join(",")
+        );
+        let answer = node.connect().post("/cluster", body.as_bytes());
+        let answer = answer.expect("an answer");
+        (answer.status, answer.text())
+    };
+    let wait_for_epoch = |mixed: &MixedCluster, epoch| {
+        wait_until("calm", || {
+            let epochs: Vec<u64> = mixed
+                .nodes
+                .iter()
+                .map(|node| metric(node, &["epoch"]))
+                .collect();
+            (epochs == [epoch; 3])
+                .then_some(())
+                .ok_or(format!("{epochs:?}"))
+        });
+    };
+    (1..3).for_each(|at| mixed.restart(at, None));
+    let (status, text) = set(&mixed.nodes[2], "east:3");
+    let old = format!(
+        "localhost:{} cannot take part: its version is too old",
+        mixed.ports[0]
+    );
+    assert!(status == 409 && text.contains(&old), "{text}");
+    mixed.restart(0, None);
+    assert_eq!(set(&mixed.nodes[2], "east:3").0, 202);
+    wait_for_epoch(&mixed, 2);
+
+    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
+    let refusal = mixed.try_member(0, Some(&program)).err();
+    assert!(
+        refusal
+            .as_ref()
+            .is_some_and(|text| text.contains("EPOCH") && text.contains("format 2")),
+        "{refusal:?}"
+    );
+    mixed.nodes.insert(0, mixed.member(0, None));
+    mixed.wait_until_healthy();
+    assert_eq!(set(&mixed.nodes[2], "3").0, 202);
+    wait_for_epoch(&mixed, 4);
+    mixed.restart(0, Some(&program));
+}
+
+#[test]
 fn members_that_offer_tls_work_beside_a_released_one() {
     let program = match released(RELEASED[0]) {
         Ok(program) => program,

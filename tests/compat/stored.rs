@@ -345,6 +345,21 @@ fn three_nodes_that_were_restored() {
     });
 }
 
+/// The replicas of each zone are in `EPOCH`, and others, with which the cluster began, in `MEMBERS`.
+#[test]
+fn three_nodes_with_replicas_per_zone() {
+    for_each_format("three-zones", |dir, mut rows| {
+        let _turn = lock_ports();
+        let nodes = members(dir, "3");
+        for node in &nodes {
+            assert!(get(node, "/cluster").1.contains("\"east:1,west:1\""));
+            assert_matches_listing(node, "?consistency=local_quorum", &rows);
+        }
+        write_more(&nodes[0], "?w=2", &mut rows);
+        assert_matches_listing(&nodes[2], "?consistency=local_quorum", &rows);
+    });
+}
+
 /// All three nodes were killed while rows were being streamed to each as the third replica.
 #[test]
 fn three_nodes_in_the_middle_of_a_membership_change() {

@@ -8,7 +8,7 @@ use super::members::present;
 use super::summary::written;
 use super::timed_client::TimedClient;
 use super::{Node, Observations, Plan, describe_invalid};
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::checker::client::Client;
 use crate::checker::history::{ReadKind, Record};
 use crate::checker::request::{ClientRequest, Operation};
@@ -135,7 +135,7 @@ fn read_replicas(
     let mut silent = BTreeSet::new();
     let op = ClientRequest {
         ask: Operation::get(key, ReadKind::Last),
-        level: ConsistencyLevel::One,
+        level: GlobalLevel::One,
     };
     for Reader { at, node, client } in readers {
         let timed = http.execute(node, &op);

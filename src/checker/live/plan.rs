@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::GlobalLevel;
 use crate::checker::cas_workload::FIRST_KEY;
 use crate::checker::client::{ClientConfig, OpMix};
 use crate::checker::counters;
@@ -142,9 +142,9 @@ impl Plan {
         };
         // The level `quorum` remains a majority when N changes.
         let level = if quorum == self.copies / 2 + 1 {
-            ConsistencyLevel::Quorum
+            GlobalLevel::Quorum
         } else {
-            ConsistencyLevel::Exactly(quorum)
+            GlobalLevel::Exactly(quorum)
         };
         ClientRequest {
             ask: operation,
@@ -199,7 +199,7 @@ mod tests {
         let op = plan(1, Duration::ZERO).with_quorum(Operation::Batch { items });
         let items = vec![(1, 12), (2, 11)];
         assert_eq!(op.ask, Operation::Batch { items });
-        assert_eq!(op.level, ConsistencyLevel::Quorum);
+        assert_eq!(op.level, GlobalLevel::Quorum);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{describe_nested, is_unused, set};
 use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::cli::config::cluster;
-use crate::cli::config::settings::{Join, Settings, Source};
+use crate::cli::config::settings::{AllSettings, Join, Settings, Source};
 use crate::cluster::quorum::scale_quorums;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
 use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
@@ -18,7 +18,7 @@ use crate::rt::{blocking_fs, linux, tree};
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
 
 /// Checks the data directory for backups, and adjusts the settings if it was restored. Returns warnings for the log.
-pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, StartError> {
+pub(in crate::cli) fn prepare(settings: &mut AllSettings) -> Result<Vec<String>, StartError> {
     let dir = PathBuf::from(&settings.dir);
     let nested = check_nested(&dir)?;
     // A corrupt `MEMBERS` is reported later, when the node opens it.
@@ -52,7 +52,7 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
 /// Overrides the settings with the configuration that the cluster of a restored directory had chosen. Returns a warning
 /// if the two differ.
 fn restore_settings(
-    settings: &mut Settings,
+    settings: &mut AllSettings,
     dir: &Path,
     list: &MemberList,
 ) -> Result<Option<String>, StartError> {
@@ -104,7 +104,7 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
         sources: Default::default(),
         ..settings.clone()
     };
-    let cluster = cluster::validate_member(&relaxed, true)?.cluster;
+    let cluster = cluster::validate_member(&relaxed.into(), true)?.cluster;
     let cluster = cluster.expect("a node that has voted is never alone");
     let names = cluster.topology.members().iter().map(|it| it.name.clone());
     Ok((names.collect(), cluster.own_name().to_owned()))
@@ -115,8 +115,8 @@ fn flags_override_warning(list: &MemberList) -> String {
     format!("the flags apply, although the backup was made with another configuration: {recorded}")
 }
 
-/// True if the settings have the same N, zones and virtual nodes as `list`.
-fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
+/// True if the settings have the same N, zones, replicas per zone and virtual nodes as `list`.
+fn has_same_placement(settings: &AllSettings, list: &MemberList) -> bool {
     let members = list.topology.members().len();
     let zone =
         |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
@@ -125,6 +125,7 @@ fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
     (settings.replication_factor as usize).min(members) == list.topology.replication_factor()
         && settings.virtual_nodes == list.topology.virtual_nodes()
         && zones == list.zones()
+        && settings.zone_replicas.as_ref() == list.topology.zone_replicas()
 }
 
 /// Writes `RESTORED` for a backup that was copied into place without `kvstore restore`. This is needed because the
@@ -142,9 +143,9 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     Ok(restored)
 }
 
-/// Applies the recorded N, zones and virtual nodes. If neither W nor R is set, they are taken from the backup.
-/// Otherwise they are adjusted to N in the same way as when a running cluster changes N.
-fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
+/// Applies the recorded N, zones, replicas per zone and virtual nodes. If neither W nor R is set, they are taken from
+/// the backup. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
+fn apply(settings: &mut AllSettings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
     let (flags_n, effective_n) = (
         settings.replication_factor as u16,
@@ -172,4 +173,5 @@ fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replicatio
     settings.replication_factor = n.into();
     settings.virtual_nodes = topology.virtual_nodes();
     settings.zones = list.zones();
+    settings.zone_replicas = topology.zone_replicas().cloned();
 }

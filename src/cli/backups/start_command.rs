@@ -45,6 +45,8 @@ pub(super) fn for_member(
     if !zones.is_empty() {
         settings.push(format!("CLUSTER_ZONES={}", zones.join(",")));
     }
+    let zone_replicas = list.topology.zone_replicas();
+    settings.extend(zone_replicas.map(|it| format!("CLUSTER_REPLICAS={it}")));
     let (me, names) = (&*list.me, list.names());
     let (port, peers) = (me.rsplit(':').next().unwrap_or(me), names.join(","));
     let mut words = vec!["env"];

@@ -132,7 +132,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "consistency",
         "level",
         "",
-        "one, quorum or all; by default the server's settings apply",
+        "one, quorum, local_quorum or all; by default the server's settings apply",
     ),
     flag("load", "", "", "write every key once before the run"),
     flag(

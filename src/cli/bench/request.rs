@@ -213,8 +213,14 @@ pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
 pub(super) fn consistency(raw: &RawFlags<'_>) -> Result<String, StartError> {
     match raw.text("consistency") {
         None => Ok(String::new()),
-        Some(level @ ("one" | "quorum" | "all")) => Ok(format!("consistency={level}")),
-        Some(other) => Err(invalid_value("consistency", other, "one, quorum or all")),
+        Some(level @ ("one" | "quorum" | "local_quorum" | "all")) => {
+            Ok(format!("consistency={level}"))
+        }
+        Some(other) => Err(invalid_value(
+            "consistency",
+            other,
+            "one, quorum or all, or local_quorum",
+        )),
     }
 }
 

@@ -154,8 +154,9 @@ fn delete_in_batches(
 }
 
 /// Lists the keys of a range from a majority of the replicas, because a single replica may lack keys. `status` is the
-/// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` is respected, and so is a configured R that
-/// is already a majority. If the majority read fails, the configured R is used, with a warning.
+/// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` or `-consistency` is respected, and so is
+/// a node whose reads already use a majority, of all replicas or of its zone. If the majority read fails, the
+/// configured R is used, with a warning.
 fn keys_to_delete(
     nodes: &mut Nodes,
     range: &Range,
@@ -169,7 +170,11 @@ fn keys_to_delete(
         Ok(keys)
     };
     let pages = || Pages::new(range, None, true);
-    if status.is_none_or(|status| status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64()) {
+    let reads_majority = |status: &Value| {
+        status["local_quorum"]["default"] == true
+            || status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64()
+    };
+    if nodes.options().consistency.is_some() || status.is_none_or(reads_majority) {
         return list(nodes, pages());
     }
     list(nodes, pages().with_majority()).or_else(|failure: StartError| {

@@ -360,15 +360,23 @@ fn table(cluster: &Value) -> String {
     let count = |count: u64, one: &str, many: &str| {
         format!("{count} {}", if count == 1 { one } else { many })
     };
+    let zones = match cluster["replicas"].is_string() {
+        true => format!(" ({})", text(&cluster["replicas"])),
+        false => String::new(),
+    };
+    let quorums = match cluster["local_quorum"]["default"] == true {
+        true => "local_quorum".to_owned(),
+        false => format!("W={} R={}", cluster["w"], cluster["r"]),
+    };
     let mut out = match (cluster["not_member"].is_string(), text(&cluster["me"]).is_empty()) {
         (true, _) => return format!("{}\n", text(&cluster["not_member"])),
         (_, true) => return "this node runs alone; to add others, start it with -join, and -peers naming itself\n".to_owned(),
         _ => format!(
-            "epoch {}: {}, {} of each key, W={} R={}, {} virtual nodes; {activity}\n",
+            "epoch {}: {}, {} of each key{zones}, {quorums}, {} virtual nodes; {activity}\n",
             cluster["epoch"],
             count(members.len() as u64, "member", "members"),
             count(cluster["n"].as_u64().unwrap_or(0), "copy", "copies"),
-            cluster["w"], cluster["r"], cluster["virtual_nodes"]
+            cluster["virtual_nodes"]
         ),
     };
     let headings = [
@@ -435,6 +443,7 @@ fn note(member: &Value, members: &[Value]) -> String {
         _ if member["cleaning_bytes"].as_u64() > Some(0) => {
             "removes rows that it no longer keeps".to_owned()
         }
+        _ if member["copies"] == 0 => "keeps no keys".to_owned(),
         _ => slow_latency(member, members).map_or_else(String::new, |micros| {
             format!(
                 "is avoided by members that wait {} for it",

@@ -268,12 +268,15 @@ impl Nodes {
         .map(drop)
     }
 
-    /// Adds the consistency level to `target`: the given replica count or, in a bulk operation, a quorum.
+    /// Adds the consistency level to `target`: the given replica count or level or, in a bulk operation, a quorum.
     fn with_consistency(&self, mut target: String, name: &str, replicas: Option<u8>) -> String {
-        match replicas {
-            Some(replicas) => put_parameter(&mut target, name, replicas.to_string().as_bytes()),
-            None if self.is_bulk => put_parameter(&mut target, "consistency", b"quorum"),
-            None => {}
+        let level = self.options.consistency.as_deref();
+        match (replicas, level.or(self.is_bulk.then_some("quorum"))) {
+            (Some(replicas), _) => {
+                put_parameter(&mut target, name, replicas.to_string().as_bytes())
+            }
+            (None, Some(level)) => put_parameter(&mut target, "consistency", level.as_bytes()),
+            (None, None) => {}
         }
         target
     }

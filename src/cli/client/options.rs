@@ -32,6 +32,8 @@ pub(super) struct CommonOptions {
     pub(super) w: Option<u8>,
     /// The number of replicas that must answer a read. `None` selects the default.
     pub(super) r: Option<u8>,
+    /// The name of the consistency level, which is given instead of `w` and `r`.
+    pub(super) consistency: Option<String>,
     pub(super) timeout: Duration,
     pub(super) quiet: bool,
 }

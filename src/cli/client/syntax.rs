@@ -18,7 +18,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Cluster => cluster(),
     };
     // Every command accepts these flags, but lists only those that matter to it.
-    for name in ["url", "w", "r"] {
+    for name in ["url", "w", "r", "consistency"] {
         if syntax.flags.iter().all(|flag| flag.name != name) {
             syntax.flags.push(flag(name, "value", "", ""));
         }
@@ -30,6 +30,12 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
 
 const START: Flag = flag("start", "key", "", "start at this key").single_valued();
 const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
+const CONSISTENCY: Flag = flag(
+    "consistency",
+    "level",
+    "",
+    "instead of a number of replicas: one, quorum, all, or local_quorum for a majority in the node's zone",
+);
 const YES: Flag = switch("yes", "do not ask for confirmation");
 const NO_PROGRESS: Flag = switch(
     "q",
@@ -45,6 +51,7 @@ fn key_command(mut syntax: Syntax) -> Syntax {
              the next is tried; for a write, only if it was certainly not applied or -if names a version"),
         flag("w", "number", "", "number of replicas that must store a write [the node's setting]"),
         flag("r", "number", "", "number of replicas that must answer a read [the node's setting]"),
+        CONSISTENCY,
         flag("timeout", "duration", "5s", "how long to wait for an answer"),
         switch("q", "print no errors, hints or counts; check the exit code"),
     ]);
@@ -224,6 +231,7 @@ fn export() -> Syntax {
             END,
             flag("continue", "file", "", "complete the file of an interrupted export instead of printing; use the same flags"),
             flag("r", "number", "", "number of replicas to read [a majority]"),
+            CONSISTENCY,
         ],
         ..Syntax::default()
     }
@@ -241,6 +249,7 @@ fn import() -> Syntax {
             flag("skip", "number", "", "skip this many lines of an export, or this many rows of another format"),
             switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
             flag("w", "number", "", "number of replicas that must store each write [a majority]"),
+            CONSISTENCY,
         ],
         ..Syntax::default()
     }
@@ -304,7 +313,7 @@ fn cluster() -> Syntax {
             ),
             (
                 "kvstore cluster [flags] set NAME=VALUE..",
-                "change n=5, virtual-nodes=128 or zone:HOST:PORT=east, for example",
+                "change n=5, replicas=east:3,west:3, virtual-nodes=128 or zone:HOST:PORT=east",
             ),
             (
                 "kvstore cluster [flags] cancel",
@@ -312,7 +321,7 @@ fn cluster() -> Syntax {
             ),
         ],
         about: "Shows the members, or changes them while the cluster serves. A change prints its plan, then its progress \
-                until it ends. A NAME is host:port, as in -peers.",
+                until it ends. A NAME is host:port, as in -peers. Settings may also follow add and remove.",
         flags: vec![
             switch("json", "print the full cluster status as JSON"),
             switch("dry-run", "print the plan and change nothing"),

@@ -11,7 +11,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::settings::{Join, Settings, Source};
+use super::settings::{AllSettings, Join, Settings, Source};
+use super::zones::{check_default_level, place_replicas};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
 use crate::base::member::NodeId;
 use crate::cli::StartError;
@@ -43,13 +45,13 @@ pub struct ClusterSetup {
 
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
 pub fn validate(settings: &Settings) -> Result<ClusterSetup, StartError> {
-    validate_member(settings, false)
+    validate_member(&settings.clone().into(), false)
 }
 
 /// Like [`validate`]. `has_voted` is true if the data directory has taken part in a membership change, in which case
 /// the flags need not list the current members.
 pub(in crate::cli) fn validate_member(
-    settings: &Settings,
+    settings: &AllSettings,
     has_voted: bool,
 ) -> Result<ClusterSetup, StartError> {
     let (mut names, own_name) = members(settings)?;
@@ -69,13 +71,12 @@ pub(in crate::cli) fn validate_member(
         replication_factor
     };
     check_quorums(settings, quorum_max, members)?;
-    let replication = Replication {
-        copies: replication_factor,
-        write_quorum: settings.write_quorum.min(replication_factor),
-        read_quorum: settings.read_quorum.min(replication_factor),
-        members,
-    };
-    if members == 1 && !may_grow {
+    let replication = replication(settings, replication_factor, members);
+    let is_provisional = membership_settings.waits || has_voted && !settings.reform;
+    let is_alone = members == 1 && !may_grow;
+    let has_zone = !is_alone && zones.contains_key(&own_name);
+    check_default_level(settings, has_zone || is_provisional)?;
+    if is_alone && settings.zone_replicas.is_none() {
         return Ok(ClusterSetup {
             replication,
             cluster: None,
@@ -83,15 +84,9 @@ pub(in crate::cli) fn validate_member(
         });
     }
     let topology = build_topology(settings, &names, &zones, replication_factor)?;
+    let topology = place_replicas(settings, topology, is_provisional)?;
     let me = topology.find(&own_name).unwrap_or(NodeId(0));
-    let accepts = settings.accept_member.iter().map(|name| {
-        format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
-    });
-    let notes = imbalance_note(&topology)
-        .into_iter()
-        .chain(accepts)
-        .collect();
-
+    let notes = notes(settings, &topology);
     let cluster = ClusterConfig {
         me,
         addresses: names.iter().map(|_| Vec::new()).collect(),
@@ -114,6 +109,32 @@ pub(in crate::cli) fn validate_member(
         cluster: Some(cluster),
         notes,
     })
+}
+
+/// Returns the effective N, W and R.
+fn replication(settings: &AllSettings, copies: u32, members: u32) -> Replication {
+    let configured = [settings.write_quorum, settings.read_quorum].map(|it| it.min(copies) as u16);
+    let (w, r) = settings
+        .default_level
+        .quorums(configured.into(), copies as u16);
+    Replication {
+        copies,
+        write_quorum: w.into(),
+        read_quorum: r.into(),
+        members,
+    }
+}
+
+/// Returns the messages for the log of a member that starts.
+fn notes(settings: &AllSettings, topology: &Topology) -> Vec<String> {
+    let accepts = settings.accept_member.iter().map(|name| {
+        format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
+    });
+    let local = (settings.default_level == ConsistencyLevel::LocalQuorum).then(|| {
+        "requests that name no consistency use local_quorum instead of W and R".to_owned()
+    });
+    let notes = imbalance_note(topology).into_iter().chain(accepts);
+    notes.chain(local).collect()
 }
 
 /// Builds the topology of the members `names`.
@@ -349,6 +370,7 @@ fn imbalance_note(topology: &Topology) -> Option<String> {
         topology.replication_factor(),
         SUGGESTED_VNODES,
     )
+    .and_then(|better| better.with_zone_replicas(topology.zone_replicas().cloned()))
     .ok()?;
     let (current, improved) = (load(topology), load(&better));
     (improved < current).then(|| {

@@ -9,6 +9,7 @@ use std::path::Path;
 use super::env_file::{self, ParsedFile};
 use super::paths::{SHELL_EXPANSION_HINT, resolve_data_dir, shell_expand};
 use super::settings::{AllSettings, SETTINGS, Setting, Source};
+use super::zones::adopt_replication_factor;
 use crate::base::text;
 use crate::cli::args::Args;
 use crate::cli::args::suggest::is_misspelt;
@@ -35,6 +36,7 @@ pub(in crate::cli) fn load_settings(args: &Args) -> Result<(AllSettings, Vec<Str
             applied => applied.map_err(invalid_setting)?,
         }
     }
+    adopt_replication_factor(&mut settings)?;
     let holds_data = |dir: &str| {
         let names = blocking_fs::list(Path::new(dir)).unwrap_or_default();
         names

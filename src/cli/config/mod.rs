@@ -17,3 +17,4 @@ pub mod settings;
 pub mod tls;
 mod tls_settings;
 pub(super) mod tokens;
+mod zones;

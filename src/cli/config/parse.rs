@@ -5,6 +5,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{
     BLOB_THRESHOLD_MIN, CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN, VALUE_BYTES_MAX,
 };
@@ -118,6 +119,12 @@ pub(super) fn token(text: &str) -> Result<String, String> {
     Err(format!(
         "{CLIENT_TOKEN_BYTES_MIN} to {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters without spaces; {GENERATE_TOKEN_HINT}"
     ))
+}
+
+/// Parses the name of a consistency level.
+pub(in crate::cli) fn consistency(text: &str) -> Result<ConsistencyLevel, String> {
+    let level = ConsistencyLevel::parse(text.trim().to_ascii_lowercase().as_bytes());
+    level.ok_or_else(|| ConsistencyLevel::NAMES.to_owned())
 }
 
 #[cfg(test)]

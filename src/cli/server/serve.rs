@@ -290,7 +290,11 @@ fn serve_on(
     (config, memory): (Config, &memory::MemoryPlan),
     log: &Log,
 ) -> Result<(), StartError> {
-    let (budget, port, blob_threshold) = (memory.budget, settings.port, settings.blob_threshold);
+    let (budget, port) = (memory.budget, settings.port);
+    let extra = node::ExtraConfig {
+        blob_threshold: settings.blob_threshold,
+        default_level: settings.default_level,
+    };
     if memory.storage.is_small() {
         linux::keep_little();
     }
@@ -312,7 +316,7 @@ fn serve_on(
         node::run_with(
             rt,
             mesh_end,
-            (config.clone(), blob_threshold),
+            (config.clone(), extra),
             Box::new(announce),
             log_handler,
         )

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::context::AdminContext;
 use super::status::{NodeStatus, status_report};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::Map;
 use crate::base::member::NodeId;
 use crate::base::slices::SLICES;
@@ -23,6 +24,7 @@ use crate::cluster::placement::Placement;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::peer::membership::Membership;
 use crate::node::peer::membership::member_table::{MemberTable, Role};
+use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Reply;
 use crate::wire::message::Message;
@@ -176,12 +178,24 @@ impl ClusterStatusQuery {
             "n": members.replication_factor(),
             "w": members.quorums.0,
             "r": members.quorums.1,
+            "replicas": epoch.list.zone_replicas().ok().flatten().map(|it| it.to_string()),
+            "local_quorum": members.has_zone().then(|| local_quorum_status(members, &view)),
             "virtual_nodes": epoch.list.virtual_nodes,
             "last_change": epoch.what,
             "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),
             "members": all.collect::<Value>(),
         })
     }
+}
+
+/// Says whether `local_quorum` is this node's default level, and whether its zone can serve that level for all keys.
+fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
+    let me = members.config.me;
+    let is_up = |node| node == me || matches!(view.of(node), PeerStatus::Up | PeerStatus::Suspect);
+    json!({
+        "default": members.default_level == ConsistencyLevel::LocalQuorum,
+        "available": members.placement.has_local_quorums(me, is_up),
+    })
 }
 
 /// The progress of a membership change, according to the reports of the members that stream rows.

@@ -15,7 +15,7 @@ use crate::base::record::{Entry, Row, State};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
@@ -96,7 +96,7 @@ impl Coordinator {
     pub(crate) fn write_batch(
         &mut self,
         items: &[BatchItem<'_>],
-        needed: RequiredAcks,
+        needed: Required,
         request_id: RequestId,
     ) {
         let kept = self.group_into_parts(items);

@@ -71,7 +71,7 @@ use crate::base::slab::Slab;
 use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{RequiredAcks, mask_of};
+use crate::cluster::quorum::{Required, RequiredAcks, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
@@ -234,13 +234,40 @@ impl Coordinator {
         result
     }
 
-    /// True if `level` requires more replicas than the configured W and R.
+    /// True if `level` requires more replicas than the configured W and R, or replicas in this node's zone that it has
+    /// not reached.
     pub(crate) fn exceeds_default_quorum(&self, level: ConsistencyLevel) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| {
+            let Some(level) = self.effective_level(level).global() else {
+                return cluster.members.has_zone() && !cluster.members.has_local_quorums();
+            };
             let usual = cluster.members.replicas_needed();
             let needed = level.needed(usual, cluster.members.replication_factor());
             needed.is_some_and(|needed| needed > usual)
         })
+    }
+
+    /// Returns the level that a plain request has if it asks for `level`.
+    fn effective_level(&self, level: ConsistencyLevel) -> ConsistencyLevel {
+        match (level, &self.cluster) {
+            (ConsistencyLevel::Default, Some(cluster)) => cluster.members.default_level,
+            _ => level,
+        }
+    }
+
+    /// Fails if the request needs replicas in this node's zone, and the key has none there.
+    pub(crate) fn check_zone_has(&self, key: &[u8], needed: Required) -> Result<(), Failure> {
+        let (Required::LocalQuorum, Some(cluster)) = (needed, &self.cluster) else {
+            return Ok(());
+        };
+        let (members, slice) = (&cluster.members, Slice::of(KeyHash::of(key).token()));
+        match members
+            .placement
+            .has_local_replica(slice, members.config.me)
+        {
+            true => Ok(()),
+            false => Err(Failure::NoLocalReplica),
+        }
     }
 
     /// The replication factor N, which is 1 on a standalone node.
@@ -282,7 +309,7 @@ impl Coordinator {
     }
 
     /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
-    fn promise_check_for(&self, needed: RequiredAcks) -> PromiseCheck {
+    fn promise_check_for(&self, needed: Required) -> PromiseCheck {
         match self.cluster.is_some() && needed.is_majority() {
             true => PromiseCheck::Enforce,
             false => PromiseCheck::Ignore,
@@ -321,16 +348,17 @@ impl Coordinator {
     }
 
     /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
-    fn check_quorum_alive(&self, hash: KeyHash, needed: RequiredAcks) -> Result<(), Failure> {
+    fn check_quorum_alive(&self, hash: KeyHash, needed: Required) -> Result<(), Failure> {
         let Some(cluster) = &self.cluster else {
             return Ok(());
         };
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = self.targets(hash, &mut targets);
-        let quorum = cluster
-            .members
+        let (members, slice) = (&cluster.members, Slice::of(hash.token()));
+        let quorum = members
             .placement
-            .quorum(Slice::of(hash.token()), targets, needed);
+            .quorum_through(members.config.me, slice, targets, needed)
+            .ok_or(Failure::NoLocalReplica)?;
         match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
             (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
             _ => Ok(()),

@@ -43,6 +43,10 @@ pub(crate) enum Denied {
     Level { replication_factor: u16 },
     /// A conditional write asked for fewer replicas than `least`, which is a majority.
     Minority { least: u16 },
+    /// A conditional write asked for `local_quorum`.
+    LocalCondition,
+    /// The request asked for `local_quorum`, and this node has no zone.
+    NoZone,
     /// This node may not serve requests at present. `write` is true if the request was a write.
     NotServing { why: NotServing, write: bool },
 }

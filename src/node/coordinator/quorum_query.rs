@@ -6,7 +6,7 @@
 //! - Before a write to a majority, `Order::Newest` finds the newest version, and the write gets a higher one. A later
 //!   write therefore wins regardless of the clocks. This query normally touches no disk, and is sent together with the
 //!   loop iteration's other messages for that member. It goes to the fastest bare majority, and to the other replicas
-//!   only if one of those fails or is late.
+//!   only if one of those fails or is late. Before a `local_quorum` write, it goes only to this node's zone.
 //! - In a Paxos round, `Order::Promise` is the prepare phase. It goes to all replicas, and yields the newest of their
 //!   rows.
 //!
@@ -22,7 +22,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{ReplicaMask, RequiredAcks};
+use crate::cluster::quorum::{ReplicaMask, Required};
 use crate::cluster::quorum_tracker::{QuorumTracker, Vote};
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::peer::link::peers::NotSent;
@@ -111,17 +111,25 @@ impl QueryReplies {
 }
 
 impl Coordinator {
-    /// The initial state of a query for this key, or `None` on a standalone node.
-    fn new_query(&self, hash: KeyHash) -> Option<QueryReplies> {
+    /// The initial state of a query among the replicas of this key that count for `needed`. Returns `None` if there are
+    /// none, as on a standalone node.
+    fn new_query(&self, hash: KeyHash, needed: Required) -> Option<QueryReplies> {
         let (placement, mut targets) = (self.placement()?, [NO_TARGET; REPLICAS_MAX]);
-        let count = self.targets(hash, &mut targets).len();
+        let mut count = self.targets(hash, &mut targets).len();
         let peers = &self.cluster.as_ref()?.members.peers;
         peers.latencies.sort(&mut targets[..count]);
-        let quorum = placement.quorum(
-            Slice::of(hash.token()),
-            &targets[..count],
-            RequiredAcks::majority(placement.replication_factor()),
-        );
+        let (me, slice) = (peers.config.me, Slice::of(hash.token()));
+        let mut quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
+        if needed == Required::LocalQuorum {
+            let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
+            let local = (0..count).filter(|at| quorum.counts(*at));
+            count = local.clone().count();
+            targets
+                .iter_mut()
+                .zip(local)
+                .for_each(|(target, at)| *target = all[at]);
+            quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
+        }
         Some(QueryReplies {
             placement,
             replicas: (targets.map(|it| it.node), count),
@@ -135,7 +143,7 @@ impl Coordinator {
 
     /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
     pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
-        let Some(mut replies) = self.new_query(request.hash) else {
+        let Some(mut replies) = self.new_query(request.hash, request.needed) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let ticket = self.pending.reserve();
@@ -157,7 +165,8 @@ impl Coordinator {
         (ballot, only_adds_data): (Version, bool),
     ) {
         let hash = KeyHash::of(key);
-        let Some(mut replies) = self.new_query(hash) else {
+        let needed = Required::majority(self.replication_factor());
+        let Some(mut replies) = self.new_query(hash, needed) else {
             return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
         };
         let ticket = self.pending.reserve();

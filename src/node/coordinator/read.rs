@@ -23,9 +23,9 @@ use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
 use crate::cluster::read::Read;
-use crate::cluster::{REPLICAS_MAX, read};
+use crate::cluster::{PeerState, REPLICAS_MAX, Target, read};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
@@ -47,7 +47,7 @@ pub(super) struct PendingRead {
     client: ReplyTo,
     key: Box<[u8]>,
     hash: KeyHash,
-    needed: RequiredAcks,
+    needed: Required,
     /// True if the local shard is open and has not been wiped.
     has_rows: bool,
     /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
@@ -71,7 +71,7 @@ pub(super) struct PendingRead {
 /// The requirements of a read.
 struct ReadRequest {
     /// The number of replicas that must answer.
-    needed: RequiredAcks,
+    needed: Required,
     /// An answer with an older version does not count.
     after: Version,
     /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
@@ -99,7 +99,7 @@ impl PendingRead {
 }
 
 impl ReadRequest {
-    fn of_client(needed: RequiredAcks, after: Version) -> ReadRequest {
+    fn of_client(needed: Required, after: Version) -> ReadRequest {
         ReadRequest {
             needed,
             after,
@@ -111,7 +111,7 @@ impl ReadRequest {
 
 impl Coordinator {
     /// Returns R for a request that asks for `level`, or why the request is refused.
-    pub(crate) fn read_quorum(&self, level: ConsistencyLevel) -> Result<RequiredAcks, Denied> {
+    pub(crate) fn read_quorum(&self, level: ConsistencyLevel) -> Result<Required, Denied> {
         let Some(cluster) = &self.cluster else {
             return self.required_replicas(level, 1);
         };
@@ -135,7 +135,7 @@ impl Coordinator {
     pub(crate) fn get<R>(
         &mut self,
         key: &[u8],
-        (needed, after): (RequiredAcks, Version),
+        (needed, after): (Required, Version),
         request_id: RequestId,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Option<Result<R, Failure>> {
@@ -193,7 +193,7 @@ impl Coordinator {
         &mut self,
         client: ReplyTo,
         (key, hash): (&[u8], KeyHash),
-        (needed, after): (RequiredAcks, Version),
+        (needed, after): (Required, Version),
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
         if self.cluster.is_some() && self.shards.owns(shard) {
@@ -221,7 +221,7 @@ impl Coordinator {
         reply_to: ReplyTo,
         key: Box<[u8]>,
         hash: KeyHash,
-        (needed, after): (RequiredAcks, Version),
+        (needed, after): (Required, Version),
     ) {
         if self.can_read_locally(hash, needed, after) {
             self.read_local(reply_to, key, hash, after);
@@ -231,14 +231,14 @@ impl Coordinator {
     }
 
     /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
-    fn can_read_locally(&mut self, hash: KeyHash, needed: RequiredAcks, after: Version) -> bool {
+    fn can_read_locally(&mut self, hash: KeyHash, needed: Required, after: Version) -> bool {
         let Some(cluster) = &mut self.cluster else {
             return true;
         };
         let members = &cluster.members;
         let (slice, me) = (Slice::of(hash.token()), members.config.me);
         let shard = hash.shard(self.shards.owners.shards());
-        needed.scaled(members.replication_factor()) == 1
+        matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
             && members.placement.is_replica_in_each(slice, me) == [true; 2]
             && !members.is_incomplete(slice, me)
@@ -261,10 +261,10 @@ impl Coordinator {
             return self.reply(client, Reply::Got(Err(failure)));
         }
         let read_request = ReadRequest {
-            needed: RequiredAcks {
+            needed: Required::Global(RequiredAcks {
                 count: others,
                 of: others + 1,
-            },
+            }),
             after: Version::ZERO,
             local_unreadable: true,
             repeats: 0,
@@ -274,10 +274,8 @@ impl Coordinator {
 
     /// Reads one of this core's keys from a majority.
     pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: KeyHash) {
-        let read_request = ReadRequest::of_client(
-            RequiredAcks::majority(self.replication_factor()),
-            Version::ZERO,
-        );
+        let read_request =
+            ReadRequest::of_client(Required::majority(self.replication_factor()), Version::ZERO);
         self.start_read(reply_to, key, hash, read_request);
     }
 
@@ -298,28 +296,30 @@ impl Coordinator {
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let (slice, placement) = (Slice::of(hash.token()), Rc::clone(&members.placement));
         let (count, bootstrapping) = members.read_targets(slice, &mut targets);
-        let quorum = placement.quorum(slice, &targets[..count], needed);
-        let me = members.config.me;
-        let has_local_replica = targets[..count]
-            .first()
-            .is_some_and(|has_local_replica| has_local_replica.node == me);
-        let has_rows = self
-            .shards
-            .has_rows(hash.shard(self.shards.owners.shards()));
-        let bootstrapping = bootstrapping || has_local_replica && !has_rows;
+        let (me, targets) = (members.config.me, &mut targets[..count]);
+        let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {
+            return self.reply(client, Reply::Got(Err(Failure::NoLocalReplica)));
+        };
+        let has_local_replica = targets.first().is_some_and(|first| first.node == me);
+        let shard = hash.shard(self.shards.owners.shards());
+        let has_rows = self.shards.has_rows(shard);
+        let mut bootstrapping = bootstrapping || has_local_replica && !has_rows;
+        if needed == Required::LocalQuorum {
+            confine_to_zone(targets, quorum, after, std::mem::take(&mut bootstrapping));
+        }
         // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
         // all replicas.
         let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
-        let latencies = &mut members.peers.latencies;
-        let may_check = quorum.is_one() || latencies.has_slow(&targets[..count]);
+        let (latencies, (_, replies)) = (&mut members.peers.latencies, quorum.progress(0));
+        let may_check = quorum.is_one() || latencies.has_slow(targets);
         let check_all = quorum.is_one() && is_sampled
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
-            || latencies.take_probe(now, &targets[..count], needed.count);
+            || latencies.take_probe(now, targets, replies);
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
         let plan = read::ReadPlan {
-            targets: &targets[..count],
-            needed: needed.count,
-            copies: needed.of,
+            targets,
+            needed: replies,
+            copies: placement.replication_factor(),
             after,
             own: has_local_replica.then_some(me),
             partial: bootstrapping,
@@ -481,8 +481,8 @@ impl Coordinator {
         actions: &mut Vec<read::Action>,
     ) {
         if let read::Event::Failed(node) = event {
-            pending.local_unreadable |=
-                pending.needed.count == 1 && pending.has_rows && self.is_me(node);
+            let needs_one = matches!(pending.needed, Required::Global(acks) if acks.count == 1);
+            pending.local_unreadable |= needs_one && pending.has_rows && self.is_me(node);
         }
         pending.state_machine.on(event, actions);
     }
@@ -555,6 +555,16 @@ impl Coordinator {
             false => read::Event::RepairFailed(me),
         };
         self.on_read_event(ticket, event);
+    }
+}
+
+/// Marks the replicas that a `local_quorum` read must not ask as down. Replicas in other zones are asked only for a
+/// version that the client has seen. A bootstrapping local replica, which is the first target, is not asked at all.
+fn confine_to_zone(targets: &mut [Target], quorum: Quorum, after: Version, is_bootstrapping: bool) {
+    for (at, target) in targets.iter_mut().enumerate() {
+        if !quorum.counts(at) && after == Version::ZERO || at == 0 && is_bootstrapping {
+            target.state = PeerState::Down;
+        }
     }
 }
 

@@ -5,8 +5,9 @@
 //! 1. `Coordinator::write_key` is the entry point for a client's write of one key. Batches enter at the next step.
 //! 2. `Coordinator::route_write` routes rows to the core that owns their shard, which coordinates the write whether or
 //!    not this node is a replica.
-//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority
-//!    first asks a majority for the newest version (`quorum_query`).
+//! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority,
+//!    of all replicas or of those in this node's zone, first asks that majority for the newest version
+//!    (`quorum_query`).
 //! 4. On a standalone node, `Coordinator::write_standalone` appends the rows to the write-ahead log, and the write ends
 //!    there.
 //! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
@@ -26,7 +27,7 @@ use std::rc::Rc;
 
 use super::outcome::Denied;
 use super::{Coordinator, Pending};
-use crate::base::consistency::ConsistencyLevel;
+use crate::base::consistency::{ConsistencyLevel, GlobalLevel};
 use crate::base::hash::KeyHash;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
@@ -35,7 +36,7 @@ use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::{Required, RequiredAcks};
 use crate::cluster::write::Write;
 use crate::cluster::{REPLICAS_MAX, write};
 use crate::node::peer::link::peers::NotSent;
@@ -56,7 +57,7 @@ pub(super) struct WriteRequest {
     /// The hash of the first key.
     pub hash: KeyHash,
     pub shard: u16,
-    pub needed: RequiredAcks,
+    pub needed: Required,
     /// The epoch in which the rows were found to share their replicas.
     pub epoch: u64,
 }
@@ -84,21 +85,39 @@ impl PendingWrite {
 }
 
 impl Coordinator {
-    /// Returns W for a request that asks for `level`, or why the request is refused.
-    pub(crate) fn write_quorum(&self, level: ConsistencyLevel) -> Result<RequiredAcks, Denied> {
+    /// Returns W for a plain write that asks for `level`, or why the request is refused.
+    pub(crate) fn write_quorum(&self, level: ConsistencyLevel) -> Result<Required, Denied> {
+        self.required_replicas(level, self.default_write_quorum()?)
+    }
+
+    /// Returns the configured W, or why this node refuses writes.
+    pub(super) fn default_write_quorum(&self) -> Result<u16, Denied> {
         let Some(cluster) = &self.cluster else {
-            return self.required_replicas(level, 1);
+            return Ok(1);
         };
         let write = true;
         let serves = cluster.members.may_serve(write);
         serves.map_err(|why| Denied::NotServing { why, write })?;
-        self.required_replicas(level, cluster.members.quorums.0)
+        Ok(cluster.members.quorums.0)
     }
 
-    /// The number of replicas that `level` requires, where `default` applies to `ConsistencyLevel::Default`.
+    /// The replicas that a plain request with `level` requires. `default` is the configured W or R.
     pub(super) fn required_replicas(
         &self,
         level: ConsistencyLevel,
+        default: u16,
+    ) -> Result<Required, Denied> {
+        match (self.effective_level(level).global(), &self.cluster) {
+            (Some(level), _) => self.required_acks(level, default).map(Required::Global),
+            (None, Some(cluster)) if cluster.members.has_zone() => Ok(Required::LocalQuorum),
+            (None, _) => Err(Denied::NoZone),
+        }
+    }
+
+    /// The number of replicas that `level` requires, where `default` applies to `GlobalLevel::Default`.
+    pub(super) fn required_acks(
+        &self,
+        level: GlobalLevel,
         default: u16,
     ) -> Result<RequiredAcks, Denied> {
         let replication_factor = self.replication_factor();
@@ -116,7 +135,7 @@ impl Coordinator {
     pub(crate) fn write_key(
         &mut self,
         row: Row<'_>,
-        needed: RequiredAcks,
+        needed: Required,
         written: WriteKind,
         request_id: RequestId,
     ) -> Result<(), Failure> {
@@ -134,7 +153,7 @@ impl Coordinator {
     /// outcome is delivered later as a reply.
     pub(super) fn route_write(
         &mut self,
-        (shard, needed): (u16, RequiredAcks),
+        (shard, needed): (u16, Required),
         rows: &mut [Row<'_>],
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
@@ -168,7 +187,7 @@ impl Coordinator {
     pub(super) fn coordinate_write(
         &mut self,
         client: ReplyTo,
-        (shard, needed): (u16, RequiredAcks),
+        (shard, needed): (u16, Required),
         rows: Vec<OwnedRow>,
         epoch: u64,
     ) {
@@ -190,9 +209,7 @@ impl Coordinator {
         let Some(request) = self.split_if_needed(request) else {
             return;
         };
-        if self.promise_check_for(needed) == PromiseCheck::Ignore
-            || injected_bugs::is_active(Bug::StampedUnasked)
-        {
+        if !self.is_version_deferred(needed) || injected_bugs::is_active(Bug::StampedUnasked) {
             let version = self.shards.next_version();
             return self.start_replication(request, version, self.me());
         }
@@ -203,8 +220,8 @@ impl Coordinator {
     }
 
     /// True if a write with this quorum gets its version only after other replicas have reported their newest one.
-    pub(crate) fn is_version_deferred(&self, needed: RequiredAcks) -> bool {
-        self.promise_check_for(needed) != PromiseCheck::Ignore
+    pub(crate) fn is_version_deferred(&self, needed: Required) -> bool {
+        needed == Required::LocalQuorum || self.promise_check_for(needed) != PromiseCheck::Ignore
     }
 
     /// Completes a write on a standalone node: assigns a version and appends the rows to the local log.
@@ -246,10 +263,13 @@ impl Coordinator {
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = self.targets(request.hash, &mut targets);
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
-        let Some(placement) = self.placement() else {
+        let Some((placement, me)) = self.placement().zip(self.me()) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
-        let quorum = placement.quorum(Slice::of(request.hash.token()), targets, request.needed);
+        let slice = Slice::of(request.hash.token());
+        let Some(quorum) = placement.quorum_through(me, slice, targets, request.needed) else {
+            return self.reply(request.client, Reply::Written(Err(Failure::NoLocalReplica)));
+        };
         let mut state_machine = Write::with_quorum(targets, quorum, None, &mut actions);
         for node in client_nodes {
             state_machine.await_replica(node);
@@ -343,12 +363,7 @@ impl Coordinator {
     /// Replies to the client. A plain write that has no majority without preempted replicas goes to the key's proposer
     /// instead.
     fn answer_write(&mut self, pending: &mut PendingWrite, outcome: write::Outcome) {
-        let WriteRequest {
-            client,
-            shard,
-            needed,
-            ..
-        } = pending.request;
+        let WriteRequest { client, shard, .. } = pending.request;
         let outcome = match outcome {
             write::Outcome::Stored { .. }
                 if !pending.preempted.is_empty()
@@ -361,7 +376,7 @@ impl Coordinator {
                     _ => return self.resolve_preempted_write(pending.request.clone()),
                 }
             }
-            _ => client_result(outcome, pending.version, needed.count)
+            _ => client_result(outcome, pending.version, &pending.state_machine)
                 .map_err(|why| self.add_failure_detail(why, shard)),
         };
         for node in pending
@@ -460,11 +475,14 @@ pub(super) fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
 fn client_result(
     outcome: write::Outcome,
     version: Version,
-    needed: u16,
+    write: &Write,
 ) -> Result<Version, Failure> {
     match outcome {
         write::Outcome::Stored { .. } => Ok(version),
-        write::Outcome::Unknown { acks } => Err(Failure::Uncertain { acks, needed }),
+        write::Outcome::Unknown { acks } => Err(Failure::Uncertain {
+            acks,
+            needed: write.needed(),
+        }),
         write::Outcome::NotApplied { why } => Err(match why {
             write::NotApplied::Unavailable { alive, needed } => {
                 Failure::NotApplied { alive, needed }

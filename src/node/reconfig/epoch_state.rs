@@ -79,6 +79,8 @@ pub(super) struct PeerSummary {
     pub up: Vec<String>,
     /// The names of the other members whose protocol version supports epochs.
     pub with_epoch_support: Vec<String>,
+    /// The names of the other members whose protocol version supports replicas per zone.
+    pub with_zone_replica_support: Vec<String>,
     /// True if the local replica is bootstrapping or, in epoch 0, this node still has dirty slices to send.
     pub has_incomplete_replica: bool,
     /// The reason why this node serves no clients, or `None` if it serves.

@@ -33,6 +33,8 @@ pub(super) struct Rpc {
     pub name: String,
     /// The request, as JSON.
     pub request: Rc<[u8]>,
+    /// True if the node is of no use unless its version can place replicas by zone.
+    pub needs_zone_replicas: bool,
     /// Receives the response as JSON, or the reason why there is none.
     pub response: Rc<Oneshot<Result<Vec<u8>, String>>>,
 }

@@ -463,6 +463,7 @@ fn peer_summary(members: &Membership) -> PeerSummary {
         identities: members.known_members.identities.clone(),
         up: named(&|node| peers.state(node) != PeerState::Down),
         with_epoch_support: named(&|node| peers.supports_epochs(node)),
+        with_zone_replica_support: named(&|node| peers.supports_zone_replicas(node)),
         has_incomplete_replica: members.has_incomplete_replica(),
         not_serving_reason: members.may_serve(false).err().map(|not| not.why),
         is_list_confirmed: members.serving.is_list_confirmed,

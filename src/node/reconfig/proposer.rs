@@ -18,7 +18,7 @@ use serde_json::json;
 use super::epoch_state::EpochState;
 use super::loop_request::{LoopRequest, Oneshot, Rpc};
 use crate::cluster::change::{
-    ChangeError, ChangeRequest, Plan, ReportFailure, Reports, no_majority, plan,
+    ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan,
 };
 use crate::cluster::epoch::Epoch;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
@@ -49,6 +49,17 @@ impl EpochState {
         epoch: &Epoch,
         operation: EpochOp,
     ) -> Reports {
+        self.send_rpcs_for(names, epoch, operation, false).await
+    }
+
+    /// Like [`EpochState::send_rpcs`]. With `sets_zone_replicas`, each node must be known to support that setting.
+    async fn send_rpcs_for(
+        self: &Rc<Self>,
+        names: BTreeSet<&String>,
+        epoch: &Epoch,
+        operation: EpochOp,
+        sets_zone_replicas: bool,
+    ) -> Reports {
         let request = EpochRequest {
             epoch: epoch.clone(),
             wish: operation,
@@ -60,6 +71,7 @@ impl EpochState {
                 self.loop_requests.push(LoopRequest::Rpc(Rpc {
                     name,
                     request,
+                    needs_zone_replicas: sets_zone_replicas || epoch.has_zone_replicas(),
                     response: Rc::clone(&response),
                 }));
                 response
@@ -82,13 +94,17 @@ impl EpochState {
                 // A failure to write has been logged, and the next RPC returns the epoch again.
                 self.learn(later).await.ok();
             }
-            let is_known = name == self.config.own_name()
-                || self.peer_summary.borrow().with_epoch_support.contains(name);
+            let summary = self.peer_summary.borrow();
+            let supporting = match sets_zone_replicas && !epoch.has_zone_replicas() {
+                true => &summary.with_zone_replica_support,
+                false => &summary.with_epoch_support,
+            };
+            let is_known = name == self.config.own_name() || supporting.contains(name);
             reports.insert(
                 name.clone(),
                 report.map_err(|why| ReportFailure {
+                    may_be_old: !is_known || why == NO_ZONE_REPLICAS,
                     why,
-                    may_be_old: !is_known,
                 }),
             );
         }
@@ -138,8 +154,14 @@ impl EpochState {
                 .map(|member| &member.name)
                 .chain(change.joining_nodes())
                 .filter(|_| current.next.is_none());
+            let sets_zone_replicas = change.sets_zone_replicas();
             let reports = self
-                .send_rpcs(names.collect(), &current, EpochOp::Report)
+                .send_rpcs_for(
+                    names.collect(),
+                    &current,
+                    EpochOp::Report,
+                    sets_zone_replicas,
+                )
                 .await;
             if self.epoch().number == current.number {
                 break (current, reports);

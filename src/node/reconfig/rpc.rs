@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::loop_request::Rpc;
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
-use crate::cluster::change::EARLIER_VERSION;
+use crate::cluster::change::{EARLIER_VERSION, NO_ZONE_REPLICAS};
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::request::Method;
@@ -22,7 +22,8 @@ use crate::rt::net::{Net, Token};
 use crate::wire::epochs::{EpochMessage, put_rpc};
 use crate::wire::frame;
 use crate::wire::hello::{
-    HelloResponse, PROTOCOL_VERSION_EPOCHS, protocol_version, put_protocol_version,
+    HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version,
+    put_protocol_version,
 };
 use crate::wire::message::Message;
 
@@ -212,7 +213,11 @@ impl OpenRpc {
             status => return Err(describe_refusal(status, head.body)),
         }
         let pairs = fields::pairs(head.fields());
-        if protocol_version(pairs.iter().copied()) < PROTOCOL_VERSION_EPOCHS {
+        let version = protocol_version(pairs.iter().copied());
+        if self.rpc.needs_zone_replicas && version < PROTOCOL_VERSION_ZONE_REPLICAS {
+            return Err(NO_ZONE_REPLICAS.to_owned());
+        }
+        if version < PROTOCOL_VERSION_EPOCHS {
             return Err(EARLIER_VERSION.to_owned());
         }
         let answer = HelloResponse::read(pairs)

@@ -391,6 +391,7 @@ impl From<Failure> for RefusalReason {
             | Failure::Uncertain { .. }
             | Failure::Undecided
             | Failure::Lost
+            | Failure::NoLocalReplica
             | Failure::Stale
             | Failure::ConditionFailed(_)
             | Failure::Rejected(..)

@@ -25,7 +25,7 @@ use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::ScanOptions;
 use crate::base::version::Version;
 use crate::cluster::change;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
@@ -75,7 +75,7 @@ pub(crate) enum CoreRequest {
     Get {
         key: Box<[u8]>,
         hash: KeyHash,
-        needed: RequiredAcks,
+        needed: Required,
         after: Version,
     },
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
@@ -83,7 +83,7 @@ pub(crate) enum CoreRequest {
     Write {
         shard: u16,
         rows: Vec<OwnedRow>,
-        needed: RequiredAcks,
+        needed: Required,
         /// The epoch in which the rows were found to share their replicas.
         epoch: u64,
     },
@@ -242,6 +242,8 @@ pub(crate) enum Failure {
     Unavailable { alive: u16, needed: u16 },
     /// Too few replicas answered the read in time.
     TimedOut { answered: u16, needed: u16 },
+    /// The request needs a majority in this node's zone, which has no replica of the key. Nothing happened.
+    NoLocalReplica,
     /// No readable replica has a version as new as the one that the client has seen.
     Stale,
     /// A peer was lost in the middle of a scan.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
-use crate::node::{Config, NodeError, Started, run};
+use crate::node::{Config, ExtraConfig, NodeError, Started, run_with};
 use crate::rt::Rt;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
@@ -70,6 +70,21 @@ pub(super) fn start(
     log: &Log,
     core_results: &CoreResults,
 ) -> Rc<Cell<bool>> {
+    start_with(
+        cores,
+        || (config(), ExtraConfig::default()),
+        log,
+        core_results,
+    )
+}
+
+/// Like [`start`], with the settings that [`Config`] has no field for.
+pub(super) fn start_with(
+    cores: Vec<Rt>,
+    config: impl Fn() -> (Config, ExtraConfig),
+    log: &Log,
+    core_results: &CoreResults,
+) -> Rc<Cell<bool>> {
     let announced = Rc::new(Cell::new(false));
     core_results.borrow_mut().clear();
     let ports = mesh(cores.len());
@@ -78,7 +93,7 @@ pub(super) fn start(
         let flag = Rc::clone(&announced);
         let announce = move |_: &Started| assert!(!flag.replace(true), "announced once");
         let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));
-        let node = run(rt.clone(), port, config(), Box::new(announce), log);
+        let node = run_with(rt.clone(), port, config(), Box::new(announce), log);
         rt.spawn(async move {
             let result = node.await;
             core_results.borrow_mut().push(result);

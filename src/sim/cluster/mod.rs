@@ -23,7 +23,7 @@ use crate::node::api::auth::access_policy::AccessPolicy;
 
 use crate::node;
 use crate::node::peer::membership::epoch_file;
-use crate::node::{Config, Started};
+use crate::node::{Config, ExtraConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
@@ -254,7 +254,11 @@ impl SimCluster {
                 );
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
-            let config = (self.config(node, cores), self.plan.blob_threshold(cores));
+            let extra = ExtraConfig {
+                blob_threshold: self.plan.blob_threshold(cores),
+                ..ExtraConfig::default()
+            };
+            let config = (self.config(node, cores), extra);
             let served = node::run_with(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));

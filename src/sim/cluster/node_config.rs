@@ -8,6 +8,7 @@ use crate::cluster::epoch::Epoch;
 use crate::cluster::ring::{Member, Topology};
 use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
 use crate::rt::resolve::AddressCache;
+use crate::sim::zones::{ZONES, configured_zone, draw_replicas};
 use crate::wire::proof::Secret;
 
 impl SimCluster {
@@ -15,6 +16,11 @@ impl SimCluster {
     pub(in crate::sim) fn name(&self, node: u16) -> String {
         let digits = self.plan.nodes.to_string().len();
         format!("node{node:0digits$}:{PORT}")
+    }
+
+    /// Returns the number and the member name of each node.
+    pub(in crate::sim) fn names(&self) -> impl Iterator<Item = (u16, String)> {
+        self.node_ids().map(|node| (node, self.name(node)))
     }
 
     /// True if the node is started with `-join`, instead of with the initial member list.
@@ -42,16 +48,21 @@ impl SimCluster {
         let member = |node: &u16| Member {
             name: self.name(*node),
             zone: match self.plan.zones {
-                true => ["east", "west"][usize::from(node % 2)].to_owned(),
+                true => ZONES[configured_zone(*node)].to_owned(),
                 false => String::new(),
             },
         };
-        let members = nodes.iter().map(member).collect();
+        let members: Vec<Member> = nodes.iter().map(member).collect();
+        // Half of the clusters with zones begin with chosen replicas in each.
+        let mut rng = fastrand::Rng::with_seed(self.plan.seed ^ 0x7265_706c);
+        let zones = members.iter().map(|member| member.zone.as_str()).collect();
+        let replicas = draw_replicas(&mut rng, self.plan.copies, zones).filter(|_| rng.bool());
         Topology::new(
             members,
             usize::from(self.plan.copies),
             self.plan.virtual_nodes,
         )
+        .and_then(|topology| topology.with_zone_replicas(replicas))
         .expect("plans are possible")
     }
 

@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format8
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format9
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -384,13 +384,25 @@ def three_moving(place):
     return "three members in epoch 3, on the way from two copies to three, ended by SIGKILL", lines
 
 
+def three_zones(place):
+    zones = ",".join(f"localhost:{port}={zone}" for port, zone in zip(PORTS, ["east", "east", "west"]))
+    nodes = members(place, {"CLUSTER_ZONES": zones, "CLUSTER_REPLICAS": "east:2,west:1"})
+    status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"replicas": "east:1,west:1"}}))
+    assert status == 202, text
+    until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+    lines = found(PORTS[0], certain(fill(PORTS, random.Random(15), "three", 200)))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    return "three members in two zones, changed from east:2,west:1 to east:1,west:1, stopped by SIGTERM", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed]
-    for make in [*ones, three_stopped, three_hints, three_moving, three_purging, three_restored]:
+    for make in [*ones, three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

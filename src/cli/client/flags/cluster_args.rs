@@ -1,5 +1,7 @@
 //! Pure. Parses the arguments of `kvstore cluster`.
 
+use std::collections::BTreeMap;
+
 use super::RawFlags;
 use crate::cli::StartError;
 use crate::cli::client::members::ClusterAction;
@@ -16,6 +18,20 @@ fn names(words: &[String]) -> Vec<String> {
     names.filter(|name| !name.is_empty()).map(bare).collect()
 }
 
+/// Parses words of the form NAME=VALUE.
+fn parse_settings(
+    words: &[String],
+    raw: &RawFlags,
+) -> Result<BTreeMap<String, Setting>, StartError> {
+    let setting = |word: &String| {
+        let pair = word.split_once('=');
+        let (name, value) =
+            pair.ok_or_else(|| raw.usage_error(format!("{word:?} is not NAME=VALUE")))?;
+        Ok((name.to_ascii_lowercase(), Setting::Text(value.to_owned())))
+    };
+    words.iter().map(setting).collect()
+}
+
 pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
     let words: Vec<String> = raw
         .positionals()
@@ -27,10 +43,15 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
             json: raw.is_on("json")?,
         });
     };
-    let names = names(rest);
+    let (settings, rest): (Vec<String>, Vec<String>) = rest
+        .iter()
+        .cloned()
+        .partition(|word| verb == "set" || verb != "cancel" && word.contains('='));
+    let names = names(&rest);
     let mut change = ChangeRequest {
         dry_run: raw.is_on("dry-run")?,
         force: raw.is_on("force")?,
+        set: parse_settings(&settings, raw)?,
         ..ChangeRequest::default()
     };
     match (verb.as_str(), &names[..]) {
@@ -40,16 +61,7 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
         ("replace", [old, new @ ..]) if new.len() < 2 => {
             change.replace = [(old.clone(), new.first().unwrap_or(old).clone())].into()
         }
-        ("set", [_, ..]) => {
-            for word in rest {
-                let (name, value) = word
-                    .split_once('=')
-                    .ok_or_else(|| raw.usage_error(format!("{word:?} is not NAME=VALUE")))?;
-                change
-                    .set
-                    .insert(name.to_ascii_lowercase(), Setting::Text(value.to_owned()));
-            }
-        }
+        ("set", _) if !settings.is_empty() => {}
         ("cancel", _) => return Err(raw.usage_error("cancel takes no names, and no -dry-run")),
         ("add" | "remove", _) => {
             return Err(raw.usage_error(format!("{verb} needs a NAME, as host:port")));

@@ -20,7 +20,7 @@ use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
-use crate::cli::config::parse::{duration, integer};
+use crate::cli::config::parse::{consistency, duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
 
 /// A parsed command line: a request for help, or an action with its options.
@@ -252,9 +252,13 @@ fn list(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
 
 fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
     let (prefix, exact) = match (words, raw.bytes("key")) {
-        _ if raw.bytes("r").or(raw.bytes("w")).is_some() => {
-            return Err(raw
-                .usage_error("watch follows one replica of each key: it takes neither -r nor -w"));
+        _ if ["r", "w", "consistency"]
+            .iter()
+            .any(|name| raw.bytes(name).is_some()) =>
+        {
+            return Err(raw.usage_error(
+                "watch follows one replica of each key: it takes neither -r nor -w, and no -consistency",
+            ));
         }
         ([] | [_], None) => (words.concat(), false),
         ([], Some(key)) => (raw.key(&key)?, true),
@@ -288,6 +292,16 @@ fn after(text: &str) -> Result<Option<Version>, String> {
     }
 }
 
+/// Returns the name of the level that `-consistency` chooses.
+fn parse_consistency(raw: &RawFlags) -> Result<Option<String>, StartError> {
+    let name = |text: &str| consistency(text).map(|_| text.trim().to_ascii_lowercase());
+    let level = raw.value("consistency", name)?;
+    match level.is_some() && raw.bytes("w").or(raw.bytes("r")).is_some() {
+        true => Err(raw.usage_error("-consistency cannot be combined with -w or -r")),
+        false => Ok(level),
+    }
+}
+
 fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions, StartError> {
     let replica_count = |text: &str| integer(text, 1..=255);
     let timeout = |text: &str| duration(text, 1, TIMEOUT_MS_MAX, "5s");
@@ -318,6 +332,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         },
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
+        consistency: parse_consistency(raw)?,
         timeout: raw
             .value("timeout", timeout)?
             .expect("the flag has a default"),
@@ -386,6 +401,7 @@ mod tests {
             nodes: vec!["a:1".to_owned(), "b:8081".to_owned()],
             w: Some(2),
             r: Some(3),
+            consistency: None,
             timeout: Duration::from_millis(10),
             quiet: true,
         };

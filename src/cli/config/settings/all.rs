@@ -4,6 +4,8 @@
 use std::ops::{Deref, DerefMut};
 
 use super::{BadValue, SETTINGS, Setting, Settings, Source};
+use crate::base::consistency::ConsistencyLevel;
+use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::rt::linux::Backend;
 
 /// All settings of a node: the released [`Settings`], to which this type dereferences, and those added since.
@@ -14,6 +16,10 @@ pub(in crate::cli) struct AllSettings {
     pub(in crate::cli) io_backend: Option<Backend>,
     /// The length from which values are stored in blob files. `None` keeps all values in tables.
     pub(in crate::cli) blob_threshold: Option<usize>,
+    /// The consistency level of requests that name none. `ConsistencyLevel::Default` leaves that to W and R.
+    pub(in crate::cli) default_level: ConsistencyLevel,
+    /// The replicas of each zone, if they were chosen.
+    pub(in crate::cli) zone_replicas: Option<ZoneReplicas>,
 }
 
 impl AllSettings {

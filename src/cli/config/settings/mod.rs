@@ -15,10 +15,12 @@ use std::time::Duration;
 use super::addresses::{addresses, host_names, origins, peers, zones};
 use super::join::join;
 use super::parse::{
-    blob_threshold, boolean, compression, duration, integer, io_backend, path, size, token,
+    blob_threshold, boolean, compression, consistency, duration, integer, io_backend, path, size,
+    token,
 };
 use super::tls_settings::{self, TlsSettings};
 use crate::base::limits::SHARDS_MAX;
+use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::store::format::compress::Compression;
 
 mod all;
@@ -440,6 +442,20 @@ pub const SETTINGS: &[Setting] = &[
         default: "3",
         help: "number of replicas of each key (N); capped at the number of members",
         set: |s, v| store_valid(&mut s.replication_factor, integer(v, 1..=255)),
+    },
+    Setting {
+        env: "CLUSTER_REPLICAS",
+        flag: None,
+        default: "",
+        help: "replicas of each key in each zone, such as east:3,west:3, which add up to N; must be the same on all members",
+        set: |s, v| store_valid(&mut s.zone_replicas, ZoneReplicas::parse(v).map(Some)),
+    },
+    Setting {
+        env: "CLUSTER_CONSISTENCY",
+        flag: None,
+        default: "",
+        help: "level of requests that name none, instead of W and R: one, quorum, all, or local_quorum for a majority in this node's zone",
+        set: |s, v| store_valid(&mut s.default_level, consistency(v)),
     },
     Setting {
         env: "CLUSTER_WRITE_QUORUM",

@@ -9,7 +9,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::record;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
@@ -153,7 +153,7 @@ impl Responder {
         options: ResponseOptions,
         request_id: RequestId,
         key: &[u8],
-        required: (RequiredAcks, Version),
+        required: (Required, Version),
         tags: Option<Box<TagLists>>,
     ) {
         let first = self.pipeline.is_empty();
@@ -272,6 +272,9 @@ fn write_batch(
         check_expiry(item.expiry, context.encoder.now_ms)
             .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
     }
+    for item in items {
+        coordinator.check_zone_has(item.key.as_bytes(), needed)?;
+    }
     if items.iter().any(|item| item.expiry.is_some()) {
         coordinator.may_use_row_meta()?;
     }
@@ -336,10 +339,12 @@ fn write(
         (None, Some(_)) => coordinator
             .may_use_row_meta()
             .and(coordinator.write_quorum(write_options.level))?,
-        (Some(_), _) if update.is_plain() => coordinator.cas_quorum(write_options.level)?,
-        (Some(_), _) => coordinator
-            .may_update()
-            .and(coordinator.cas_quorum(write_options.level))?,
+        (Some(_), _) => {
+            if !update.is_plain() {
+                coordinator.may_update()?;
+            }
+            Required::Global(coordinator.cas_quorum(write_options.level)?)
+        }
     };
     let (written, metric) = match state {
         record::State::Deleted => (WriteKind::Delete, Metric::Deletes),
@@ -350,7 +355,7 @@ fn write(
     if let Some(condition) = write_options.condition {
         let proposal = Proposal {
             condition,
-            needed: needed.count,
+            needed: needed.count(),
             change: write_options.entry(state, update, now_ms),
         };
         let cas_request = CasRequest {

@@ -1,7 +1,8 @@
 //! `POST /delete?prefix=`: deletes the keys with a prefix in rounds, and answers with their number.
 //!
 //! A round scans a majority of the replicas for the next keys, and deletes those keys with a batch. Replicas, watches
-//! and conditional writes therefore see ordinary deletions, and only the keys of one round are in memory.
+//! and conditional writes therefore see ordinary deletions, and only the keys of one round are in memory. With
+//! `local_quorum`, both steps count only the replicas in this node's zone.
 //!
 //! The request ends early, with `"more":true`, at its limit, after `PREFIX_DELETE_TIME_MAX`, during a shutdown, and
 //! when the client has closed its side. It always runs one round, so a client that repeats it makes progress.
@@ -13,7 +14,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_ROUND_KEYS, PREFIX_DELETE_TIME_MAX};
 use crate::base::scan::Direction;
 use crate::base::time::Instant;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::http::response::ContentType;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::PrefixDeleteRequest;
@@ -124,7 +125,9 @@ impl PrefixDeletion {
             Ok(progress) => return progress,
             Err(cause) => {
                 let (deleted, cause) = (self.deleted, Box::new(cause));
-                context.encoder.counters.count(Metric::WritesFailed);
+                if *cause != ApiError::Store(Failure::NoLocalReplica) {
+                    context.encoder.counters.count(Metric::WritesFailed);
+                }
                 let error = ApiError::PartialDeletion { deleted, cause };
                 context.encoder.error(context.out, options, &error);
             }
@@ -187,7 +190,10 @@ impl PrefixDeletion {
             writer: &KEY_WRITER,
             listing: None,
         };
-        let majority = coordinator.read_quorum(ConsistencyLevel::Quorum)?;
+        let majority = match write_quorum(coordinator, self.request.level)? {
+            Required::LocalQuorum => Required::LocalQuorum,
+            Required::Global(_) => coordinator.read_quorum(ConsistencyLevel::Quorum)?,
+        };
         Ok(coordinator.start_scan(self.request_id, query, majority)?)
     }
 
@@ -222,11 +228,9 @@ impl PrefixDeletion {
 
 /// Returns W for the deletions, which is at least a majority by default. The listing needs a majority anyway, and only
 /// a write to a majority is certain to get a higher version than the listed row.
-fn write_quorum(
-    coordinator: &Coordinator,
-    level: ConsistencyLevel,
-) -> Result<RequiredAcks, Denied> {
+fn write_quorum(coordinator: &Coordinator, level: ConsistencyLevel) -> Result<Required, Denied> {
     match coordinator.write_quorum(level)? {
+        Required::LocalQuorum => Ok(Required::LocalQuorum),
         needed if level != ConsistencyLevel::Default || needed.is_majority() => Ok(needed),
         _ => coordinator.write_quorum(ConsistencyLevel::Quorum),
     }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use super::scan_cursor;
 use crate::base::scan::Direction;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
 use crate::http::response::{ContentType, Stream};
@@ -59,7 +59,7 @@ impl ScanResponse {
     /// Starts a scan that reads `needed` replicas.
     pub(in crate::node::api) fn start(
         coordinator: &mut Coordinator,
-        (request_id, needed): (RequestId, RequiredAcks),
+        (request_id, needed): (RequestId, Required),
         bounds: [Option<Cow<'_, [u8]>>; 2],
         rows_max: Option<u64>,
         (format, reverse): (RowFormat, bool),

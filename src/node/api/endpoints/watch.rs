@@ -9,7 +9,6 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::cluster::quorum::RequiredAcks;
 use crate::http::response::{ContentType, Stream};
 use crate::http::status::Status;
 use crate::node::api::auth::tokens::{BadToken, Right};
@@ -66,7 +65,9 @@ impl WatchResponse {
             WatchMode::LongPoll(poll) => (poll.level, Some(context.now + poll.wait)),
             WatchMode::Lines | WatchMode::Events => (ConsistencyLevel::One, None),
         };
-        context.coordinator.read_quorum(level)?;
+        let needed = context.coordinator.read_quorum(level)?;
+        let coordinator = &context.coordinator;
+        coordinator.check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
         let (keys, after) = (request.keys.clone(), request.after.take());
         let id = watches.start(&mut core, request_id.token, keys, after, deadline);
@@ -273,7 +274,11 @@ impl WatchResponse {
                     (needed, poll.after.max(min_version))
                 }
                 Read::Quorum if needed.is_majority() => (needed, poll.after),
-                Read::Quorum => (RequiredAcks::majority(needed.of), poll.after),
+                // One zone may merely be behind another, so only a majority of all zones can confirm a restore.
+                Read::Quorum => {
+                    let needed = context.coordinator.read_quorum(ConsistencyLevel::Quorum)?;
+                    (needed, poll.after)
+                }
             };
             let key = &self.request.keys.prefix;
             let found = context

@@ -441,7 +441,7 @@ fn delete<'a>(
     Ok(DecodedHead::Delete(key, write_options))
 }
 
-/// Parses the consistency level from either `?consistency=one|quorum|all` or a number of replicas (`w` for writes, `r`
+/// Parses the consistency level from either its name in `?consistency=` or a number of replicas (`w` for writes, `r`
 /// for reads).
 fn level(
     consistency: Option<Cow<'_, [u8]>>,

@@ -106,7 +106,7 @@ fn parameters_without_effect_are_refused() {
     }
     let long = format!("?{}=1", "x".repeat(1000));
     assert!(put(&long).len() < 200);
-    let both = "400 consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of replicas";
+    let both = "400 consistency is one, quorum or all, or local_quorum; instead of it, w (writes) or r (reads) may be a number of replicas";
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
     assert_eq!(
@@ -151,6 +151,7 @@ fn consistency_is_a_name_or_a_number() {
     for (query, level) in [
         ("consistency=one", "One"),
         ("consistency=quorum", "Quorum"),
+        ("consistency=local_quorum", "LocalQuorum"),
         ("consistency=all", "All"),
         ("r=2", "Exactly(2)"),
         ("", "Default"),

@@ -127,7 +127,10 @@ impl Encoder {
                 self.written(out, options, count.to_string().as_bytes(), Some(*version))
             }
             Outcome::Failed(failure) => {
-                if !options.is_read && !failure.is_caused_by_row() {
+                if !options.is_read
+                    && !failure.is_caused_by_row()
+                    && *failure != Failure::NoLocalReplica
+                {
                     self.counters.count(Metric::WritesFailed);
                 }
                 self.error(out, options, &(*failure).into());
@@ -301,7 +304,9 @@ impl Encoder {
         if problem.status == Status::UnsupportedMediaType {
             extra.push(("Accept-Encoding", b"identity"));
         }
-        if options.is_read && matches!(error, ApiError::Store(_)) {
+        if options.is_read
+            && matches!(error, ApiError::Store(failure) if *failure != Failure::NoLocalReplica)
+        {
             self.counters.count(Metric::ReadsFailed);
         }
         if error.is_overload() {

@@ -245,6 +245,7 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             "unknown",
             "outcome: unknown; a failure or a concurrent write interrupted consensus on this write; it may or may not be in effect",
         ),
+        Failure::NoLocalReplica => (Status::BadRequest, "bad_consistency", NO_LOCAL_REPLICA),
         Failure::Busy => (
             unavailable,
             "overloaded",
@@ -314,8 +315,17 @@ fn outcome_of(failure: Failure) -> &'static str {
     }
 }
 
-const LEVELS: &str = "consistency is one, quorum or all; instead of it, w (writes) or r (reads) may be a number of \
-    replicas";
+const LEVELS: &str = "consistency is one, quorum or all, or local_quorum; instead of it, w (writes) or r (reads) may be \
+    a number of replicas";
+
+const NO_LOCAL_REPLICA: &str = "local_quorum needs a replica in this node's zone, and a requested key has none there; \
+    nothing was done; use another consistency, or give the zone replicas with kvstore cluster set replicas=..";
+
+const NO_ZONE: &str = "local_quorum needs a node with a zone, and this node has none; use another consistency, or set \
+    the zones with CLUSTER_ZONES or kvstore cluster set zone:HOST:PORT=..";
+
+const LOCAL_CONDITION: &str = "a conditional write needs a majority of the replicas in all zones, so it cannot use \
+    local_quorum; leave consistency out, or use quorum or all";
 
 /// Returns the status, code and message for a partly written batch. They are based on the failure of the first item
 /// that failed.
@@ -348,6 +358,12 @@ fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
             let text = format!("a conditional write needs a majority: w is at least {least} here");
             (Status::BadRequest, "bad_consistency", text.into())
         }
+        Denied::LocalCondition => (
+            Status::BadRequest,
+            "bad_consistency",
+            LOCAL_CONDITION.into(),
+        ),
+        Denied::NoZone => (Status::BadRequest, "bad_consistency", NO_ZONE.into()),
         Denied::NotServing { why, .. } => {
             let text = why.why.as_str().into();
             (Status::ServiceUnavailable, why.code, text)

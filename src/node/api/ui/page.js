@@ -123,13 +123,29 @@ function ofLink(member, cluster) {
   return state === "mismatch" && ["bad", `${name} and ${cluster.me} refuse each other (${why}): see the log of both.`];
 }
 
+/** Reports whole zones that are down, if the zone of the node that serves this page still has its local quorums. */
+function ofCutOffZones({ members, me, n, local_quorum: local }) {
+  const zones = [...new Set(members.map((it) => it.zone))];
+  const isCutOff = (zone) => zone && members.every((it) => it.zone !== zone || (it.state === "down" && !ofLink(it)));
+  const cutOff = zones.filter(isCutOff);
+  if (!local?.available || !cutOff.length) return undefined;
+  const [noun, is] = cutOff.length > 1 ? ["Zones", "are"] : ["Zone", "is"];
+  const left = n - Math.min(members.filter(isAway).length, Math.ceil(sum(members.filter(isAway).map((it) => it.copies)) / SLICES));
+  const cost = 2 * left > n ? "" : ", but conditional writes and other requests to a majority fail";
+  const own = members.find((it) => it.name === me).zone;
+  return { cutOff, finding: ["warn", `${noun} ${listed(cutOff)} ${is} down or cut off: start the members there, or check the network. Zone ${own} still serves `, code("local_quorum"), `${cost}.`] };
+}
+
 /** Reports the members that are down without a specific remedy, and which requests fail for lack of a quorum. */
 function* ofAbsent(cluster) {
-  const { members, n, w, r, change } = cluster;
-  const down = members.filter((it) => it.state === "down" && !ofLink(it, cluster)).map(nameOf);
+  const { members, n, w, r, change, local_quorum: local } = cluster;
+  const zones = local?.default && ofCutOffZones(cluster);
+  if (zones) yield zones.finding;
+  const down = members.filter((it) => it.state === "down" && !ofLink(it, cluster) && !zones?.cutOff?.includes(it.zone)).map(nameOf);
   const [is, it] = down.length > 1 ? ["are", "them"] : ["is", "it"];
   const left = n - members.filter((it) => isAway(it) && it.role !== "joining").length;
-  const failing = [left < w && "writes", left < r && "reads"].filter(Boolean);
+  const fails = (quorum) => (local?.default ? !local.available && members.some(isAway) : left < quorum);
+  const failing = [fails(w) && "writes", fails(r) && "reads"].filter(Boolean);
   const cost = failing.length ? `${listed(failing)} ${members.length > n ? "of some keys can " : ""}fail` : "";
   if (!down.length) {
     if (cost) yield ["bad", `Too few members are linked, so ${cost}: restore the missing links.`];
@@ -137,7 +153,8 @@ function* ofAbsent(cluster) {
   }
   const stalls = members.some((it) => down.includes(it.name) && (it.role === "joining" || change?.waits_for?.includes(it.name)));
   const what = `${listed(down)} ${is} down`;
-  if (cost) yield ["bad", `${what}, so ${cost}: start ${it}, or check the network.`];
+  const still = local?.available ? " Requests with local_quorum still work in this zone." : "";
+  if (cost) yield ["bad", `${what}, so ${cost}: start ${it}, or check the network.${still}`];
   else if (stalls) yield ["warn", `${what}, and the change of members waits: start ${it}, or run `, code("kvstore cluster cancel"), "."];
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
@@ -417,8 +434,9 @@ function tell([[tone, ...sentence], ...others], title) {
 
 function draw(cluster) {
   const fact = (label, value) => el("span", {}, `${label} `, el("b", {}, `${value}`));
-  const { me, n, w, r, epoch, change } = cluster;
-  show("facts", me && fact("seen from", me), fact("N", n), fact("W", w), fact("R", r), epoch > 0 && fact("epoch", epoch));
+  const { me, n, w, r, replicas, epoch, change } = cluster;
+  const quorums = cluster.local_quorum?.default ? fact("consistency", "local_quorum") : [fact("W", w), fact("R", r)];
+  show("facts", me && fact("seen from", me), fact("N", replicas ? `${n} (${replicas})` : n), quorums, epoch > 0 && fact("epoch", epoch));
   tell(findings(cluster));
   show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(), table(cluster), ring(cluster));
 }

@@ -18,7 +18,7 @@ use crate::base::hash::KeyHash;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
 use crate::base::version::Version;
 use crate::cluster::majority;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::{Required, RequiredAcks};
 use crate::node::coordinator::outcome::Denied;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
@@ -66,10 +66,13 @@ impl Coordinator {
         may.map_err(|why| Denied::NotServing { why, write: true })
     }
 
-    /// Like [`Coordinator::write_quorum`], but for a conditional write, which needs at least a majority.
+    /// Like [`Coordinator::write_quorum`], but for a conditional write, which needs at least a majority of all
+    /// replicas even if the node's default is `local_quorum`.
     pub(crate) fn cas_quorum(&self, level: ConsistencyLevel) -> Result<RequiredAcks, Denied> {
+        let global = level.global().ok_or(Denied::LocalCondition)?;
         let (needed, least) = (
-            self.write_quorum(level)?.count,
+            self.required_acks(global, self.default_write_quorum()?)?
+                .count,
             majority(self.replication_factor()),
         );
         if needed < least && level != ConsistencyLevel::Default {
@@ -81,9 +84,7 @@ impl Coordinator {
 
     /// True if a write at this level can be made conditional without needing more replicas than it already does.
     pub(crate) fn can_deduplicate(&self, level: ConsistencyLevel) -> bool {
-        self.write_quorum(level)
-            .is_ok_and(RequiredAcks::is_majority)
-            && self.may_use_row_meta().is_ok()
+        self.write_quorum(level).is_ok_and(Required::is_majority) && self.may_use_row_meta().is_ok()
     }
 
     /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
@@ -92,7 +93,8 @@ impl Coordinator {
         let shard = hash.shard(self.shards.owners.shards());
         let failure = match self.shards.owns(shard) {
             true => {
-                match self.check_quorum_alive(hash, self.at_least_majority(cas.proposal.needed)) {
+                let needed = self.at_least_majority(cas.proposal.needed);
+                match self.check_quorum_alive(hash, Required::Global(needed)) {
                     Ok(()) => return self.forward_cas(reply_to, cas, 0),
                     Err(failure) => failure,
                 }
@@ -218,7 +220,7 @@ impl Coordinator {
         {
             let proposal = Proposal {
                 condition: Condition::Missed(entry.version),
-                needed: preempted.request.needed.count,
+                needed: preempted.request.needed.count(),
                 change: entry,
             };
             self.start_cas(

@@ -23,6 +23,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::{CasQueue, CasResult, Decision};
 use crate::cluster::latency::proposer::Successors;
+use crate::cluster::quorum::Required;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
 
@@ -216,7 +217,7 @@ impl Coordinator {
                     hash: round.hash,
                     shard: round.shard,
                     epoch: self.epoch(),
-                    needed: self.at_least_majority(needed),
+                    needed: Required::Global(self.at_least_majority(needed)),
                     rows: vec![OwnedRow {
                         key: round.key.clone(),
                         entry: row.clone(),

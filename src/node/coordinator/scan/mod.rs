@@ -20,7 +20,7 @@ use super::{Coordinator, Pending};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
 use crate::base::member::NodeId;
 use crate::cluster::merge::InvalidPage;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
@@ -100,7 +100,7 @@ impl Coordinator {
         &mut self,
         request_id: RequestId,
         query: ScanQuery,
-        needed: RequiredAcks,
+        needed: Required,
     ) -> Result<u64, Failure> {
         if self.scans >= SCANS_PER_CORE_MAX {
             return Err(Failure::Busy);
@@ -262,9 +262,7 @@ impl Coordinator {
                 Some(cluster),
             ) => {
                 cluster.members.peers.avoid_in_scans(node);
-                Err(pending
-                    .replicas
-                    .unavailable_failure(cluster.members.replication_factor()))
+                Err(pending.replicas.unavailable_failure(&cluster.members))
             }
             (PeerResponse::Refused(RefusalReason::Busy), _) => Err(Failure::Busy),
             _ => Err(Failure::Lost),

@@ -13,9 +13,9 @@
 use super::merge::ScanSources;
 use crate::base::member::NodeId;
 use crate::base::scan::Direction;
-use crate::base::slices::Slices;
+use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::node::coordinator::{Coordinator, Pending};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::mesh::Failure;
@@ -23,7 +23,7 @@ use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
 pub(in crate::node::coordinator) struct ScanReplicas {
-    needed: RequiredAcks,
+    needed: Required,
     /// The epoch in which the replicas were chosen.
     epoch: u64,
     direction: Direction,
@@ -43,7 +43,7 @@ struct PageRequest {
 }
 
 impl ScanReplicas {
-    pub(super) fn new(needed: RequiredAcks, epoch: u64, direction: Direction) -> ScanReplicas {
+    pub(super) fn new(needed: Required, epoch: u64, direction: Direction) -> ScanReplicas {
         ScanReplicas {
             needed,
             epoch,
@@ -82,8 +82,8 @@ impl ScanReplicas {
     }
 
     /// The failure to report if no replica can replace a failed one.
-    pub(super) fn unavailable_failure(&self, replication_factor: u16) -> Failure {
-        let needed = self.needed.scaled(replication_factor);
+    pub(super) fn unavailable_failure(&self, members: &Membership) -> Failure {
+        let needed = replicas_per_key(members, self.needed);
         Failure::Unavailable {
             alive: needed - 1,
             needed,
@@ -117,10 +117,7 @@ impl ScanReplicas {
 
 impl Coordinator {
     /// Chooses which nodes read which slices, so that each key is read from `needed` replicas.
-    pub(super) fn choose_scan_sources(
-        &mut self,
-        needed: RequiredAcks,
-    ) -> Result<ScanSources, Failure> {
+    pub(super) fn choose_scan_sources(&mut self, needed: Required) -> Result<ScanSources, Failure> {
         let local_shards = self.shards.owners.shards();
         match &mut self.cluster {
             Some(cluster) => choose_sources(&mut cluster.members, local_shards, needed, |_| false),
@@ -218,7 +215,9 @@ impl Coordinator {
         let replicas = members.scan_candidates().enumerate();
         let replicas = replicas.map(|(at, (state, missing))| {
             let node = NodeId(at as u16);
-            if pending.replicas.has_failed(node, after) {
+            let is_outside_zone = pending.replicas.needed == Required::LocalQuorum
+                && !members.placement.is_local(0, node, me);
+            if is_outside_zone || pending.replicas.has_failed(node, after) {
                 return (state, Slices::ALL);
             }
             let mut excluded = pending.scan.slices_read_from((node != me).then_some(node));
@@ -239,21 +238,42 @@ impl Coordinator {
     }
 }
 
+/// Returns the number of replicas from which a scan reads each key. Within a zone that number may differ from slice to
+/// slice, and that of the first slice serves as an estimate.
+fn replicas_per_key(members: &Membership, needed: Required) -> u16 {
+    match needed {
+        Required::Global(acks) => acks.scaled(members.replication_factor()),
+        Required::LocalQuorum => {
+            members
+                .placement
+                .local_majority(0, Slice::of(0), members.config.me)
+        }
+    }
+}
+
 fn choose_sources(
     members: &mut Membership,
     local_shards: u16,
-    needed: RequiredAcks,
+    needed: Required,
     is_excluded: impl Fn(NodeId) -> bool + Clone,
 ) -> Result<ScanSources, Failure> {
-    let plan = members
-        .plan_scan(needed, is_excluded)
-        .map_err(|gap| Failure::Unavailable {
-            alive: gap.alive as u16,
-            needed: gap.needed as u16,
-        })?;
+    let plan = members.plan_scan(needed, is_excluded).map_err(|gap| {
+        let is_in_zone = |slice| {
+            members
+                .placement
+                .has_local_replica(slice, members.config.me)
+        };
+        match needed == Required::LocalQuorum && !Slice::all().all(is_in_zone) {
+            true => Failure::NoLocalReplica,
+            false => Failure::Unavailable {
+                alive: gap.alive as u16,
+                needed: gap.needed as u16,
+            },
+        }
+    })?;
     Ok(ScanSources {
         sources: sources_of_plan(members, local_shards, &plan),
-        replicas_per_key: needed.scaled(members.replication_factor())
+        replicas_per_key: replicas_per_key(members, needed)
             + u16::from(members.placement.next.is_some()),
     })
 }

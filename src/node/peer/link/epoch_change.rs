@@ -57,6 +57,10 @@ impl Peers {
         }
         self.clocks
             .set_members(&self.member_table.others, self.peers.len());
+        let has_zone = own_zone.is_some_and(|zone| !zone.is_empty());
+        let is_near = |node: &NodeId| has_zone && !self.latencies.is_in_other_zone(*node);
+        let zone = self.others().filter(is_near).collect();
+        self.clocks.set_zone(zone);
         joiners
     }
 

@@ -12,7 +12,7 @@ use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
     PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS,
-    PROTOCOL_VERSION_WATCH,
+    PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -62,6 +62,11 @@ impl Peers {
     /// True if the protocol version that the member last reported supports membership changes.
     pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
         self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_EPOCHS)
+    }
+
+    /// True if the protocol version that the member last reported supports replicas per zone.
+    pub(crate) fn supports_zone_replicas(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_ZONE_REPLICAS)
     }
 
     /// True unless a member that is not down runs a version that chooses proposers by ring order alone.

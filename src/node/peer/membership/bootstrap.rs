@@ -22,7 +22,7 @@ use super::serving_state::ServingState;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::PendingRows;
-use crate::cluster::quorum::RequiredAcks;
+use crate::cluster::quorum::Required;
 use crate::cluster::scan_plan::{NoScanPlan, NodeSlices};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::log_messages::LogLine;
@@ -78,7 +78,7 @@ impl Membership {
     /// configuration. Members for which `is_excluded` returns true are not used.
     pub(crate) fn plan_scan(
         &mut self,
-        required: RequiredAcks,
+        required: Required,
         is_excluded: impl Fn(NodeId) -> bool + Clone,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
         let (placement, mut all) = (&self.placement, Vec::<NodeSlices>::new());
@@ -104,10 +104,18 @@ impl Membership {
                     )
                 });
             planner.set_distances(self.peers.latencies.distances());
-            for stream in planner.plan(
-                usize::from(required.scaled(ring.replication_factor())),
-                candidates,
-            )? {
+            let (me, configuration) = (self.config.me, usize::from(!is_old));
+            let plan = match required {
+                Required::Global(acks) => {
+                    planner.plan(acks.scaled(ring.replication_factor()).into(), candidates)
+                }
+                Required::LocalQuorum => planner.plan_local(
+                    |slice| placement.local_majority(configuration, slice, me).into(),
+                    |node| placement.is_local(configuration, node, me),
+                    candidates,
+                ),
+            };
+            for stream in plan? {
                 match all.iter_mut().find(|known| known.node == stream.node) {
                     Some(known) => known.slices.union(&stream.slices),
                     None => all.push(stream.clone()),

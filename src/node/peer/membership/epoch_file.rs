@@ -26,8 +26,8 @@ use crate::rt::Rt;
 
 /// Name of the file in the data directory.
 pub(crate) const FILE: &str = "EPOCH";
-/// The newest format of the file.
-const FORMAT: u32 = 1;
+/// The newest format of the file. It is written only while the epoch, or a vote, has replicas per zone.
+const FORMAT: u32 = 2;
 
 /// The identity file of the data directory and its backup, in the order in which their format is raised.
 const NODE_FILES: [&str; 2] = ["NODE.bak", "NODE"];
@@ -90,8 +90,10 @@ impl EpochFile {
 
     /// Replaces the file, and then raises the format of `NODE` and its backup if necessary.
     pub(crate) async fn write(&self, rt: &Rt, dir: &Path) -> io::Result<()> {
+        let accepted = self.vote.1.accepted.iter().map(|(_, epoch)| epoch);
+        let has_zone_replicas = accepted.chain(&self.epoch).any(Epoch::has_zone_replicas);
         let mut content = EpochFile {
-            format: FORMAT,
+            format: if has_zone_replicas { FORMAT } else { 1 },
             ..self.clone()
         };
         if injected_bugs::is_active(Bug::VoteForgotten) {

@@ -31,6 +31,7 @@ use super::link::peers::Peers;
 use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
 use super::small_file::SmallFile;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
@@ -40,7 +41,7 @@ use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::scan_plan::ScanPlanner;
-use crate::cluster::{REPLICAS_MAX, Target};
+use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::purge_status::PurgeState;
@@ -55,6 +56,8 @@ pub(crate) struct Membership {
     /// The placement by which requests are routed. It follows the epoch of the member table as soon as the joining
     /// nodes are connected.
     pub placement: Rc<Placement>,
+    /// `CLUSTER_CONSISTENCY`: the level of requests that name none.
+    pub default_level: ConsistencyLevel,
     /// The default W and R under the current placement.
     pub quorums: (u16, u16),
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
@@ -89,7 +92,7 @@ pub(crate) struct Membership {
 impl Membership {
     pub(crate) fn new(
         rt: &Rt,
-        config: &Rc<ClusterConfig>,
+        (config, default_level): (&Rc<ClusterConfig>, ConsistencyLevel),
         identity: LocalIdentity,
         dir: &Path,
         logger: Logger,
@@ -99,6 +102,7 @@ impl Membership {
         Membership {
             rt: rt.clone(),
             placement: Rc::new(peers.member_table.placement()),
+            default_level,
             quorums: (1, 1),
             shared: Vec::new(),
             scan_planners: Vec::new(),
@@ -307,7 +311,7 @@ impl Membership {
             .flatten()
             .map(|ring| ScanPlanner::new(ring, me))
             .collect();
-        self.quorums = self.config.quorums(placement.replication_factor());
+        self.quorums = self.default_quorums(placement.replication_factor());
         self.placement = placement;
         let exclusion = member_table.exclusion_reason();
         self.serving.routes_as_member = exclusion.is_none();
@@ -334,6 +338,23 @@ impl Membership {
     /// Returns the replication factor N. While N changes, this is the larger of the two values.
     pub(crate) fn replication_factor(&self) -> u16 {
         self.placement.replication_factor()
+    }
+
+    /// Returns the default W and R for keys with the given number of replicas.
+    fn default_quorums(&self, replication_factor: u16) -> (u16, u16) {
+        let configured = self.config.quorums(replication_factor);
+        self.default_level.quorums(configured, replication_factor)
+    }
+
+    /// True if this node has a zone.
+    pub(crate) fn has_zone(&self) -> bool {
+        self.placement.zone_of(self.config.me).is_some()
+    }
+
+    /// True if enough members of this node's zone can be reached for `local_quorum` requests of all keys.
+    pub(crate) fn has_local_quorums(&self) -> bool {
+        let is_up = |node| self.peers.state(node) != PeerState::Down;
+        self.placement.has_local_quorums(self.config.me, is_up)
     }
 
     /// Returns the number of replicas that suffices for any request with the default consistency level: the larger of W

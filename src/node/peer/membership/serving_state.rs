@@ -99,7 +99,13 @@ impl ServingGate {
     ///
     /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
     /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
-    fn probe(&mut self, peers: &mut Peers, bootstrap: &Bootstrap, now: Instant) -> Connectivity {
+    fn probe(
+        &mut self,
+        peers: &mut Peers,
+        bootstrap: &Bootstrap,
+        (w, r): (u16, u16),
+        now: Instant,
+    ) -> Connectivity {
         let has_responded =
             |node: &NodeId| peers.clocks.has_sample(*node) && peers.state(*node) != PeerState::Down;
         let missing: Vec<NodeId> = peers.others().filter(|node| !has_responded(node)).collect();
@@ -113,10 +119,7 @@ impl ServingGate {
             return Connectivity::Pending;
         }
         let replication_factor = peers.member_table.epoch.list.replication_factor();
-        let (left, (w, r)) = (
-            usize::from(replication_factor).saturating_sub(missing.len()),
-            peers.config.quorums(replication_factor),
-        );
+        let left = usize::from(replication_factor).saturating_sub(missing.len());
         let connectivity = if missing.is_empty() || now.since(peers.started) >= DOWN_AFTER {
             Connectivity::All
         } else if !bootstrap.is_fresh() && left >= usize::from(w.max(r)) {
@@ -169,7 +172,9 @@ impl Membership {
 
     /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
     pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
-        self.serving.probe(&mut self.peers, &self.bootstrap, now)
+        let quorums = self.default_quorums(self.peers.member_table.epoch.list.replication_factor());
+        self.serving
+            .probe(&mut self.peers, &self.bootstrap, quorums, now)
     }
 
     /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would

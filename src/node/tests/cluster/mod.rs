@@ -36,6 +36,7 @@ mod startup;
 mod tombstone_purge;
 mod watch;
 mod write_order;
+mod zones;
 
 use self::fixture::*;
 

@@ -356,8 +356,7 @@ impl<'a> RawOptions<'a> {
     }
 
     fn level(&self) -> Result<ConsistencyLevel, BadBody> {
-        const LEVELS: &str =
-            "consistency is one, quorum or all; instead of it, w may be a number of replicas";
+        const LEVELS: &str = "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
         const DELETE: &str = "delete is not a field of a write; send the key to /delete";
         if let Some(misplaced) = self.misplaced.or(self.deletes.then_some(DELETE)) {
             return Err(BadBody::new(misplaced));

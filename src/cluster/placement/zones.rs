@@ -1,0 +1,172 @@
+//! Pure. The replicas of a slice within one zone: the quorum of `local_quorum`, and the streams that preserve it.
+//!
+//! A `local_quorum` request needs a majority of the zone's old replicas and a majority of its new ones. A membership
+//! change streams rows within each zone as it does within the whole cluster, so a row that half of a zone's old
+//! replicas hold ends up on half of its new ones.
+
+use std::collections::BTreeSet;
+
+use super::{Placement, pairs_for};
+use crate::base::injected_bugs;
+use crate::base::injected_bugs::ZoneBug;
+use crate::base::member::NodeId;
+use crate::base::slices::Slice;
+use crate::cluster::epoch::{Configuration, Epoch};
+use crate::cluster::quorum::{Quorum, QuorumGroup, Required, mask_of};
+use crate::cluster::{Target, majority};
+
+/// The index of the old configuration of a joint epoch, or of the only one of a stable epoch.
+const OLD: usize = 0;
+/// The index of the new configuration. In a stable epoch, it equals the old one.
+const NEW: usize = 1;
+
+/// A zone, numbered within one epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Zone(usize);
+
+/// The zones of the members of one epoch.
+#[derive(Debug)]
+pub(super) struct Zones {
+    /// For each configuration, the zone of each member that has one, indexed by [`NodeId`].
+    of_node: [Vec<Option<Zone>>; 2],
+    /// True if the replicas of each zone were chosen in either configuration.
+    has_zone_replicas: bool,
+}
+
+impl Zones {
+    pub(super) fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, id_limit: usize) -> Zones {
+        let lists = [&epoch.list, epoch.next.as_ref().unwrap_or(&epoch.list)];
+        let members = lists.iter().flat_map(|list| &list.seats);
+        let names: BTreeSet<&str> = members.map(|member| member.zone.as_str()).collect();
+        let of_node = |list: &Configuration| {
+            let mut zones = vec![None; id_limit];
+            for member in list.seats.iter().filter(|member| !member.zone.is_empty()) {
+                let number = names.range(..member.zone.as_str()).count();
+                zones[id(&member.name).index()] = Some(Zone(number));
+            }
+            zones
+        };
+        Zones {
+            of_node: lists.map(of_node),
+            has_zone_replicas: epoch.has_zone_replicas(),
+        }
+    }
+
+    fn of(&self, configuration: usize, node: NodeId) -> Option<Zone> {
+        *self.of_node[configuration].get(node.index())?
+    }
+}
+
+impl Placement {
+    /// Returns the zone for which a member coordinates `local_quorum` requests. A member that moves to another zone
+    /// keeps the old one until the change is complete.
+    pub(crate) fn zone_of(&self, node: NodeId) -> Option<Zone> {
+        self.zones.of(OLD, node).or(self.zones.of(NEW, node))
+    }
+
+    /// True if `node` is in the zone of the coordinator `me`, in the old (0) or the new (1) configuration.
+    pub(crate) fn is_local(&self, configuration: usize, node: NodeId, me: NodeId) -> bool {
+        let zone = self.zone_of(me);
+        zone.is_some() && self.zones.of(configuration, node) == zone
+    }
+
+    /// Returns all replicas of a slice in one configuration, including lost ones.
+    fn replicas_in(&self, configuration: usize, slice: Slice) -> &[NodeId] {
+        let next = self.next.as_ref().filter(|_| configuration == NEW);
+        next.unwrap_or(&self.ring).replicas(slice)
+    }
+
+    /// Returns the replicas of a slice in one configuration that are in the zone of the coordinator `me`.
+    fn local_replicas(
+        &self,
+        configuration: usize,
+        slice: Slice,
+        me: NodeId,
+    ) -> impl Iterator<Item = NodeId> + Clone {
+        let all = self.replicas_in(configuration, slice).iter().copied();
+        all.filter(move |node| self.is_local(configuration, *node, me))
+    }
+
+    /// True if the zone of the coordinator `me` has a replica of the slice. Replicas that are still being filled do not
+    /// count.
+    pub(crate) fn has_local_replica(&self, slice: Slice, me: NodeId) -> bool {
+        self.local_replicas(OLD, slice, me).next().is_some()
+    }
+
+    /// Returns how many replicas of the old (0) or the new (1) configuration a `local_quorum` request through `me`
+    /// needs. That is none of the new one if the change takes the slice out of the zone.
+    pub(crate) fn local_majority(&self, configuration: usize, slice: Slice, me: NodeId) -> u16 {
+        match self.local_replicas(configuration, slice, me).count() {
+            0 if configuration == NEW => 0,
+            count => majority(count as u16),
+        }
+    }
+
+    /// True if the members for which `is_up` holds can serve `local_quorum` requests for all keys through `me`.
+    pub(crate) fn has_local_quorums(&self, me: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let has_quorum = |configuration, slice| {
+            let up = self.local_replicas(configuration, slice, me);
+            let up = up.filter(|node| is_up(*node)).count();
+            up >= usize::from(self.local_majority(configuration, slice, me))
+        };
+        Slice::all()
+            .all(|slice| has_quorum(OLD, slice) && (self.next.is_none() || has_quorum(NEW, slice)))
+    }
+
+    /// Like [`Placement::quorum`], for a request that `me` coordinates. Returns `None` if the request needs replicas in
+    /// the zone of `me`, and the slice has none there.
+    #[inline]
+    pub(crate) fn quorum_through(
+        &self,
+        me: NodeId,
+        slice: Slice,
+        targets: &[Target],
+        required: Required,
+    ) -> Option<Quorum> {
+        match required {
+            Required::Global(acks) => Some(self.quorum(slice, targets, acks)),
+            Required::LocalQuorum => self.local_quorum(me, slice, targets),
+        }
+    }
+
+    fn local_quorum(&self, me: NodeId, slice: Slice, targets: &[Target]) -> Option<Quorum> {
+        let group = |configuration: usize| {
+            let counts = |target: &Target| {
+                self.is_replica_in_each(slice, target.node)[configuration]
+                    && self.is_local(configuration, target.node, me)
+            };
+            let copies = self.local_replicas(configuration, slice, me).count() as u16;
+            let places = mask_of(targets, counts);
+            (copies > 0).then_some(QuorumGroup { places, copies })
+        };
+        let old = group(OLD)?;
+        Some(Quorum::majorities([old, group(NEW).unwrap_or(old)]))
+    }
+
+    /// Returns the (sender, receiver) pairs that keep the rows of a slice on enough replicas of each zone.
+    pub(super) fn pairs_within_zones(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
+        if injected_bugs::is_zone_bug(ZoneBug::StreamsIgnoreZones) {
+            return Vec::new();
+        }
+        let old = self.ring.replicas(slice).iter();
+        let zones: BTreeSet<Zone> = old.filter_map(|node| self.zones.of(OLD, *node)).collect();
+        let pairs = |zone: Zone| {
+            let [old, new] = [OLD, NEW].map(|configuration| {
+                let all = self.replicas_in(configuration, slice).iter().copied();
+                let within = all.filter(|node| self.zones.of(configuration, *node) == Some(zone));
+                within.collect::<Vec<_>>()
+            });
+            pairs_for(&self.roles_among(&old, &new), old.len())
+        };
+        zones.into_iter().flat_map(pairs).collect()
+    }
+
+    /// Orders the leaving and the joining replicas by zone, so that a leaving replica streams to a successor in its own
+    /// zone. All members must pair the replicas alike, so this is done only where no older release can be a member.
+    pub(super) fn align_by_zone(&self, [_, leaving, joining]: &mut [Vec<NodeId>; 3]) {
+        if self.zones.has_zone_replicas {
+            leaving.sort_by_key(|node| self.zones.of(OLD, *node));
+            joining.sort_by_key(|node| self.zones.of(NEW, *node));
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! Tests of `local_quorum` and of the replicas per zone, with up to six simulated nodes.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::fixture::{CLIENTS, SETTLE_TIME, address, ip_of, put_with};
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::member::NodeId;
+use crate::cluster::ring::zone_replicas::ZoneReplicas;
+use crate::cluster::ring::{Member, Topology};
+use crate::node::ExtraConfig;
+use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
+use crate::node::tests::boot::{config, init_disk, start_with, until_announced};
+use crate::node::tests::client::{Client, get, post, put, with_client};
+use crate::rt::Rt;
+use crate::rt::sim::World;
+
+const LOCAL: &str = "consistency=local_quorum";
+const TWO_SITES: &[&str] = &["east", "east", "east", "west", "west", "west"];
+
+/// A cluster whose node i has the zone `zones[i]`. Unless `replicas` is given, N is 3.
+struct Sites {
+    world: World,
+    client: Rt,
+    zones: &'static [&'static str],
+    replicas: Option<ZoneReplicas>,
+    default_level: ConsistencyLevel,
+}
+
+impl Sites {
+    fn start(
+        zones: &'static [&'static str],
+        replicas: Option<&str>,
+        default_level: ConsistencyLevel,
+    ) -> Sites {
+        let world = World::new(1);
+        let sites = Sites {
+            client: world.boot(CLIENTS, 1).remove(0),
+            world,
+            zones,
+            replicas: replicas.map(|text| ZoneReplicas::parse(text).unwrap()),
+            default_level,
+        };
+        for node in sites.nodes() {
+            init_disk(&sites.world, ip_of(node), 2);
+            sites.boot(node);
+        }
+        sites.world.run_for(Duration::from_secs(5));
+        sites
+    }
+
+    /// Starts two zones with three replicas each, in which `local_quorum` is the default.
+    fn two_of_three() -> Sites {
+        Sites::start(
+            TWO_SITES,
+            Some("east:3,west:3"),
+            ConsistencyLevel::LocalQuorum,
+        )
+    }
+
+    fn nodes(&self) -> std::ops::Range<u16> {
+        0..self.zones.len() as u16
+    }
+
+    fn boot(&self, node: u16) {
+        let members = self.zones.iter().enumerate().map(|(at, zone)| Member {
+            name: format!("n{at}:1"),
+            zone: (*zone).to_owned(),
+        });
+        let topology = Topology::new(members.collect(), 3, 10).unwrap();
+        let mut config = config(2);
+        config.store.node_uuid = 100 + u128::from(node);
+        config.listen = vec![address(node)];
+        config.cluster = Some(ClusterConfig {
+            topology: topology.with_zone_replicas(self.replicas.clone()).unwrap(),
+            me: NodeId(node),
+            addresses: self.nodes().map(|node| vec![address(node)]).collect(),
+            write_quorum: 1,
+            read_quorum: 1,
+            timeout: Duration::from_secs(2),
+            comparing: AntiEntropyConfig::default(),
+            gc_grace: config.store.gc_grace,
+            secret: None,
+            accept: Vec::new(),
+            changes: ReconfigOptions::default(),
+        });
+        let addresses = &config.cluster.as_ref().unwrap().addresses;
+        for other in self.nodes() {
+            addresses.set(
+                addresses.enter(&format!("n{other}:1")),
+                vec![address(other)],
+            );
+        }
+        let extra = ExtraConfig {
+            default_level: self.default_level,
+            ..ExtraConfig::default()
+        };
+        let cores = self.world.boot(ip_of(node), 1 + usize::from(node == 1));
+        let (log, results) = Default::default();
+        let announced = start_with(cores, || (config.clone(), extra), &log, &results);
+        until_announced(&self.world, &announced);
+    }
+
+    /// Drops all packets between the nodes that `is_inside` selects and the others.
+    fn cut(&self, is_inside: impl Fn(u16) -> bool) {
+        for from in self.nodes() {
+            for to in self.nodes().filter(|to| is_inside(*to) != is_inside(from)) {
+                self.world.partition(ip_of(from), ip_of(to));
+            }
+        }
+    }
+
+    fn request(&self, node: u16, request: &str) -> String {
+        let send = async |client: &mut Client| client.request(request).await;
+        with_client(&self.world, &self.client, address(node), send)
+    }
+
+    #[track_caller]
+    fn expect(&self, node: u16, request: &str, status: u16, part: &str) {
+        let response = self.request(node, request);
+        let is_expected = response.starts_with(&format!("{status} ")) && response.contains(part);
+        assert!(is_expected, "node {node}: {request:?}: {response}");
+    }
+
+    fn epoch_file(&self) -> String {
+        let bytes = self
+            .world
+            .disk(ip_of(0))
+            .read_durable(Path::new("/data/EPOCH"));
+        String::from_utf8(bytes.unwrap()).unwrap()
+    }
+
+    /// Requests a membership change, and waits until it has completed.
+    fn change(&self, json: &str) {
+        while self.request(0, &post("/cluster", json)).contains("clean") {
+            self.world.run_for(Duration::from_secs(2));
+        }
+        self.world.run_for(SETTLE_TIME);
+        self.expect(0, &get("/cluster"), 200, r#""change":null"#);
+    }
+}
+
+#[test]
+fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converge() {
+    let sites = Sites::two_of_three();
+    sites.expect(0, &put_with("w=6", "gone", "v"), 200, "OK");
+    sites.cut(|node| node < 3);
+    let cut_at = sites.world.now();
+    sites.expect(0, &put("k", "east"), 200, "OK");
+    sites.expect(1, &get("/get?key=k"), 200, "east");
+    sites.expect(
+        1,
+        &post("/batch", r#"{"items":[{"key":"b","value":"1","ttl":900}]}"#),
+        200,
+        "Batch",
+    );
+    sites.expect(
+        2,
+        &post(&format!("/delete?key=gone&{LOCAL}"), ""),
+        200,
+        "Deleted",
+    );
+    sites.expect(2, &get("/mget?key=b&key=k"), 200, r#"{"b":"1","k":"east"}"#);
+    sites.expect(0, &get("/scan"), 200, r#"{"b":"1","k":"east"}"#);
+    sites.expect(0, &get(&format!("/kv/k?wait=5s&{LOCAL}")), 200, "east");
+    sites.expect(0, &put("tmp:1", "v"), 200, "OK");
+    sites.expect(
+        1,
+        &post("/mget", r#"{"keys":["tmp:1"]}"#),
+        200,
+        r#"{"tmp:1":"v"}"#,
+    );
+    sites.expect(2, &post("/delete?prefix=tmp:", ""), 200, r#""deleted":1"#);
+    sites.expect(3, &get("/get?key=k"), 404, "");
+    sites.expect(3, &put("k", "west"), 200, "OK");
+    let took = sites.world.now().since(cut_at);
+    assert!(
+        took < Duration::from_secs(1),
+        "a request waited for the other zone: {took:?}"
+    );
+
+    sites.world.kill(ip_of(1));
+    sites.boot(1);
+    sites.world.run_for(Duration::from_secs(3));
+    sites.world.kill(ip_of(2));
+    sites.expect(1, &get("/ready"), 200, "");
+    sites.expect(1, &put("after", "restart"), 200, "OK");
+    sites.expect(
+        1,
+        &get("/scan"),
+        200,
+        r#"{"after":"restart","b":"1","k":"east"}"#,
+    );
+    sites.expect(1, &get("/cluster"), 200, r#""available":true"#);
+    sites.expect(
+        1,
+        &put_with("consistency=quorum", "k", "v"),
+        503,
+        "not_applied",
+    );
+
+    sites.boot(2);
+    sites.world.heal();
+    sites.world.run_for(SETTLE_TIME);
+    for node in sites.nodes() {
+        sites.expect(
+            node,
+            &get("/scan?r=1"),
+            200,
+            r#"{"after":"restart","b":"1","k":"west"}"#,
+        );
+    }
+}
+
+#[test]
+fn replicas_of_other_zones_do_not_stand_in_for_a_zone_without_its_majority() {
+    let sites = Sites::two_of_three();
+    sites.expect(0, &put_with("w=6", "k", "v"), 200, "OK");
+    (1..3).for_each(|node| sites.world.kill(ip_of(node)));
+    sites.world.run_for(Duration::from_secs(4));
+    sites.expect(0, &put("k", "new"), 503, "1 of the 2 replicas needed");
+    sites.expect(0, &get("/get?key=k"), 503, "1 of the 2 needed");
+    sites.expect(0, &get("/scan"), 503, "1 of the 2 needed");
+    sites.expect(0, &get("/cluster"), 200, r#""available":false"#);
+    // The setting does not apply to conditional writes, for which four of six replicas are enough.
+    sites.expect(0, &put_with("if=present", "k", "new"), 200, "OK");
+    sites.expect(0, &post("/incr?key=n", ""), 200, "1");
+}
+
+#[test]
+fn a_later_write_of_a_zone_wins_although_its_node_is_behind_and_missed_the_earlier() {
+    let sites = Sites::two_of_three();
+    sites.world.set_skew_ms(ip_of(0), 400);
+    sites.world.partition(ip_of(0), ip_of(2));
+    sites.expect(0, &put("k", "first"), 200, "OK");
+    sites.expect(2, &put("k", "second"), 200, "OK");
+    sites.expect(1, &get("/get?key=k"), 200, "second");
+}
+
+#[test]
+fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
+    let sites = Sites::two_of_three();
+    sites.cut(|node| node < 3);
+    sites.world.run_for(Duration::from_secs(4));
+    sites.expect(3, &put("k", "v"), 200, "OK");
+    let row = sites.request(3, &get("/scan?format=ndjson"));
+    let version = row
+        .split("\"version\":\"")
+        .nth(1)
+        .unwrap()
+        .split('"')
+        .next()
+        .unwrap();
+    let after = get("/get?key=k").replacen("\r\n", &format!("\r\nX-KV-After: {version}\r\n"), 1);
+    sites.expect(0, &after, 504, "X-KV-After");
+    sites.world.heal();
+    sites.world.run_for(Duration::from_secs(5));
+    sites.expect(0, &after, 200, "v");
+}
+
+#[test]
+fn a_wrong_clock_is_found_within_a_zone_that_is_cut_off() {
+    let sites = Sites::two_of_three();
+    sites.cut(|node| node < 3);
+    sites.world.kill(ip_of(0));
+    sites.world.set_skew_ms(ip_of(0), 3_600_000);
+    sites.boot(0);
+    sites.expect(0, &put("k", "v"), 503, "clock");
+    sites.expect(0, &get("/ready"), 503, "clock_skew");
+    sites.expect(1, &put("k", "v"), 200, "OK");
+    sites.world.set_skew_ms(ip_of(0), 0);
+    sites.world.run_for(Duration::from_secs(1));
+    sites.expect(0, &put("k", "v"), 200, "OK");
+}
+
+#[test]
+fn a_zone_with_wrong_clocks_does_not_resume_writes_when_it_is_cut_off() {
+    let sites = Sites::start(&TWO_SITES[..5], None, ConsistencyLevel::LocalQuorum);
+    (3..5).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));
+    sites.world.run_for(Duration::from_secs(7));
+    sites.cut(|node| node < 3);
+    sites.world.run_for(Duration::from_secs(65));
+    sites.expect(3, &put("k", "v"), 503, "clock");
+}
+
+#[test]
+fn local_quorum_is_refused_where_it_has_no_meaning() {
+    let sites = Sites::start(
+        &["east", "east", "west"],
+        Some("east:2"),
+        ConsistencyLevel::Default,
+    );
+    sites.expect(
+        0,
+        &put_with(&format!("{LOCAL}&if=absent"), "k", "v"),
+        400,
+        "a conditional write",
+    );
+    sites.expect(
+        0,
+        &get(&format!("/watch?{LOCAL}")),
+        400,
+        "unknown parameter consistency",
+    );
+    sites.expect(
+        0,
+        &post(&format!("/incr?key=n&{LOCAL}"), ""),
+        400,
+        "a conditional write",
+    );
+    let requests = [
+        put_with(LOCAL, "k", "v"),
+        post(
+            "/put",
+            r#"{"key":"k","value":"v","consistency":"local_quorum"}"#,
+        ),
+        post(
+            &format!("/batch?{LOCAL}"),
+            r#"{"items":[{"key":"k","value":"v"}]}"#,
+        ),
+        post(&format!("/delete?key=k&{LOCAL}"), ""),
+        get(&format!("/get?key=k&{LOCAL}")),
+        get(&format!("/mget?key=k&{LOCAL}")),
+        get(&format!("/scan?{LOCAL}")),
+        post(&format!("/delete?prefix=k&{LOCAL}"), ""),
+        get(&format!("/kv/k?wait=5s&{LOCAL}")),
+    ];
+    let without_zone = Sites::start(&["", "east"], None, ConsistencyLevel::Default);
+    for request in &requests {
+        sites.expect(2, request, 400, "has none there");
+    }
+    sites.expect(2, &get("/get?key=k&consistency=all"), 404, "");
+    for metric in [r#""writes_failed":0"#, r#""reads_failed":0"#] {
+        sites.expect(2, &get("/metrics"), 200, metric);
+    }
+    for request in &requests {
+        without_zone.expect(0, request, 400, "needs a node with a zone");
+    }
+}
+
+#[test]
+fn a_global_default_level_takes_the_place_of_w_and_r() {
+    let sites = Sites::start(&["", "", ""], None, ConsistencyLevel::All);
+    sites.world.kill(ip_of(2));
+    sites.world.run_for(Duration::from_secs(4));
+    sites.expect(0, &put("k", "v"), 503, "2 of the 3 replicas needed");
+    sites.expect(0, &put_with("w=2", "k", "v"), 200, "OK");
+    sites.expect(0, &get("/get?key=k"), 503, "2 of the 3 needed");
+}
+
+#[test]
+fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
+    let sites = Sites::start(TWO_SITES, None, ConsistencyLevel::LocalQuorum);
+    (0..40).for_each(|key| sites.expect(key % 6, &put(&format!("k{key}"), "v"), 200, "OK"));
+    let has_all_keys = |node, level: &str| {
+        let scan = sites.request(node, &get(&format!("/scan?{level}")));
+        assert_eq!(scan.matches("\"v\"").count(), 40, "node {node}: {scan}");
+    };
+    let refuses =
+        |json: &str, status, why: &str| sites.expect(0, &post("/cluster", json), status, why);
+    refuses(
+        r#"{"set":{"replicas":"east:4,west:3"}}"#,
+        409,
+        "with 3 members in the zone east",
+    );
+    refuses(
+        r#"{"set":{"replicas":"east"}}"#,
+        400,
+        "a list such as east:3,west:3",
+    );
+    refuses(
+        r#"{"set":{"replicas":"east:1","n":2}}"#,
+        400,
+        "only one of them",
+    );
+
+    sites.change(r#"{"set":{"replicas":"east:3,west:3"}}"#);
+    sites.expect(4, &get("/cluster"), 200, r#""replicas":"east:3,west:3""#);
+    assert!(sites.epoch_file().starts_with(r#"{"format":2"#));
+    refuses(
+        r#"{"set":{"replicas":"west:3,east:3"}}"#,
+        409,
+        "that is so already",
+    );
+    refuses(
+        r#"{"remove":["n5:1"]}"#,
+        409,
+        "with 2 members in the zone west",
+    );
+    refuses(
+        r#"{"set":{"zone:n5:1":"east"}}"#,
+        409,
+        "with 2 members in the zone west",
+    );
+    sites.world.kill(ip_of(5));
+    sites.boot(5);
+    sites.cut(|node| node == 5);
+    has_all_keys(5, "r=1");
+
+    sites.change(r#"{"remove":["n5:1"],"lost":["n5:1"],"set":{"replicas":"east:2,west:2"}}"#);
+    sites.change(r#"{"set":{"zone:n2:1":"west"}}"#);
+    sites.expect(2, &get("/cluster"), 200, r#""replicas":"east:2,west:2""#);
+    (0..5).for_each(|node| has_all_keys(node, LOCAL));
+
+    sites.change(r#"{"set":{"replicas":3}}"#);
+    sites.expect(4, &get("/cluster"), 200, r#""replicas":null"#);
+    assert!(sites.epoch_file().starts_with(r#"{"format":1"#));
+    (0..5).for_each(|node| has_all_keys(node, LOCAL));
+}
