@@ -367,6 +367,10 @@ impl Planner<'_> {
             });
         }
         next.seats.sort_by(|a, b| a.name.cmp(&b.name));
+        if current.has_zone_replicas() || request.sets_zone_replicas() {
+            // A joining node without a report would otherwise be refused for its unknown zone.
+            self.check_joining_nodes()?;
+        }
         settings::apply(request, &current.list, &mut next)?;
         if next == current.list {
             return refused(format!("{}: that is so already", request.description()));

@@ -251,3 +251,24 @@ fn a_slice_is_regained_only_after_its_cleanup() {
         (1, four.list, None)
     );
 }
+
+#[test]
+fn a_node_that_is_too_old_for_replicas_per_zone_is_named_as_such() {
+    let request = r#"{"add":["d:1"],"set":{"zone:a:1":"e","zone:b:1":"e","zone:c:1":"e","replicas":"e:3,w:1"}}"#;
+    let cluster = with("d:1", |it| it.zone = "w".to_owned());
+    assert!(planned(&cluster, request).is_ok());
+    for name in ["c:1", "d:1"] {
+        let failure = ReportFailure {
+            why: NO_ZONE_REPLICAS.to_owned(),
+            may_be_old: true,
+        };
+        let mut cluster = cluster.clone();
+        cluster.1.insert(name.to_owned(), Err(failure));
+        let refusal = planned(&cluster, request);
+        let names_it = |why: &str| why.starts_with(name) && why.ends_with(NO_ZONE_REPLICAS);
+        assert!(
+            matches!(&refusal, Err(ChangeError::Refused(why)) if names_it(why)),
+            "{refusal:?}"
+        );
+    }
+}
