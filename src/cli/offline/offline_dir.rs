@@ -9,6 +9,7 @@ use crate::cli::config::settings::Settings;
 use crate::cli::server::identity;
 use crate::cli::server::identity::{Identity, NodeFiles};
 use crate::cli::{StartError, backups};
+use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::repair::hint_log::folder_in_use;
 use crate::node::shared::backup_files::RESTORED;
@@ -26,7 +27,7 @@ pub(super) const EXIT_UNREADABLE: u8 = 3;
 pub(in crate::cli) const LOST_AND_FOUND: &str = "lost+found";
 
 /// The newest format of the metadata files that this program can read.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = members_file::FORMAT;
 
 /// A data directory that is held so that no node can use it while this value exists.
 pub(in crate::cli) struct OfflineDir {

@@ -36,7 +36,7 @@ pub(crate) const FILE: &str = "MEMBERS";
 /// The beginning of the error message for a backup that is started with another member list than its own.
 pub(crate) const OTHER_MEMBERS: &str = "this directory is a backup of a cluster with other members";
 /// The newest format of the file. It is written only for a list with replicas per zone.
-const FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 3;
 /// The format for a backup whose list has members that inherited the tokens of others.
 const FORMAT_WITH_PLACES: u32 = 2;
 
