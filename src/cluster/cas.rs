@@ -242,8 +242,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             Some(at) if self.active[at].is_increment() => {
                 // Only the reserved timestamps above the current row can be versions of its successors.
                 let count_max = ballot.hlc.saturating_sub(newest.version.hlc).max(1);
+                let needed = self.active[at].proposal.needed;
                 let increments =
-                    SharedIncrements::collect(&self.active, &current, count_max, now_ms);
+                    SharedIncrements::collect(&self.active, &current, needed, count_max, now_ms);
                 increments.propose(&mut self.active, ballot, lineage_from(ballot))
             }
             Some(at) => {

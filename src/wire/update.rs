@@ -3,9 +3,11 @@
 //!
 //! ```text
 //! update    = flags u8, effect       flags = 1 IF_PRESENT
-//! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64
+//! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
+
+use std::num::NonZeroU64;
 
 use super::codec::{Malformed, read_flags};
 use crate::base::codec::Cursor;
@@ -19,9 +21,15 @@ pub(super) fn put_update(out: &mut Vec<u8>, update: Update) {
         Effect::Replace => out.push(0),
         Effect::KeepExpiry => out.push(1),
         Effect::KeepValue => out.push(2),
-        Effect::Increment(Increment { by, min, max }) => {
+        Effect::Increment(Increment {
+            by,
+            min,
+            max,
+            ttl_ms,
+        }) => {
             out.push(3);
             out.extend([by, min, max].into_iter().flat_map(i64::to_le_bytes));
+            out.extend(ttl_ms.map_or(0, NonZeroU64::get).to_le_bytes());
         }
     }
 }
@@ -36,6 +44,7 @@ pub(super) fn read_update(cursor: &mut Cursor<'_>) -> Result<Update, Malformed> 
             by: cursor.u64()?.cast_signed(),
             min: cursor.u64()?.cast_signed(),
             max: cursor.u64()?.cast_signed(),
+            ttl_ms: NonZeroU64::new(cursor.u64()?),
         }),
         _ => return Err(Malformed),
     };
@@ -89,9 +98,15 @@ mod tests {
             version,
         });
         let update = |effect, if_present| Extension::Update(Update { effect, if_present });
-        let (by, min, max) = (-1, 2, 3);
-        let increment = Effect::Increment(Increment { by, min, max });
-        let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0";
+        let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
+        let increment = Effect::Increment(Increment {
+            by,
+            min,
+            max,
+            ttl_ms,
+        });
+        let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
+                        \x04\0\0\0\0\0\0\0";
         for (message, extension, kind, fields) in [
             (&decide, update(Effect::Replace, true), 0x2c, &b"\x01\0"[..]),
             (&decide, update(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),

@@ -1,6 +1,8 @@
 //! Pure. Conditional writes whose new row depends on the current one: increments, changes of the expiry, and puts that
 //! keep the expiry.
 
+use std::num::NonZeroU64;
+
 /// What a conditional write asks for beyond its [`Proposal`](super::Proposal), which is released and cannot
 /// grow. The default value asks for nothing more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +32,9 @@ pub(crate) struct Increment {
     pub by: i64,
     pub min: i64,
     pub max: i64,
+    /// The time to live of a counter that this increment creates. The proposer counts that time from the write, because
+    /// increments that had waited for longer would otherwise each create an expired counter and evade `max`.
+    pub ttl_ms: Option<NonZeroU64>,
 }
 
 /// Why an update cannot be applied to the key's current row.

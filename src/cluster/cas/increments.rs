@@ -21,10 +21,12 @@ pub(super) struct SharedIncrements {
 
 impl SharedIncrements {
     /// Applies up to `count_max` of the increments to `current`. An increment that is rejected at its turn is left out,
-    /// and is evaluated again on the chosen row. While increments are in doubt, no others are included.
+    /// and is evaluated again on the chosen row. While increments are in doubt, no others are included. Only
+    /// increments that wait for `needed` replicas are included, so that one with a high W cannot delay the others' answers.
     pub(super) fn collect<A>(
         requests: &[Request<A>],
         current: &CurrentRow<'_>,
+        needed: u16,
         count_max: u64,
         now_ms: u64,
     ) -> SharedIncrements {
@@ -34,14 +36,19 @@ impl SharedIncrements {
         let mut results = Vec::new();
         for (at, request) in requests.iter().enumerate() {
             let increment = request.update.increment();
-            let increment = increment.filter(|_| request.is_proposed() == is_in_doubt);
+            let increment = increment.filter(|_| {
+                request.is_proposed() == is_in_doubt && request.proposal.needed == needed
+            });
             let Some(Ok(sum)) = increment.map(|it| it.add_to(count)) else {
                 continue;
             };
             if !is_present || injected_bugs::is_counter_bug(CounterBug::ExpiryReplaced) {
-                ends_ms = request.proposed_meta().ends_ms;
+                ends_ms = match increment.and_then(|it| it.ttl_ms) {
+                    Some(ttl_ms) => Some(now_ms.saturating_add(ttl_ms.get())),
+                    None => request.proposed_meta().ends_ms,
+                };
             }
-            // An increment may create a value that has expired already. The next one then starts from 0 again.
+            // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
             count = Some(if is_present { sum } else { 0 });
             results.push((at, sum));

@@ -1,5 +1,7 @@
 //! Tests of increments that share a round, when the round succeeds and when it is preempted.
 
+use std::num::NonZeroU64;
+
 use super::*;
 use crate::base::condition::update::{Effect, Increment};
 use crate::base::record::State;
@@ -29,7 +31,12 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
             change: RowMeta::default().wrap(Version::ZERO, State::text("")),
         };
         let update = Update {
-            effect: Effect::Increment(Increment { by: 1, min: 0, max }),
+            effect: Effect::Increment(Increment {
+                by: 1,
+                min: 0,
+                max,
+                ttl_ms: None,
+            }),
             if_present: false,
         };
         queue.enqueue(waiter, (proposal, update), Instant(1));
@@ -128,4 +135,39 @@ fn waiting_increments_have_their_own_limit() {
     add(&mut queue, &[9]);
     assert!(!queue.has_capacity_for(Condition::Any, increment));
     assert!(queue.has_capacity_for(Condition::Any, Update::default()));
+}
+
+#[test]
+fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[2, 2, 2]);
+    for request in &mut queue.active {
+        // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
+        let meta = RowMeta {
+            ends_ms: Some(100),
+            ..RowMeta::default()
+        };
+        request.proposal.change = meta.wrap(Version::ZERO, State::text(""));
+        request.update.effect = Effect::Increment(Increment {
+            ttl_ms: NonZeroU64::new(100),
+            ..request.update.increment().unwrap()
+        });
+    }
+    let (proposed, _) = queue.build_proposal(None, version(20), 500, true);
+    assert_eq!(proposed.as_entry().client_view(500).1, Some(600));
+    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(20));
+    let decisions = vec![counted(19, 1), counted(20, 2), beyond];
+    assert_eq!(choose(&mut queue, &proposed), ("2".to_owned(), decisions));
+}
+
+#[test]
+fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9, 9, 9]);
+    queue.active[1].proposal.needed = 3;
+    let (proposed, needed) = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
+    assert_eq!(needed, 2);
+    let decisions = vec![counted(19, 6), counted(20, 7)];
+    assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
+    assert!(queue.has_active());
 }

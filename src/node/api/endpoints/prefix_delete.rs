@@ -2,7 +2,7 @@
 //!
 //! A round scans a majority of the replicas for the next keys, and deletes those keys with a batch. Replicas, watches
 //! and conditional writes therefore see ordinary deletions, and only the keys of one round are in memory. With
-//! `local_quorum`, both steps count only the replicas in this node's zone.
+//! `local_quorum`, both steps count only the replicas in this node's zone, and with `all` both need every replica.
 //!
 //! The request ends early, with `"more":true`, at its limit, after `PREFIX_DELETE_TIME_MAX`, during a shutdown, and
 //! when the client has closed its side. It always runs one round, so a client that repeats it makes progress.
@@ -190,11 +190,15 @@ impl PrefixDeletion {
             writer: &KEY_WRITER,
             listing: None,
         };
-        let majority = match write_quorum(coordinator, self.request.level)? {
-            Required::LocalQuorum => Required::LocalQuorum,
-            Required::Global(_) => coordinator.read_quorum(ConsistencyLevel::Quorum)?,
+        let needed = match (
+            write_quorum(coordinator, self.request.level)?,
+            self.request.level,
+        ) {
+            (Required::LocalQuorum, _) => Required::LocalQuorum,
+            (_, ConsistencyLevel::All) => coordinator.read_quorum(ConsistencyLevel::All)?,
+            _ => coordinator.read_quorum(ConsistencyLevel::Quorum)?,
         };
-        Ok(coordinator.start_scan(self.request_id, query, majority)?)
+        Ok(coordinator.start_scan(self.request_id, query, needed)?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

@@ -106,7 +106,7 @@ pub(crate) struct PrefixDeleteRequest {
     /// The lowest key to delete, which is not below `prefix`.
     pub from: Vec<u8>,
     pub keys_max: u64,
-    /// The consistency level of the deletions. The keys are always listed by a majority.
+    /// The consistency level of the deletions. At least a majority lists the keys, of the zone with `local_quorum`.
     pub level: ConsistencyLevel,
 }
 

@@ -1,5 +1,7 @@
 //! Pure. Decodes `POST /incr` and `POST /expire`, which change a key's row without sending a value.
 
+use std::num::NonZeroU64;
+
 use super::op::Op;
 use super::write_options::WriteOptions;
 use super::{BadBody, check_new_key, key_from_query, level, parameters, routes};
@@ -8,13 +10,15 @@ use crate::base::condition::update::{Increment, parse_integer};
 use crate::http::fields;
 use crate::http::request::Request;
 use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::expiry::Expiry;
 
 const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
 const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
 const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
                               would be counted again";
 const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
-const NO_EXPIRY: &str = "/expire needs a ttl such as 30m, ttl=none to remove the expiry, or ends";
+const NO_EXPIRY: &str =
+    "/expire needs a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
 
 /// Decodes `POST /incr`.
 pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
@@ -26,10 +30,11 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         let number = text.map_or(Some(default), parse_integer);
         number.ok_or(ApiError::BadParameter(BAD_NUMBER))
     };
-    let increment = Increment {
+    let mut increment = Increment {
         by: integer(by.as_deref(), 1)?,
         min: integer(min.as_deref(), i64::MIN)?,
         max: integer(max.as_deref(), i64::MAX)?,
+        ttl_ms: None,
     };
     if increment.min > increment.max {
         return Err(ApiError::BadParameter(EMPTY_RANGE));
@@ -45,6 +50,9 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
     if write_options.keeps_expiry {
         return Err(ApiError::BadParameter(NOTHING_TO_KEEP));
+    }
+    if let Some(Expiry::After(ttl)) = write_options.expiry {
+        increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64);
     }
     write_options.condition = Some(Condition::Any);
     Ok(Op::Increment {

@@ -164,3 +164,13 @@ fn the_keys_of_a_multi_get_travel_to_a_replica_together() {
     assert_eq!(rows.matches(":\"v\"").count(), 1000);
     assert!(sends < 100);
 }
+
+#[test]
+fn a_deletion_on_all_replicas_is_not_complete_without_the_keys_of_each() {
+    let cluster = TestCluster::running(0);
+    cluster.world.kill(ip_of(C));
+    cluster.world.run_for(SETTLE_TIME);
+    assert_ok(&cluster, A, &post("/delete?prefix=p/", ""));
+    let response = cluster.request(A, &post("/delete?prefix=p/&consistency=all", ""));
+    assert!(response.starts_with("503 "), "{response}");
+}
