@@ -29,8 +29,9 @@ groups:
   newest     newest1, newest3
   large      large4k, large32k, large64k, large1m
   mixed      mixscan, mixbatch
+  counter    counter1, counter3
   hot        get64, put64, get16x
-  workloads  all of these
+  workloads  all of these but counter
 USAGE
     exit 2
 }
@@ -61,6 +62,7 @@ only=${only/,queue,/,queue1,queue3,}
 only=${only/,newest,/,newest1,newest3,}
 only=${only/,large,/,large4k,large32k,large64k,large1m,}
 only=${only/,mixed,/,mixscan,mixbatch,}
+only=${only/,counter,/,counter1,counter3,}
 only=${only/,hot,/,get64,put64,get16x,}
 [ "$(nproc)" -ge 2 ] || { echo "error: needs a core for the server and one for the client" >&2; exit 1; }
 
@@ -142,7 +144,7 @@ CONF
 start_redis() {
     if command -v valkey-server >/dev/null; then redis_name=valkey; else redis_name=redis; fi
     have $redis_name-server && have $redis_name-benchmark || return 0
-    mkdir "$dir/redis"
+    mkdir -p "$dir/redis"
     on_core_0 $redis_name-server --port 28379 --bind 127.0.0.1 --save '' --appendonly yes --appendfsync always --dir "$dir/redis"
     redis=$last
     until_open 28379
@@ -404,6 +406,20 @@ conditional() { # row "pids" port w
     done
 }
 
+# Increments of one key, and in turn plain writes of many keys and the INCR of a single Redis.
+counter() { # row "pids" port w
+    wanted "$1" || return 0
+    [ -n "${redis-}" ] || start_redis
+    for round in $(seq "$rounds"); do
+        rest $2
+        http "$1" kvstore "$2" -c 64 -m POST "http://127.0.0.1:$3/incr?key=counter&w=$4"
+        rest $2
+        http "$1" plain "$2" -c 64 -keys 100000 -m PUT -d "$value" "http://127.0.0.1:$3/kv/{{key}}?w=$4"
+        rest $2
+        [ -z "${redis-}" ] || redis "$1" 64 1 incr "$few"
+    done
+}
+
 # Both with the same certificate, TLS 1.3 and AES-256-GCM. The client resumes no session.
 encrypted() {
     { wanted tls64 || wanted tlsnew; } && have openssl || return 0
@@ -522,6 +538,7 @@ if [ -n "${etcd-}" ]; then
     unset etcd
 fi
 conditional if1 "$kv" 28081 1
+counter counter1 "$kv" 28081 1
 stop "$kv"
 pin=
 if wanted any1 || wanted any2; then
@@ -529,7 +546,7 @@ if wanted any1 || wanted any2; then
     for round in $(seq "$rounds"); do hops; done
     stop "${spread[@]}"
 fi
-if wanted put3 || wanted get3 || wanted if3; then
+if wanted put3 get3 if3 counter3; then
     # Three nodes do not fit on one core beside the client: everything runs on all cores.
     kvstore_trio
     etcd_trio
@@ -544,6 +561,7 @@ if wanted put3 || wanted get3 || wanted if3; then
         three get3
     done
     conditional if3 "${trio[*]}" 28181 2
+    counter counter3 "${trio[*]}" 28181 2
 fi
 
 awk -F'\t' -v redis="${redis_name:-redis}" -f benches/compare/table.awk "$results" || status=1

@@ -23,6 +23,9 @@ pub const TTL_MAX: Duration = Duration::from_secs(3653 * 24 * 3600);
 /// How far in the future the expiry time `ends` may be: the maximum time to live, plus a day for clock skew. A later
 /// time gets 400.
 pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_secs() + 24 * 3600);
+/// The shortest lease of `kvstore lock`, of which more than half is a margin for clock skew. A shorter one is a usage
+/// error.
+pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.

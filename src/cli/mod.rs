@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | none | `server` | runs a node |
 //! | `get`, `put`, `del`, `scan`, `ls`, `watch` | `client` | read and write through a running node |
+//! | `incr`, `expire`, `lock` | `client` | update counters and expiries, and run a command under a lock |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |
 //! | `bench` | `bench` | generates load |
@@ -79,6 +80,9 @@ impl StartError {
 #[must_use]
 pub fn main() -> ExitCode {
     install_panic_hook();
+    if let Some(code) = client::lock::run_if_watchdog() {
+        return code;
+    }
     match dispatch() {
         Ok(code) => code,
         Err(failure) => {

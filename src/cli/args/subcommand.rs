@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 21] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 24] = [
     command(
         "get",
         "kvstore get KEY",
@@ -63,6 +63,24 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 21] = [
         "kvstore watch [PREFIX]",
         "print changes as they happen",
         &["follow", "subscribe", "tail"],
+    ),
+    command(
+        "incr",
+        "kvstore incr KEY",
+        "add to a counter",
+        &["increment", "incrby", "decr", "decrement"],
+    ),
+    command(
+        "expire",
+        "kvstore expire KEY TTL",
+        "set or remove the expiry of a key",
+        &["ttl", "touch", "persist"],
+    ),
+    command(
+        "lock",
+        "kvstore lock NAME -- COMMAND..",
+        "run a command while holding a lock",
+        &["flock", "mutex", "lease"],
     ),
     command(
         "export",

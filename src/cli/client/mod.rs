@@ -1,6 +1,7 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
-//! changes, and `cluster` changes the membership.
+//! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
+//! lock.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -18,6 +19,7 @@ mod delete;
 mod export;
 mod flags;
 mod import;
+pub(super) mod lock;
 mod members;
 pub(super) mod ndjson;
 mod nodes;
@@ -26,6 +28,7 @@ mod pages;
 pub(super) mod progress;
 mod response;
 pub(super) mod syntax;
+mod update;
 mod watch;
 
 use std::ffi::{OsStr, OsString};
@@ -54,6 +57,9 @@ pub(super) enum Command {
     Get,
     Put,
     Del,
+    Incr,
+    Expire,
+    Lock,
     Scan,
     Ls,
     Watch,
@@ -64,11 +70,14 @@ pub(super) enum Command {
 }
 
 impl Command {
-    const ALL: [Command; 10] = [
+    const ALL: [Command; 13] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
         Command::Del,
+        Command::Incr,
+        Command::Expire,
+        Command::Lock,
         Command::Scan,
         Command::Ls,
         Command::Watch,
@@ -82,6 +91,9 @@ impl Command {
             Command::Get => "get",
             Command::Put => "put",
             Command::Del => "del",
+            Command::Incr => "incr",
+            Command::Expire => "expire",
+            Command::Lock => "lock",
             Command::Scan => "scan",
             Command::Ls => "ls",
             Command::Watch => "watch",
@@ -168,6 +180,13 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
             let pages = Pages::new(&range, entries_max, true).with_delimiter(&delimiter);
             print_pages(&mut Nodes::new(options)?, pages, true)?
         }
+        Action::Increment(increment) => update::increment(&mut Nodes::new(options)?, &increment)?,
+        Action::Expire {
+            key,
+            write_options,
+            version,
+        } => update::expire(&mut Nodes::new(options)?, &key, write_options, version)?,
+        Action::Lock(lock) => return lock::lock(&lock, options),
         Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
         Action::Export(export) => export::export(export, options)?,
         Action::Import(import) => import::import(&import, &options)?,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::credentials::Credentials;
-use super::options::{CommonOptions, WriteOptions, parse_node_list};
+use super::options::{CommonOptions, Ttl, WriteOptions, parse_node_list};
 use super::response::{
     RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over,
     no_response_error,
@@ -195,6 +195,12 @@ impl Nodes {
         Ok((&self.options.nodes[self.node_index], response))
     }
 
+    /// Sends a request without retries, and returns the response, whatever its status. The failure has the exit code
+    /// `UNKNOWN` if the request was sent.
+    pub(super) fn send_once(&mut self, request: Request) -> Result<Response, StartError> {
+        self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
+    }
+
     /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version.
     pub(super) fn read(
         &mut self,
@@ -225,10 +231,24 @@ impl Nodes {
         write_options: WriteOptions,
     ) -> Result<Response, StartError> {
         if let Some(ttl) = write_options.ttl {
-            put_parameter(&mut target, "ttl", format_ttl(ttl).as_bytes());
+            let ttl = match ttl {
+                Ttl::After(ttl) => format_ttl(ttl),
+                Ttl::Keep => "keep".to_owned(),
+                Ttl::Remove => "none".to_owned(),
+            };
+            put_parameter(&mut target, "ttl", ttl.as_bytes());
         }
         let idempotency_key = write_options.condition.map(|condition| {
-            put_parameter(&mut target, "if", condition.to_string().as_bytes());
+            let present = if write_options.if_present {
+                "present,"
+            } else {
+                ""
+            };
+            put_parameter(
+                &mut target,
+                "if",
+                format!("{present}{condition}").as_bytes(),
+            );
             format!("{:016x}{:016x}", random_u64(), random_u64())
         });
         let mut request = Request::new(method, self.with_consistency(target, "w", self.options.w));

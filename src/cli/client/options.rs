@@ -10,7 +10,17 @@ use crate::cli::args::url;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WriteOptions {
     pub(super) condition: Option<Condition>,
-    pub(super) ttl: Option<Duration>,
+    /// True for `present,VERSION`. `condition` then names the version.
+    pub(super) if_present: bool,
+    pub(super) ttl: Option<Ttl>,
+}
+
+/// What a write does with the key's expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ttl {
+    After(Duration),
+    Keep,
+    Remove,
 }
 
 /// The keys that a scan reads. An empty field sets no bound.

@@ -22,6 +22,8 @@ pub(super) enum RequestKind {
 const UNKNOWN_OUTCOME_HINT: &str =
     "it may have been done or not; repeat it, unless another client has changed the key since";
 
+const VALUE_HINT: &str = "kvstore get prints the current value";
+
 const BACKUPS_HINT: &str = "kvstore backup -list shows the backups, and -rm NAME removes one";
 
 fn failed(exit: u8, error: String, hint: &str) -> StartError {
@@ -75,6 +77,8 @@ pub(super) fn check_response(
             error,
             "kvstore get -version prints the current version",
         ),
+        ("out_of_bounds", _) => failed(NOT_FOUND, error, VALUE_HINT),
+        ("not_an_integer" | "overflow", _) => failed(NOT_DONE, error, VALUE_HINT),
         ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS_HINT),
         ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS_HINT),
         ("unknown_parameter" | "no_such_endpoint", _) => failed(

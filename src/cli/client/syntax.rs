@@ -11,6 +11,9 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Del => key_command(del()),
         Command::Scan => key_command(scan()),
         Command::Ls => key_command(ls()),
+        Command::Incr => incr(),
+        Command::Expire => key_command(expire()),
+        Command::Lock => lock(),
         Command::Watch => watch(),
         Command::Export => bulk_command(export()),
         Command::Import => bulk_command(import()),
@@ -115,8 +118,8 @@ fn put() -> Syntax {
         usage: vec![("kvstore put [flags] KEY [VALUE]", "")],
         about: "Stores a value, which may contain any bytes. Without VALUE, it is read from standard input.",
         flags: vec![
-            flag("ttl", "duration", "", "the value expires after this time, such as 30s"),
-            flag("if", "condition", "", "write only if the key is \"absent\", is \"present\", or has this version; \"any\" always holds").single_valued(),
+            flag("ttl", "duration", "", "the value expires after this time, such as 30s; \"keep\" keeps the current expiry"),
+            flag("if", "condition", "", "write only if the key is \"absent\", is \"present\", has this version, or is both (\"present,VERSION\"); \"any\" always holds").single_valued(),
             switch("version", "print the version that was written"),
         ],
         ..Syntax::default()
@@ -129,7 +132,7 @@ fn del() -> Syntax {
         about: "Deletes keys. It is not an error if a key does not exist.",
         flags: vec![
             flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them; asks on a terminal").single_valued(),
-            flag("if", "condition", "", "delete one KEY, and only if it is \"present\" or has this version").single_valued(),
+            flag("if", "condition", "", "delete one KEY, and only if it is \"present\", has this version, or both (\"present,VERSION\")").single_valued(),
             YES,
         ],
         ..Syntax::default()
@@ -169,6 +172,108 @@ fn ls() -> Syntax {
             START,
             END,
             switch("reverse", "print the same range in descending order"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn incr() -> Syntax {
+    let mut syntax = key_command(Syntax {
+        usage: vec![("kvstore incr [flags] KEY", "")],
+        about: "Adds to a decimal 64-bit integer atomically, and prints the result. A key without a value counts as 0.",
+        flags: vec![
+            flag(
+                "by",
+                "number",
+                "1",
+                "the amount to add, which may be negative",
+            ),
+            flag(
+                "min",
+                "number",
+                "",
+                "do nothing if the result would be below this",
+            ),
+            flag(
+                "max",
+                "number",
+                "",
+                "do nothing if the result would be above this",
+            ),
+            flag(
+                "ttl",
+                "duration",
+                "",
+                "a key that this creates expires after this time; an existing expiry is kept",
+            ),
+        ],
+        ..Syntax::default()
+    });
+    syntax.notes = vec![
+        "Put -- before a KEY that begins with a dash.",
+        TOKEN_NOTE,
+        "Exit codes: 0 done, 1 beyond -min or -max, 2 usage, 3 not done (refused, not an integer, or no answer),\n\
+         4 unknown: the increment may have been applied, and was not sent again",
+    ];
+    syntax
+}
+
+fn expire() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore expire [flags] KEY TTL", "")],
+        about: "Makes a key expire after TTL, such as 30m, and keeps its value. The TTL \"none\" removes the expiry.",
+        flags: vec![
+            flag(
+                "if",
+                "condition",
+                "",
+                "change the expiry only if the key has this version",
+            )
+            .single_valued(),
+            switch("version", "print the version that was written"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn lock() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore lock [flags] NAME -- COMMAND..", "")],
+        about: "Waits for the lock NAME, which is a key, and runs the command with the fencing token in KVSTORE_FENCE. \
+                Renews the lease meanwhile, and releases the lock afterwards. If the lease cannot be renewed, or this \
+                program is killed, the command and its children get SIGTERM and then SIGKILL before another holder can \
+                start.",
+        flags: vec![
+            flag(
+                "ttl",
+                "duration",
+                "15s",
+                "length of the lease, at least 2s; the lock of a dead holder is free after this time",
+            ),
+            flag(
+                "wait",
+                "duration",
+                "",
+                "give up if the lock is not free within this time; 0 tries once [no limit]",
+            ),
+            flag(
+                "url",
+                "url,..",
+                "",
+                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
+            ),
+            flag(
+                "timeout",
+                "duration",
+                "5s",
+                "how long to wait for an answer",
+            ),
+            switch("q", "print no warnings, errors or hints"),
+        ],
+        notes: vec![
+            TOKEN_NOTE,
+            "Exit codes: that of the command, or 128+N after signal N; 1 not acquired, 2 usage, 3 refused, or no answer,\n\
+             4 the lease was lost, 126 the command cannot be run, 127 it does not exist",
         ],
         ..Syntax::default()
     }

@@ -99,7 +99,8 @@ fn candidates(before: &[&str], word: &str) -> Vec<String> {
             .map(|command| command.name.to_owned())
             .collect();
     }
-    let Some(syntax) = syntax_of(before) else {
+    // What follows `--` is a key, a value or the command of `lock`.
+    let Some(syntax) = syntax_of(before).filter(|_| !before.contains(&"--")) else {
         return Vec::new();
     };
     if is_flag {
@@ -168,6 +169,8 @@ mod tests {
             ("check --", "--json "),
             ("bench compare -", "-fail-if "),
             ("watch -", "-key -state -after -url -timeout -q -help "),
+            ("lock job -", "-ttl -wait -url -timeout -q -help "),
+            ("lock job -- ls -", ""),
             ("get ", ""),
             ("-dir ", ""),
             ("nonsense -", ""),

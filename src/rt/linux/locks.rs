@@ -303,7 +303,8 @@ fn parse_holder(text: &str) -> Option<Holder> {
     Some(Holder { pid, command })
 }
 
-fn host() -> String {
+/// Returns the name of this host.
+pub(crate) fn host() -> String {
     text_of("/proc/sys/kernel/hostname").trim().to_owned()
 }
 

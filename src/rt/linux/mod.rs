@@ -55,6 +55,7 @@ pub use cores::{RunError, run, run_offline, run_unwatched};
 pub(super) use direct_io::Buf;
 pub use error::{Holder, StartError, remedy};
 pub(super) use file::File;
+pub(crate) use locks::host;
 pub use locks::{
     CpuClaim, DirLock, PortClaim, await_port, claim_cpu, claim_port, hold_stopped, lock_dir,
 };

@@ -1,11 +1,13 @@
-//! The threaded runtime of the client commands: a clock, threads and client sockets, without io_uring.
+//! The threaded runtime of the client commands: clocks, threads, processes and client sockets, without io_uring.
 //!
 //! The load generator must cost less than the server that it measures, and needs neither files nor tasks. It therefore
 //! runs on ordinary threads with one epoll set each. The threads share no state, and send messages through [`threads`].
 
 #![expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 
+pub(crate) mod inbox;
 pub mod net;
+pub(crate) mod process;
 pub mod threads;
 
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -77,11 +77,13 @@ impl Page {
 }
 
 /// These pages have tests of their own, so that they run side by side.
-const SEPARATE: [&str; 4] = [
+const SEPARATE: [&str; 6] = [
     "docs/api.md",
     "docs/backup.md",
     "docs/cluster.md",
     "docs/members.md",
+    "docs/commands.md",
+    "docs/conditions.md",
 ];
 
 fn run_pages(is_wanted: impl Fn(&str) -> bool) {
@@ -129,6 +131,12 @@ fn a_reader_follows_the_members_page() {
 
 #[test]
 #[ignore = "long run"]
+fn a_reader_follows_the_commands_and_conditions_pages() {
+    run_pages(|path| SEPARATE[4..].contains(&path));
+}
+
+#[test]
+#[ignore = "long run"]
 fn a_reader_follows_the_other_pages() {
     run_pages(|path| !SEPARATE.contains(&path));
 }
@@ -136,7 +144,7 @@ fn a_reader_follows_the_other_pages() {
 /// The page itself shows each function with one client only.
 #[test]
 #[ignore = "long run"]
-fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
+fn clients_compete_for_the_lock_the_counters_and_the_election_of_the_manual() {
     let page = Page {
         path: "docs/conditions.md",
         nodes: 3,
@@ -146,8 +154,8 @@ fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
         return;
     };
     let blocks = blocks::all();
-    let functions =
-        ["write() {", "add() {", "stand() {"].map(|it| &*find(&blocks, page.path, it).script);
+    let functions = ["allow() {", "write() {", "add() {", "stand() {"]
+        .map(|it| &*find(&blocks, page.path, it).script);
     let before = page.scrape(&mut sandbox);
     let output = sandbox.run_ok(&format!(
         r#"{{ {} }} >/dev/null
@@ -156,12 +164,17 @@ fn clients_compete_for_the_lock_the_counter_and_the_election_of_the_manual() {
         B=localhost:1 write "lock?if=absent&ttl=1h" you 2>/dev/null || echo "failed $?"
         for _ in 1 2 3 4 5; do add || echo "not added" & done; wait
         curl -fsS "$B/kv/visits?consistency=quorum"; echo
+        curl -fsS -X POST "$B/incr?key=rate/bob&ttl=1h&by=97" >/dev/null
+        for _ in 1 2 3 4 5; do {{ allow bob || echo "limited $?"; }} & done; wait
         stand ada
         (term=; stand bob || echo "follows $?")
         stand ada && curl -fsS "$B/kv/leader?consistency=quorum""#,
         functions.concat()
     ));
-    assert_eq!(output, "busy 1\nfailed 2\n7\nfollows 1\nada");
+    assert_eq!(
+        output,
+        "busy 1\nfailed 2\n7\nlimited 1\nlimited 1\nfollows 1\nada"
+    );
     let after = page.scrape(&mut sandbox);
     promtool::check(&[Workload::without_alerts("competing clients", before, after)]);
 }

@@ -119,9 +119,13 @@ pub(super) const PAGES: &[Page] = &[
             ..recipe("kvstore put greeting", Procedure).prints(&["hello", "photos/1.jpg", "1 key deleted"])
         },
         recipe("while v=", Procedure),
+        recipe("kvstore incr", Procedure),
+        recipe("kvstore lock", Procedure).prints(&["my token is 0"]),
     ]),
     page("docs/conditions.md", 1, &[
         recipe("session?ttl=30m", Procedure).prints(&["OK", "OK", "X-KV-TTL: 1"]),
+        recipe("allow() {", Procedure).prints(&["admitted"]),
+        recipe("sessions/7", Procedure).prints(&["X-KV-TTL: 1", "cart=book"]),
         recipe("write() {", Procedure),
         Recipe { uses: Some("write() {"), ..recipe("lock?if=absent", Procedure).prints(&["Deleted"]).repaired_by("kvstore del lock") },
         Recipe { uses: Some("write() {"), ..recipe("add() {", Procedure).prints(&["OK2"]) },

@@ -2,18 +2,22 @@
 
 mod bulk_args;
 mod cluster_args;
+mod update_args;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::time::Duration;
 
 use super::Command;
 use super::backup::Backup;
 use super::export::Export;
 use super::import::Import;
+use super::lock::Lock;
 use super::members::ClusterAction;
-use super::options::{CommonOptions, Range, WriteOptions, parse_node_list};
+use super::options::{CommonOptions, Range, Ttl, WriteOptions, parse_node_list};
 use super::syntax::syntax;
+use super::update::Increment;
 use super::watch::Watch;
 use crate::base::condition::Condition;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -21,7 +25,7 @@ use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
 use crate::cli::config::parse::{consistency, duration, integer};
-use crate::node::api::request::write_options::{BAD_TTL, parse_ttl};
+use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
 
 /// A parsed command line: a request for help, or an action with its options.
 #[derive(Debug, PartialEq, Eq)]
@@ -65,6 +69,14 @@ pub(super) enum Action {
         delimiter: Vec<u8>,
         entries_max: Option<u64>,
     },
+    Increment(Increment),
+    Expire {
+        key: Vec<u8>,
+        write_options: WriteOptions,
+        /// Print the version that was written.
+        version: bool,
+    },
+    Lock(Lock),
     Watch(Watch),
     Export(Export),
     Import(Import),
@@ -83,10 +95,16 @@ pub(super) fn parse(
 ) -> Result<Invocation, StartError> {
     let dash = match command {
         Command::Export | Command::Import | Command::Backup | Command::Cluster => "",
+        Command::Lock => "; the COMMAND follows --",
         _ => "; a KEY or VALUE that begins with a dash follows --",
     };
     let hint = format!("kvstore {} -help{dash}", command.name());
+    let (argv, program) = match command {
+        Command::Lock => update_args::split_off_command(argv),
+        _ => (argv, &[][..]),
+    };
     let raw = RawFlags {
+        program: program.to_vec(),
         line: syntax(command).parse(argv, &hint)?,
         is_input_file,
     };
@@ -102,6 +120,8 @@ pub(super) fn parse(
 /// The command line of a client command, with accessors that validate the values.
 struct RawFlags {
     line: CommandLine,
+    /// The program that `lock` runs, with its arguments.
+    program: Vec<OsString>,
     is_input_file: fn(&Path) -> bool,
 }
 
@@ -127,6 +147,16 @@ impl RawFlags {
         read(&text).map(Some).map_err(|allowed| {
             let error = format!("-{name} {text:?} is not allowed");
             StartError::usage(error, format!("allowed: {allowed}"))
+        })
+    }
+
+    /// Returns the options of a write that has the condition in `-if`, if any, and no TTL.
+    fn condition(&self) -> Result<WriteOptions, StartError> {
+        let (condition, if_present) = self.value("if", condition)?.unzip();
+        Ok(WriteOptions {
+            condition,
+            if_present: if_present == Some(true),
+            ttl: None,
         })
     }
 
@@ -180,10 +210,13 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
             key: raw.key(key)?,
             value: value.first().cloned(),
             write_options: WriteOptions {
-                condition: raw.value("if", condition)?,
-                ttl: raw.value("ttl", |text| {
-                    parse_ttl(text.as_bytes()).ok_or_else(|| BAD_TTL.to_owned())
+                ttl: raw.value("ttl", |text| match text {
+                    "keep" => Ok(Ttl::Keep),
+                    _ => ttl(text)
+                        .map(Ttl::After)
+                        .map_err(|allowed| allowed + "; or keep"),
                 })?,
+                ..raw.condition()?
             },
             version: raw.is_on("version")?,
         }),
@@ -198,6 +231,9 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         }),
         (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
         (Command::Ls, words) => list(words, raw),
+        (Command::Incr, words) => update_args::incr(words, raw),
+        (Command::Expire, words) => update_args::expire(words, raw),
+        (Command::Lock, words) => update_args::lock(words, raw),
         (Command::Watch, words) => watch(words, raw).map(Action::Watch),
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
@@ -207,9 +243,9 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
 }
 
 fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
-    let condition = raw.value("if", condition)?;
+    let write_options = raw.condition()?;
     match (keys, raw.bytes("prefix")) {
-        _ if condition.is_some() && keys.len() != 1 => {
+        _ if write_options.condition.is_some() && keys.len() != 1 => {
             Err(raw.usage_error("del -if takes one KEY"))
         }
         ([], None) => Err(raw.usage_error("del needs a KEY, or -prefix")),
@@ -224,10 +260,6 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
         (_, Some(_)) => Err(raw.usage_error("del takes keys or -prefix, not both")),
         (keys, None) => {
             let keys = keys.iter().map(|key| raw.key(key));
-            let write_options = WriteOptions {
-                condition,
-                ttl: None,
-            };
             Ok(Action::Delete(
                 keys.collect::<Result<_, _>>()?,
                 write_options,
@@ -277,9 +309,13 @@ fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
     })
 }
 
-fn condition(text: &str) -> Result<Condition, String> {
-    Condition::parse(text.as_bytes())
-        .ok_or_else(|| "absent, present, any, or a version as get -version prints it".to_owned())
+fn condition(text: &str) -> Result<(Condition, bool), String> {
+    let allowed = "absent, present, any, a version as get -version prints it, or present,VERSION";
+    parse_condition(text.as_bytes()).ok_or_else(|| allowed.to_owned())
+}
+
+fn ttl(text: &str) -> Result<Duration, String> {
+    parse_ttl(text.as_bytes()).ok_or_else(|| BAD_TTL.to_owned())
 }
 
 /// Parses the value of `-after`. The word `absent`, which `get -version` prints for a missing key, sets no minimum
@@ -343,7 +379,6 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
 #[cfg(test)]
 mod tests {
     use std::os::unix::ffi::OsStringExt;
-    use std::time::Duration;
 
     use super::*;
 
@@ -432,6 +467,18 @@ mod tests {
             ("del -if present -prefix a", "one KEY"),
             ("put -if= a b", "-if \"\""),
             ("put -ttl 0 a b", "-ttl \"0\""),
+            ("put -if present,7 a b", "-if \"present,7\""),
+            ("incr n 5", "takes the amount as -by"),
+            ("incr -by 1.5 n", "-by \"1.5\""),
+            ("incr -min 2 -max 1 n", "-min is greater"),
+            ("incr -ttl keep n", "-ttl \"keep\""),
+            ("expire a", "a KEY and a TTL"),
+            ("expire a keep", "the TTL \"keep\""),
+            ("lock job echo -q", "then --"),
+            ("lock job --", "then a COMMAND"),
+            ("lock -- job true", "one NAME"),
+            ("lock -ttl 1s job -- true", "-ttl \"1s\""),
+            ("lock -wait soon job -- true", "-wait \"soon\""),
             ("import -if any", "-if \"any\""),
             ("scan a b", "one PREFIX"),
             ("ls a b", "one PREFIX"),

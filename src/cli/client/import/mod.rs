@@ -20,7 +20,7 @@ use self::batches::BatchGroup;
 pub(super) use self::format::Format;
 use super::ndjson::{Expiry, Row};
 use super::nodes::{Nodes, format_ttl};
-use super::options::{CommonOptions, WriteOptions};
+use super::options::{CommonOptions, Ttl, WriteOptions};
 use super::progress::Progress;
 use super::{NOT_FOUND, not_done, warn};
 use crate::base::condition::Condition;
@@ -161,12 +161,12 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows,
         if matches!(row.expiry, Expiry::At(_)) && ttl < Some(REMAINING_TTL_MIN) {
             skipped.expired += 1;
         } else if if_absent {
-            let condition = Some(Condition::Absent);
-            match nodes.put(
-                row.key.as_bytes(),
-                bytes.clone(),
-                WriteOptions { condition, ttl },
-            ) {
+            let write_options = WriteOptions {
+                condition: Some(Condition::Absent),
+                if_present: false,
+                ttl: ttl.map(Ttl::After),
+            };
+            match nodes.put(row.key.as_bytes(), bytes.clone(), write_options) {
                 Err(failure) if failure.exit == NOT_FOUND => skipped.present += 1,
                 put => drop(put?),
             }

@@ -1,0 +1,123 @@
+//! `kvstore lock`: runs a command while it holds a lock, which is a key with an expiry.
+//!
+//! `holder` decides which requests to send, and `supervisor` which signals. This file connects the holder to the nodes,
+//! to signals and to the `watchdog` process. docs/decisions/0031-lock-command.md gives the reasons.
+
+mod holder;
+mod lease;
+mod request;
+mod supervisor;
+mod watchdog;
+
+use std::ffi::OsString;
+use std::io;
+use std::time::Duration;
+
+use self::holder::{Action, Config, Event, Holder};
+use self::lease::Schedule;
+use self::request::{Attempt, Cause, Operation, POLL_WAIT, Reply, Requests};
+use self::watchdog::Watchdog;
+pub(in crate::cli) use self::watchdog::run_if_watchdog;
+use super::nodes::Nodes;
+use super::options::CommonOptions;
+use super::{UNKNOWN, not_done, warn};
+use crate::cli::StartError;
+use crate::remote::Request;
+use crate::rt::linux::{host, random_u64};
+use crate::rt::threaded::inbox::{Inbox, boot_time};
+use crate::rt::threaded::process;
+
+/// The arguments of `kvstore lock`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Lock {
+    pub(super) name: Vec<u8>,
+    /// The program and its arguments.
+    pub(super) command: Vec<OsString>,
+    pub(super) ttl: Duration,
+    /// How long to wait for the lock. `None` means without a limit.
+    pub(super) wait: Option<Duration>,
+}
+
+/// Runs the command under the lock, and returns its exit code.
+pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError> {
+    let options = Nodes::new(options)?.options().clone();
+    let inbox = Inbox::new();
+    prepare_process(&inbox).map_err(|error| {
+        let error = format!("cannot supervise a command: {error}");
+        not_done(StartError::new(error, "kvstore lock needs /proc"))
+    })?;
+    let requests = Requests {
+        key: lock.name.clone(),
+        ttl: lock.ttl,
+        holder: format!("process {} on {}", std::process::id(), host()),
+        id: u128::from(random_u64()) << 64 | u128::from(random_u64()),
+        w: options.w,
+        consistency: options.consistency.clone(),
+    };
+    let config = Config {
+        name: String::from_utf8_lossy(&lock.name).into_owned(),
+        nodes: options.nodes.clone(),
+        schedule: Schedule::of(lock.ttl),
+        timeout: options.timeout,
+        wait_until: lock.wait.map(|wait| boot_time() + wait),
+    };
+    let mut holder = Holder::new(config, boot_time());
+    let mut watchdog: Option<Watchdog> = None;
+    loop {
+        let event = inbox.receive(holder.due()).unwrap_or(Event::Timer);
+        for action in holder.step(boot_time(), event) {
+            match action {
+                Action::Send(attempt) => {
+                    let (request, options) = (requests.build(attempt), options.clone());
+                    // Each attempt has its own thread and connection, so a node or a name lookup that hangs delays
+                    // nothing else.
+                    inbox.spawn(move |send| {
+                        send(Event::Reply(attempt, exchange(attempt, request, options)));
+                    });
+                }
+                Action::Start(fence, deadlines) => {
+                    let started = Watchdog::start(&lock.command, fence, deadlines);
+                    watchdog = started.clone().ok();
+                    inbox.spawn(move |send| {
+                        send(Event::Ended(started.map_or_else(|it| it, |it| it.wait())));
+                    });
+                }
+                Action::Order(order) => watchdog.iter().for_each(|it| it.order(order)),
+                Action::Warn(text) => warn(options.quiet, &text),
+                Action::Exit(outcome) => return outcome,
+            }
+        }
+    }
+}
+
+/// Makes this process a subreaper, and turns its signals into events.
+fn prepare_process(inbox: &Inbox<Event>) -> io::Result<()> {
+    process::become_subreaper()?;
+    let mut next_signal = process::catch_signals()?;
+    inbox.spawn(move |send| {
+        while let Some(signal) = next_signal() {
+            send(Event::Signal {
+                number: signal.number,
+                has_reached_command: signal.is_from_keyboard,
+            });
+        }
+    });
+    Ok(())
+}
+
+/// Sends a request to the attempt's node. The token and the certificate authorities are read again each time.
+fn exchange(attempt: Attempt, request: Request, mut options: CommonOptions) -> Reply {
+    if attempt.operation == Operation::Wait {
+        options.timeout += POLL_WAIT;
+    }
+    let node = &options.nodes[attempt.node];
+    let response = Nodes::for_node(&options, node).and_then(|mut nodes| nodes.send_once(request));
+    match response {
+        Ok(response) => Reply::of(attempt.operation, response, node),
+        Err(failure) if failure.exit == UNKNOWN => {
+            let hint = "kvstore status shows the state of the nodes";
+            Reply::Failed(Cause::Unavailable, StartError::new(failure.error, hint))
+        }
+        Err(failure) => Reply::Failed(Cause::Unreachable, failure),
+    }
+}

@@ -1,0 +1,135 @@
+//! Pure. The requests of `kvstore lock`, and the meaning of their responses.
+
+use std::time::Duration;
+
+use crate::base::version::Version;
+use crate::cli::StartError;
+use crate::cli::client::nodes::{format_ttl, put_parameter};
+use crate::cli::client::response::{RequestKind, check_response};
+use crate::http::client::put_query_value;
+use crate::http::request::Method;
+use crate::remote::Request;
+use crate::remote::connection::Response;
+
+/// The `wait` of the long poll for the lock. Most proxies allow a request to be idle for this long.
+pub(super) const POLL_WAIT: Duration = Duration::from_secs(30);
+
+/// What a request does with the lock's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// Write the key if it has no value.
+    Acquire,
+    /// Wait until the key has no value.
+    Wait,
+    /// Write the key again if it still has this version.
+    Renew(Version),
+    /// Delete the key if it still has this version.
+    Release(Version),
+}
+
+/// One attempt of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Attempt {
+    pub(super) operation: Operation,
+    /// The number of the operation. All its attempts have the same idempotency key, so a retry learns the outcome of an
+    /// earlier attempt.
+    pub(super) sequence: u64,
+    /// The number of earlier attempts of the operation.
+    pub(super) retries: usize,
+    /// The index of the node that gets the request.
+    pub(super) node: usize,
+}
+
+/// The result of an attempt.
+#[derive(Debug)]
+pub(super) enum Reply {
+    /// This attempt or an earlier one has written the key, with this version.
+    Applied(Version),
+    /// The condition is false for the key's current version.
+    Unmet(Option<Version>),
+    /// The long poll has ended.
+    WaitOver,
+    /// The write may or may not have been applied.
+    Failed(Cause, StartError),
+}
+
+/// Why an attempt has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The request is not known to have reached the node.
+    Unreachable,
+    /// The node has not answered, or cannot serve the request at present.
+    Unavailable,
+    /// The node will refuse the request again, for example because of its token.
+    Refused,
+}
+
+/// What all requests of one `kvstore lock` have in common.
+pub(super) struct Requests {
+    pub(super) key: Vec<u8>,
+    pub(super) ttl: Duration,
+    /// The value of the key, which tells people who holds the lock.
+    pub(super) holder: String,
+    /// A random number that makes the idempotency keys unique.
+    pub(super) id: u128,
+    /// The values of `-w` and `-consistency`, which can only raise the majority that a write needs.
+    pub(super) w: Option<u8>,
+    pub(super) consistency: Option<String>,
+}
+
+impl Requests {
+    pub(super) fn build(&self, attempt: Attempt) -> Request {
+        let mut target = "/kv/".to_owned();
+        put_query_value(&mut target, &self.key);
+        let (method, condition) = match attempt.operation {
+            Operation::Wait => {
+                put_parameter(&mut target, "wait", format_ttl(POLL_WAIT).as_bytes());
+                return Request::new(Method::Get, target).with("If-None-Match", Some("*"));
+            }
+            Operation::Acquire => (Method::Put, "absent".to_owned()),
+            Operation::Renew(version) => (Method::Put, version.to_string()),
+            Operation::Release(version) => (Method::Delete, version.to_string()),
+        };
+        put_parameter(&mut target, "if", condition.as_bytes());
+        if let Some(replicas) = self.w {
+            put_parameter(&mut target, "w", replicas.to_string().as_bytes());
+        }
+        if let Some(level) = &self.consistency {
+            put_parameter(&mut target, "consistency", level.as_bytes());
+        }
+        let mut request = Request::new(method, target);
+        if method == Method::Put {
+            put_parameter(&mut request.target, "ttl", format_ttl(self.ttl).as_bytes());
+            request.body = Some(self.holder.clone().into_bytes());
+        }
+        let idempotency_key = format!("{:032x}-{}", self.id, attempt.sequence);
+        request.with("Idempotency-Key", Some(&idempotency_key))
+    }
+}
+
+impl Reply {
+    /// Interprets the response of `node` to an attempt of `operation`.
+    pub(super) fn of(operation: Operation, response: Response, node: &str) -> Reply {
+        let status = response.status;
+        match (operation, status, response.version) {
+            (Operation::Wait, 200 | 304 | 404, _) => return Reply::WaitOver,
+            (_, 200, Some(version)) => return Reply::Applied(version),
+            (_, 412, version) => return Reply::Unmet(version),
+            _ => {}
+        }
+        let cause = match status {
+            408 | 429 | 500 | 502.. => Cause::Unavailable,
+            _ => Cause::Refused,
+        };
+        let older =
+            "locks need version 0.6.0 or later on all nodes: kvstore status shows their versions";
+        let failure = match check_response(response, RequestKind::Read, node) {
+            Ok(_) => StartError::new(format!("{node} answers without a version"), older),
+            Err(failure) if failure.error.contains("unknown parameter") => {
+                StartError::new(failure.error, older)
+            }
+            Err(failure) => failure,
+        };
+        Reply::Failed(cause, failure)
+    }
+}

@@ -1,0 +1,207 @@
+//! Child processes and signals, for a command that must be able to end all processes that it has started.
+//!
+//! A process that is a subreaper adopts its orphaned descendants. They therefore stay below it in the process tree,
+//! whatever process group or session they move to, and it has no descendants once it has no children.
+
+#![expect(
+    unsafe_code,
+    reason = "prctl, kill, waitpid and sigaction have no safe wrapper"
+)]
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, OsStr, OsString};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
+use std::path::Path;
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+
+pub(crate) use libc::{SIGCONT, SIGKILL, SIGTERM};
+
+/// A signal that asks this process to end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Signal {
+    pub(crate) number: i32,
+    /// True for Ctrl-C and Ctrl-\, which the terminal sends to all processes of the process group.
+    pub(crate) is_from_keyboard: bool,
+}
+
+/// Catches SIGHUP, SIGINT, SIGQUIT and SIGTERM from now on, and returns a function that waits for the next one. A
+/// signal that is ignored, as under `nohup`, stays ignored, also in child processes.
+pub(crate) fn catch_signals() -> io::Result<impl FnMut() -> Option<Signal> + Send> {
+    let numbers = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, SIGTERM];
+    let numbers = numbers.into_iter().filter(|number| !is_ignored(*number));
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers)?;
+    Ok(move || {
+        let info = signals.forever().next()?;
+        Some(Signal {
+            number: info.si_signo,
+            is_from_keyboard: info.si_code == libc::SI_KERNEL && info.si_signo != libc::SIGHUP,
+        })
+    })
+}
+
+fn is_ignored(signal: i32) -> bool {
+    // SAFETY: all zeros are a valid `sigaction`, and without a new action the call only writes the current one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &raw mut action);
+        action.sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// Makes this process a subreaper. Fails if `/proc` does not list the processes under the ids that this process uses.
+pub(crate) fn become_subreaper() -> io::Result<()> {
+    let own_id = std::process::id().to_string();
+    if !std::fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own_id)) {
+        return Err(io::Error::other(
+            "/proc is not mounted for this PID namespace",
+        ));
+    }
+    // SAFETY: neither call takes a pointer. An inherited SIG_IGN for SIGCHLD would discard the children's exit codes.
+    check(unsafe {
+        libc::signal(libc::SIGCHLD, libc::SIG_DFL);
+        libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1 as libc::c_ulong)
+    })
+}
+
+fn check(outcome: libc::c_int) -> io::Result<()> {
+    match outcome {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the process group of this process.
+pub(crate) fn own_group() -> i32 {
+    // SAFETY: the call has no arguments.
+    unsafe { libc::getpgrp() }
+}
+
+/// Starts a command in the process group `group`, with one more environment variable, and returns its process id. The
+/// kernel kills the command when the calling thread ends. [`wait_for_child`] returns its exit code.
+pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io::Result<u32> {
+    let (program, arguments) = argv.split_first().ok_or(ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    command
+        .args(arguments)
+        .envs([variable])
+        .process_group(group);
+    let parent = std::process::id();
+    // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
+    unsafe {
+        command.pre_exec(move || {
+            check(libc::prctl(
+                libc::PR_SET_PDEATHSIG,
+                SIGKILL as libc::c_ulong,
+            ))?;
+            match parent_id() == parent {
+                true => Ok(()),
+                false => Err(ErrorKind::BrokenPipe.into()),
+            }
+        });
+    }
+    command.spawn().map(|child| child.id())
+}
+
+/// Waits until a child has ended, and returns its process id and its exit code, which is 128 + N after signal N.
+/// Returns `None` if this process has no children.
+pub(crate) fn wait_for_child() -> Option<(u32, u8)> {
+    let mut status = 0;
+    loop {
+        // SAFETY: the kernel writes one integer during the call.
+        let child = unsafe { libc::waitpid(-1, &raw mut status, libc::__WALL) };
+        if let Ok(child) = u32::try_from(child) {
+            let status = ExitStatus::from_raw(status);
+            let code = status.code().or(status.signal().map(|number| 128 + number));
+            return Some((child, code.map_or(u8::MAX, |code| code as u8)));
+        }
+        if io::Error::last_os_error().kind() != ErrorKind::Interrupted {
+            return None;
+        }
+    }
+}
+
+/// Sends each of `signals` to all descendants of this process, parents first. A process that is started meanwhile may
+/// be missed, and so is one that this process has no permission to signal.
+pub(crate) fn signal_descendants(signals: &[i32]) {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    for (process, parent) in entries.filter_map(|entry| with_parent(&entry.file_name())) {
+        children.entry(parent).or_default().push(process);
+    }
+    let mut parents = vec![std::process::id().cast_signed()];
+    while let Some(parent) = parents.pop() {
+        for child in children.remove(&parent).unwrap_or_default() {
+            for signal in signals {
+                // SAFETY: the call takes no pointer.
+                unsafe { libc::kill(child, *signal) };
+            }
+            parents.push(child);
+        }
+    }
+}
+
+/// Returns the id of the process that an entry of `/proc` describes, and the id of its parent.
+fn with_parent(entry: &OsStr) -> Option<(i32, i32)> {
+    let process: i32 = entry.to_str()?.parse().ok()?;
+    let stat = std::fs::read(format!("/proc/{process}/stat")).ok()?;
+    // The state and the parent follow the name, which is in parentheses and may contain any bytes.
+    let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+    Some((process, fields.split_whitespace().nth(1)?.parse().ok()?))
+}
+
+/// One end of a connection between this program and a child process that runs the same program. Each message is a line
+/// of JSON.
+#[derive(Clone)]
+pub(crate) struct Channel(Arc<UnixStream>);
+
+impl Channel {
+    /// Starts this program again as `name`, in a process group of its own. The child calls [`Channel::from_parent`].
+    pub(crate) fn to_new_child(name: &CStr) -> io::Result<Channel> {
+        let (ours, theirs) = UnixStream::pair()?;
+        let descriptor = theirs.as_raw_fd();
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(OsStr::from_bytes(name.to_bytes()));
+        command.arg(descriptor.to_string()).process_group(0);
+        // SAFETY: between fork and exec, the closure only makes a system call. It lets the child inherit its end.
+        unsafe { command.pre_exec(move || check(libc::fcntl(descriptor, libc::F_SETFD, 0))) };
+        command.spawn().map(|_| Channel(Arc::new(ours)))
+    }
+
+    /// Returns the connection to the parent, if [`Channel::to_new_child`] has started this process as `name`. It must
+    /// be called at most once, before the process opens any file.
+    pub(crate) fn from_parent(name: &CStr) -> Option<Channel> {
+        let mut argv = std::env::args_os();
+        argv.next().filter(|it| it.as_bytes() == name.to_bytes())?;
+        let descriptor: RawFd = argv.next()?.to_str()?.parse().ok()?;
+        // SAFETY: the kernel copies the name during the call. `fcntl` shows that the descriptor is open, and nothing
+        // else in this process owns it.
+        unsafe {
+            libc::prctl(libc::PR_SET_NAME, name.as_ptr());
+            check(libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC)).ok()?;
+            Some(Channel(Arc::new(UnixStream::from_raw_fd(descriptor))))
+        }
+    }
+
+    /// Sends a message. If the other process has ended, the message is dropped, and [`Channel::messages`] ends.
+    pub(crate) fn send(&self, message: &impl Serialize) {
+        let mut line = serde_json::to_vec(message).expect("messages always serialize");
+        line.push(b'\n');
+        (&*self.0).write_all(&line).unwrap_or_default();
+    }
+
+    /// Returns the incoming messages, which end when the other process ends. It must be called at most once.
+    pub(crate) fn messages<M: DeserializeOwned>(&self) -> impl Iterator<Item = M> {
+        let lines = BufReader::new(&*self.0).lines();
+        lines.map_while(|line| serde_json::from_str(&line.ok()?).ok())
+    }
+}

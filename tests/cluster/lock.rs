@@ -1,0 +1,278 @@
+//! `kvstore lock` with real processes, signals and terminals.
+
+mod contention;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::process::{Node, command, free_port, output, scratch};
+use crate::test_ca::{Authority, settings};
+use crate::three_nodes::{ThreeNodes, get, wait_until};
+
+/// A lease that no test waits for, so a lock that is free again has been released.
+const LONG_LEASE: &str = "-ttl 1h";
+
+/// A lease that tests wait for.
+const SHORT_LEASE: &str = "-ttl 4s";
+
+/// A script that ignores SIGTERM, as does its grandchild in another session. Both keep the file `busy` locked.
+const STUBBORN: &str =
+    "trap '' TERM; exec 9>busy; flock 9; (setsid sleep 120 &); echo $PPID >started; sleep 120";
+
+/// A script that fails if a process of [`STUBBORN`] is alive.
+const IS_ALONE: &str = "flock -n busy true";
+
+/// A running program, which is killed when this is dropped.
+struct Running(Child);
+
+impl Running {
+    fn start(command: &mut Command) -> Running {
+        Running(command.spawn().expect("it starts"))
+    }
+
+    fn signal(&self, name: &str) {
+        kill(name, &self.0.id().to_string());
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        wait_until("ended", || {
+            let status = self.0.try_wait().expect("it is our child");
+            status.map(drop).ok_or_else(String::new)
+        });
+        self.0.wait().expect("it has ended").code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().unwrap_or_default();
+        self.0.wait().expect("it is our child");
+    }
+}
+
+/// Sends a signal to a process, or to a process group if `target` is negative.
+fn kill(name: &str, target: &str) {
+    let script = format!("kill -s {name} -- {target}");
+    let sent = output(Command::new("sh").args(["-c", &script]));
+    assert!(sent.status.success(), "{sent:?}");
+}
+
+/// Returns `kvstore lock FLAGS job --` in a process group of its own.
+fn lock(dir: &Path, urls: &str, flags: &str) -> Command {
+    let mut lock = command(dir);
+    lock.env("PATH", std::env::var_os("PATH").expect("there is a PATH"));
+    lock.env("KVSTORE_URL", urls).process_group(0);
+    lock.arg("lock").args(flags.split(' ')).args(["job", "--"]);
+    lock
+}
+
+/// Waits until a file contains a whole line, and returns its content.
+fn await_line(file: &Path) -> String {
+    let read = || fs::read_to_string(file).unwrap_or_default();
+    wait_until(&format!("written: {file:?}"), || {
+        read().ends_with('\n').then_some(()).ok_or_else(read)
+    });
+    read().trim().to_owned()
+}
+
+/// One node, and a directory in which commands run.
+struct Fixture {
+    node: Node,
+    dir: TempDir,
+}
+
+impl Fixture {
+    fn start() -> Fixture {
+        let dir = scratch();
+        let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+        Fixture { node, dir }
+    }
+
+    fn url(&self) -> String {
+        format!("localhost:{}", self.node.port)
+    }
+
+    fn lock(&self, flags: &str, script: &str) -> Command {
+        let mut lock = lock(self.dir.path(), &self.url(), flags);
+        lock.args(["sh", "-c", script]);
+        lock
+    }
+
+    fn exit_code(&self, flags: &str, script: &str) -> Option<i32> {
+        output(&mut self.lock(flags, script)).status.code()
+    }
+
+    /// Starts a holder with its standard error in the file `errors`, and waits until its script has written the file
+    /// `started`. Returns that file's content too.
+    fn hold(&self, flags: &str, script: &str) -> (Running, String) {
+        let errors = File::create(self.dir.path().join("errors")).expect("it is writable");
+        let holder = Running::start(self.lock(flags, script).stderr(errors));
+        (holder, await_line(&self.dir.path().join("started")))
+    }
+
+    fn errors(&self) -> String {
+        await_line(&self.dir.path().join("errors"))
+    }
+
+    fn is_free(&self) -> bool {
+        get(&self.node, "/kv/job").0 == 404
+    }
+
+    fn await_waiters(&self, count: u64) {
+        wait_until("waiting", || {
+            let metrics = get(&self.node, "/metrics").1;
+            let json: serde_json::Value = serde_json::from_str(&metrics).expect("it is JSON");
+            let is_met = json["watches"] == count;
+            is_met.then_some(()).ok_or(metrics)
+        });
+    }
+}
+
+#[test]
+fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
+    let it = Fixture::start();
+    let mut last_fence = Vec::new();
+    for (ending, exit) in [("true", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
+        let script = format!("echo $KVSTORE_FENCE; {ending}");
+        let run = output(&mut it.lock(LONG_LEASE, &script));
+        assert_eq!(run.status.code(), Some(exit), "{run:?}");
+        assert!(run.stdout.len() > 1 && run.stdout > last_fence, "{run:?}");
+        assert!(run.stderr.is_empty() && it.is_free(), "{run:?}");
+        last_fence = run.stdout;
+    }
+    for (program, exit) in [("./no-such-program", 127), ("./printed", 126)] {
+        let run = output(lock(it.dir.path(), &it.url(), LONG_LEASE).arg(program));
+        assert_eq!(run.status.code(), Some(exit), "{run:?}");
+        assert!(String::from_utf8_lossy(&run.stderr).contains(program) && it.is_free());
+    }
+    let leaves_a_child = "exec 9>busy; flock 9; setsid sleep 120 & exit 5";
+    assert_eq!(it.exit_code(LONG_LEASE, leaves_a_child), Some(5));
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    let nowhere = format!("-url localhost:{}", free_port());
+    assert_eq!(it.exit_code(&nowhere, "true"), Some(3));
+}
+
+#[test]
+fn waiters_use_a_long_poll_and_a_signal_reaches_the_command_and_frees_the_lock() {
+    let it = Fixture::start();
+    let script = "trap 'exit 9' TERM; sh -c 'echo >started; exec sleep 120'";
+    let (mut holder, _) = it.hold(LONG_LEASE, script);
+    let mut waiters = [0, 1].map(|_| Running::start(&mut it.lock(LONG_LEASE, "exit 6")));
+    it.await_waiters(2);
+    assert_eq!(it.exit_code("-wait 0", "true"), Some(1));
+    assert_eq!(it.exit_code("-wait 100ms", "true"), Some(1));
+    waiters[0].signal("TERM");
+    assert_eq!(waiters[0].exit_code(), Some(143));
+    holder.signal("TERM");
+    assert_eq!(holder.exit_code(), Some(9));
+    assert_eq!(waiters[1].exit_code(), Some(6));
+    assert!(it.is_free());
+}
+
+#[test]
+fn the_processes_of_a_killed_holder_end_before_the_next_holder_starts() {
+    let it = Fixture::start();
+    let (holder, _) = it.hold(SHORT_LEASE, STUBBORN);
+    holder.signal("KILL");
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+}
+
+#[test]
+fn the_processes_of_a_stopped_job_end_before_the_next_holder_starts() {
+    let it = Fixture::start();
+    let (mut holder, _) = it.hold(SHORT_LEASE, STUBBORN);
+    kill("STOP", &format!("-{}", holder.0.id()));
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    holder.signal("CONT");
+    assert_eq!(holder.exit_code(), Some(4));
+}
+
+#[test]
+fn a_command_does_not_outlive_its_watchdog() {
+    let it = Fixture::start();
+    let (mut holder, watchdog) = it.hold(LONG_LEASE, STUBBORN);
+    kill("KILL", &watchdog);
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(holder.exit_code(), Some(4));
+    assert!(it.errors().contains("watchdog"), "{}", it.errors());
+}
+
+#[test]
+fn a_command_is_terminated_when_no_node_renews_its_lease() {
+    let it = Fixture::start();
+    let script = "trap 'echo >terminated' TERM; echo >started; sleep 120 & wait";
+    let (mut holder, _) = it.hold(SHORT_LEASE, script);
+    it.node.signal("STOP");
+    assert_eq!(holder.exit_code(), Some(4));
+    assert!(it.dir.path().join("terminated").exists());
+    assert!(it.errors().contains("not renewed"), "{}", it.errors());
+}
+
+#[test]
+fn renewals_move_on_from_a_node_that_hangs() {
+    let cluster = ThreeNodes::start(&[]);
+    let dir = scratch();
+    let urls = [0, 1, 2].map(|at| format!("localhost:{}", cluster.port(at)));
+    let mut command = lock(dir.path(), &urls.join(","), "-ttl 15s");
+    command.args(["sh", "-c", "echo $KVSTORE_FENCE >started; read line"]);
+    let mut holder = Running::start(command.stdin(Stdio::piped()));
+    let fence = await_line(&dir.path().join("started"));
+    cluster.node(0).signal("STOP");
+    wait_until("renewed", || {
+        let answer = cluster.connect(1).get("/kv/job?r=1").expect("an answer");
+        let version = answer.field("x-kv-version").unwrap_or_default();
+        (version > &*fence).then_some(()).ok_or(answer.text())
+    });
+    let mut input = holder.0.stdin.take().expect("it is piped");
+    input.write_all(b"\n").expect("the command reads");
+    assert_eq!(holder.exit_code(), Some(0));
+    assert_eq!(get(cluster.node(1), "/kv/job?r=2").0, 404);
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
+fn a_command_reads_the_terminal_and_gets_ctrl_c() {
+    if Command::new("script").arg("-V").output().is_err() {
+        return println!("skipped: script is not installed");
+    }
+    let it = Fixture::start();
+    let dir = it.dir.path();
+    let line = r#"exec "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started; exec sleep 120'"#;
+    // A shell starts its background jobs, which may include this test, with SIGINT ignored.
+    let mut terminal = Command::new("env");
+    terminal.args(["--default-signal=INT", "script", "-qec", line, "/dev/null"]);
+    terminal.env("KVSTORE", command(dir).get_program());
+    terminal
+        .env("KVSTORE_URL", it.url())
+        .env("SHELL", "/bin/sh");
+    terminal.current_dir(dir);
+    let mut terminal = Running::start(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
+    let mut keyboard = terminal.0.stdin.take().expect("it is piped");
+    keyboard.write_all(b"typed\n").expect("it is open");
+    assert_eq!(await_line(&dir.join("started")), "typed");
+    keyboard.write_all(b"\x03").expect("it is open");
+    assert_eq!(terminal.exit_code(), Some(130));
+    assert!(it.is_free());
+}
+
+#[test]
+fn a_lock_is_taken_with_tls_and_a_token_past_a_node_that_is_down() {
+    let scratch = scratch();
+    let (dir, token) = (scratch.path(), ("CLIENT_TOKEN", "the-token-of-all-clients"));
+    Authority::new().issue(dir, "localhost", 4000);
+    let node_settings = [&settings("require")[..], &[token]].concat();
+    let node = Node::start(dir, &node_settings, &["-cores", "1"]);
+    let urls = [free_port(), node.port].map(|port| format!("https://localhost:{port}"));
+    let mut command = lock(dir, &urls.join(","), "-wait 0");
+    command.arg("true").env("TLS_CA_FILE", "ca.pem");
+    let refused = output(&mut command);
+    assert_eq!(refused.status.code(), Some(3), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("CLIENT_TOKEN"));
+    let run = output(command.envs([token]));
+    assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
+}

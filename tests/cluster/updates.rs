@@ -1,0 +1,83 @@
+//! `kvstore incr` and `kvstore expire`, and `put` and `del` with `-ttl keep` and `-if present,VERSION`.
+
+use std::io::Read;
+use std::net::TcpListener;
+
+use crate::process::{Node, command, free_port, output, scratch};
+use crate::three_nodes::{get, wait_until};
+
+/// Runs a command on the node, asserts its exit code, and returns its standard output without the final line break.
+#[track_caller]
+fn run(node: &Node, line: &str, exit: i32) -> String {
+    let mut command = command(&node.cwd);
+    command.env("KVSTORE_URL", format!("localhost:{}", node.port));
+    let run = output(command.args(line.split(' ')));
+    assert_eq!(run.status.code(), Some(exit), "{line}: {run:?}");
+    String::from_utf8_lossy(&run.stdout).trim_end().to_owned()
+}
+
+/// Returns the hours until a key expires, rounded up.
+fn hours_left(node: &Node, key: &str) -> Option<u64> {
+    let answer = node.connect().get(&format!("/kv/{key}"));
+    let answer = answer.expect("an answer");
+    let seconds: u64 = answer.field("x-kv-ttl")?.parse().ok()?;
+    Some(seconds.div_ceil(3600))
+}
+
+#[test]
+fn a_user_counts_within_bounds() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    assert_eq!(run(&node, "incr -ttl 1h n", 0), "1");
+    assert_eq!(run(&node, "incr -ttl 5h -by -3 n", 0), "-2");
+    assert_eq!(hours_left(&node, "n"), Some(1));
+    assert_eq!(run(&node, "incr -by -1 -min -2 n", 1), "");
+    assert_eq!(run(&node, "incr -by 9 -max 6 n", 1), "");
+    let with_dead_node = format!("localhost:{},localhost:{}", free_port(), node.port);
+    assert_eq!(
+        run(&node, &format!("incr -url {with_dead_node} n"), 0),
+        "-1"
+    );
+    run(&node, "put text hello", 0);
+    run(&node, "incr text", 3);
+}
+
+#[test]
+fn an_increment_is_not_repeated_after_a_broken_connection() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let breaks = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = breaks.local_addr().expect("it has an address");
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = breaks.accept().expect("a connection");
+        stream.read_exact(&mut [0]).expect("a request");
+    });
+    let line = format!("incr -url {address},localhost:{} n", node.port);
+    run(&node, &line, 4);
+    server.join().expect("it has read the request");
+    assert_eq!(get(&node, "/kv/n").0, 404);
+}
+
+#[test]
+fn a_user_changes_and_keeps_an_expiry() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    run(&node, "expire k 1h", 1);
+    let first = run(&node, "put -version k a", 0);
+    let second = run(&node, &format!("expire -version -if {first} k 2h"), 0);
+    run(&node, &format!("expire -if {first} k 3h"), 1);
+    run(&node, &format!("put -ttl keep -if present,{second} k b"), 0);
+    assert_eq!(hours_left(&node, "k"), Some(2));
+    run(&node, "expire k none", 0);
+    assert_eq!(hours_left(&node, "k"), None);
+    assert_eq!(run(&node, "get k", 0), "b");
+
+    let expired = run(&node, "put -version -ttl 100ms k c", 0);
+    wait_until("expired", || match get(&node, "/kv/k") {
+        (404, _) => Ok(()),
+        (_, value) => Err(value),
+    });
+    run(&node, &format!("put -if present,{expired} k d"), 1);
+    run(&node, &format!("del -if present,{expired} k"), 1);
+    run(&node, &format!("del -if {expired} k"), 0);
+}
