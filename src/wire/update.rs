@@ -98,6 +98,7 @@ mod tests {
             version,
         });
         let update = |effect, if_present| Extension::Update(Update { effect, if_present });
+        let rejected = Extension::Rejected;
         let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
         let increment = Effect::Increment(Increment {
             by,
@@ -118,30 +119,10 @@ mod tests {
                 0xac,
                 b"\x02\x01\0\0\0\0\0\0",
             ),
-            (
-                &verdict,
-                Extension::Rejected(Rejection::NoValue),
-                0xad,
-                b"\0",
-            ),
-            (
-                &verdict,
-                Extension::Rejected(Rejection::NotAnInteger),
-                0xad,
-                b"\x01",
-            ),
-            (
-                &verdict,
-                Extension::Rejected(Rejection::Overflow),
-                0xad,
-                b"\x02",
-            ),
-            (
-                &verdict,
-                Extension::Rejected(Rejection::OutOfBounds),
-                0xad,
-                b"\x03",
-            ),
+            (&verdict, rejected(Rejection::NoValue), 0xad, b"\0"),
+            (&verdict, rejected(Rejection::NotAnInteger), 0xad, b"\x01"),
+            (&verdict, rejected(Rejection::Overflow), 0xad, b"\x02"),
+            (&verdict, rejected(Rejection::OutOfBounds), 0xad, b"\x03"),
         ] {
             let (mut bytes, mut body) = (Vec::new(), fields.to_vec());
             frame::put_extended(&mut bytes, 9, message, extension);

@@ -22,7 +22,7 @@ pub(super) struct SharedIncrements {
 impl SharedIncrements {
     /// Applies up to `count_max` of the increments to `current`. An increment that is rejected at its turn is left out,
     /// and is evaluated again on the chosen row. While increments are in doubt, no others are included. Only
-    /// increments that wait for `needed` replicas are included, so that one with a high W cannot delay the others' answers.
+    /// increments that wait for `needed` replicas are included, so that one with a high W cannot hold up the others.
     pub(super) fn collect<A>(
         requests: &[Request<A>],
         current: &CurrentRow<'_>,
