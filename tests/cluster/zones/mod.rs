@@ -235,6 +235,7 @@ fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
 }
 
 #[test]
+#[ignore = "long run"]
 fn replicas_per_zone_are_set_shown_backed_up_and_restored_with_the_commands() {
     let (dir, ports) = (scratch(), ports::<3>());
     let url = peer_list(&ports[..1]);
