@@ -20,7 +20,8 @@
 //! them is wrong.
 //!
 //! While too few clocks of the cluster are known, as when the other zones are cut off, the median of more than half of
-//! the clocks in this node's zone decides instead. The zone never overrules what the whole cluster has found.
+//! the clocks in this node's zone decides instead. The zone never overrules what the whole cluster has found: a node
+//! that the cluster has found skewed goes on refusing writes, and the other nodes of its zone ignore its clock.
 //!
 //! A node that refuses writes does not resume them for lack of evidence. In that state, the median is the middle clock
 //! that is farther from the local one. While too few clocks are known, the majority's last known time is extrapolated
@@ -76,6 +77,8 @@ pub struct SkewDetector {
     members: usize,
     /// The other members in this node's zone.
     zone: Vec<NodeId>,
+    /// The members of this node's zone whose clocks were skewed when enough clocks of the cluster were last known.
+    skewed_in_zone: Vec<NodeId>,
     /// True if the majority's time was last taken from the clocks of this node's zone alone.
     follows_zone: bool,
     /// For each member, whether its skew has been logged and is not yet resolved.
@@ -112,6 +115,7 @@ impl SkewDetector {
             samples: vec![None; members],
             members,
             zone: Vec::new(),
+            skewed_in_zone: Vec::new(),
             follows_zone: false,
             skew_logged: vec![false; members],
             ours_ms: 0,
@@ -175,7 +179,7 @@ impl SkewDetector {
         self.events.clear();
         let ours = lead_ms(now, wall_ms);
         self.ours_ms = ours;
-        let (mut offsets, mut zone_offsets) = (vec![0], vec![0]);
+        let (mut offsets, mut zone_peers) = (vec![0], Vec::new());
         for (index, slot) in self.samples.iter_mut().enumerate() {
             let Some(sample) = slot.filter(|sample| now.since(sample.at) < SAMPLE_LIFETIME) else {
                 *slot = None;
@@ -184,7 +188,7 @@ impl SkewDetector {
             let offset = certain_offset(sample.lead_ms.saturating_sub(ours), sample.uncertainty);
             offsets.push(offset);
             let node = NodeId(index as u16);
-            zone_offsets.extend(self.zone.contains(&node).then_some(offset));
+            zone_peers.extend(self.zone.contains(&node).then_some((node, offset)));
             let skew_logged = &mut self.skew_logged[index];
             if !*skew_logged && offset.unsigned_abs() > CLOCK_SKEW_LOGGED.as_millis() as u64 {
                 *skew_logged = true;
@@ -200,18 +204,19 @@ impl SkewDetector {
             .filter(|offset| offset.unsigned_abs() <= limit);
         self.confirmed = 2 * close.count() > self.members;
         let knows_cluster = 2 * offsets.len() > self.members;
-        let knows_zone = zone_offsets.len() > 1 && 2 * zone_offsets.len() > self.zone.len() + 1;
         if knows_cluster || !self.refuses_writes {
             self.follows_zone = !knows_cluster;
         }
-        self.offset_ms = match (knows_cluster, self.refuses_writes) {
-            (true, refuses_writes) => median(&mut offsets, refuses_writes),
-            (false, refuses_writes) if self.follows_zone && knows_zone => {
-                median(&mut zone_offsets, refuses_writes)
-            }
-            (false, true) => self.majority_ms.saturating_sub(ours),
-            (false, false) => 0,
+        self.offset_ms = match (knows_cluster, self.zone_offset_ms(&zone_peers)) {
+            (true, _) => median(&mut offsets, self.refuses_writes),
+            (false, Some(offset_ms)) if self.follows_zone => offset_ms,
+            (false, _) if self.refuses_writes => self.majority_ms.saturating_sub(ours),
+            (false, _) => 0,
         };
+        if knows_cluster {
+            zone_peers.retain(|(_, offset)| offset.abs_diff(self.offset_ms) > limit);
+            self.skewed_in_zone = zone_peers.into_iter().map(|(node, _)| node).collect();
+        }
         self.majority_ms = ours.saturating_add(self.offset_ms);
         let skew = self.offset_ms.unsigned_abs();
         if !self.refuses_writes && skew > limit {
@@ -222,6 +227,17 @@ impl SkewDetector {
             self.events.push(SkewEvent::Freed);
         }
         &self.events
+    }
+
+    /// Returns the median offset of the clocks in this node's zone, given those of the peers. Returns `None` unless more
+    /// than half of the zone's clocks, and at least two, are known and have not been found skewed.
+    fn zone_offset_ms(&self, peers: &[(NodeId, i64)]) -> Option<i64> {
+        let trusted = peers
+            .iter()
+            .filter(|(node, _)| !self.skewed_in_zone.contains(node));
+        let mut offsets: Vec<i64> = trusted.map(|(_, offset)| *offset).chain([0]).collect();
+        let is_known = offsets.len() > 1 && 2 * offsets.len() > self.zone.len() + 1;
+        is_known.then(|| median(&mut offsets, self.refuses_writes))
     }
 
     /// Returns how many milliseconds the majority's time is ahead of the local clock, if client writes are refused

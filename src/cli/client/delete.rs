@@ -170,9 +170,11 @@ fn keys_to_delete(
         Ok(keys)
     };
     let pages = || Pages::new(range, None, true);
-    let reads_majority = |status: &Value| {
-        status["local_quorum"]["default"] == true
-            || status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64()
+    // With `-w`, the deletions are not local to the zone, and so the list must not be either.
+    let names_w = nodes.options().w.is_some();
+    let reads_majority = |status: &Value| match status["local_quorum"]["default"] == true {
+        true => !names_w,
+        false => status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64(),
     };
     if nodes.options().consistency.is_some() || status.is_none_or(reads_majority) {
         return list(nodes, pages());

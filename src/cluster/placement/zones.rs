@@ -102,11 +102,24 @@ impl Placement {
         }
     }
 
-    /// True if the members for which `is_up` holds can serve `local_quorum` requests for all keys through `me`.
-    pub(crate) fn has_local_quorums(&self, me: NodeId, is_up: impl Fn(NodeId) -> bool) -> bool {
+    /// True while a membership change brings the first replica of some slice into the zone of `me`.
+    pub(crate) fn is_filling_zone(&self, me: NodeId) -> bool {
+        let is_arriving = |slice| {
+            !self.has_local_replica(slice, me)
+                && self.local_replicas(NEW, slice, me).next().is_some()
+        };
+        self.next.is_some() && Slice::all().any(is_arriving)
+    }
+
+    /// True if the replicas for which `can_serve` holds can serve `local_quorum` requests for all keys through `me`.
+    pub(crate) fn has_local_quorums(
+        &self,
+        me: NodeId,
+        can_serve: impl Fn(Slice, NodeId) -> bool,
+    ) -> bool {
         let has_quorum = |configuration, slice| {
             let up = self.local_replicas(configuration, slice, me);
-            let up = up.filter(|node| is_up(*node)).count();
+            let up = up.filter(|node| can_serve(slice, *node)).count();
             up >= usize::from(self.local_majority(configuration, slice, me))
         };
         Slice::all()

@@ -192,9 +192,10 @@ impl ClusterStatusQuery {
 fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
     let me = members.config.me;
     let is_up = |node| node == me || matches!(view.of(node), PeerStatus::Up | PeerStatus::Suspect);
+    let can_serve = |slice, node| is_up(node) && !members.is_incomplete(slice, node);
     json!({
         "default": members.default_level == ConsistencyLevel::LocalQuorum,
-        "available": members.placement.has_local_quorums(me, is_up),
+        "available": members.placement.has_local_quorums(me, can_serve),
     })
 }
 

@@ -30,7 +30,8 @@ pub(crate) struct RollbackState {
 pub(crate) struct ClusterView {
     /// The status of each node, by [`NodeId`]. This node's own entry is `Gone`. Empty if the core has no view yet.
     pub peers: Vec<PeerStatus>,
-    /// True if it is not known yet whether this node may answer clients.
+    /// True if it is not known yet whether this node may answer clients, or if its default is `local_quorum` and its
+    /// zone is still receiving its first replicas.
     pub joining: bool,
     /// True if this node is not a member.
     pub not_member: bool,

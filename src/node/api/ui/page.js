@@ -211,7 +211,7 @@ function* ofMember(member, cluster) {
   }
   if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates and keeps the old ones: its `, log(), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
-  if (status === "joining") yield ["note", `${name} has just started and is waiting for its peers.`];
+  if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
   // While a member is unreachable, the remaining findings would only repeat that.
   if (cluster.members.some(isAway)) return;

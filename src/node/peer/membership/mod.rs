@@ -353,7 +353,7 @@ impl Membership {
 
     /// True if enough members of this node's zone can be reached for `local_quorum` requests of all keys.
     pub(crate) fn has_local_quorums(&self) -> bool {
-        let is_up = |node| self.peers.state(node) != PeerState::Down;
+        let is_up = |_, node| self.peers.state(node) != PeerState::Down;
         self.placement.has_local_quorums(self.config.me, is_up)
     }
 

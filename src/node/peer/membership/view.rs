@@ -6,6 +6,7 @@
 
 use super::Membership;
 use super::serving_state::ServingState;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
@@ -108,7 +109,9 @@ impl Membership {
                     .as_ref()
                     .is_some_and(|next| next.member(me).is_none()),
             joining: self.serving.state == ServingState::Undecided
-                || !self.serving.has_probed_peers,
+                || !self.serving.has_probed_peers
+                || self.default_level == ConsistencyLevel::LocalQuorum
+                    && self.placement.is_filling_zone(self.config.me),
             refused: matches!(
                 self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_)

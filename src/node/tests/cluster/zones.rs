@@ -407,3 +407,32 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
     assert!(sites.epoch_file().starts_with(r#"{"format":1"#));
     (0..5).for_each(|node| has_all_keys(node, LOCAL));
 }
+
+#[test]
+fn wrong_clocks_do_not_outvote_the_correct_one_of_their_zone_when_it_is_cut_off() {
+    let sites = Sites::two_of_three();
+    (1..3).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));
+    sites.world.run_for(Duration::from_secs(7));
+    sites.cut(|node| node < 3);
+    sites.world.run_for(Duration::from_secs(65));
+    sites.expect(0, &put_with("w=1", "k", "v"), 200, "OK");
+    sites.expect(1, &put_with("w=1", "k", "v"), 503, "clock");
+}
+
+#[test]
+fn a_node_is_not_ready_while_its_zone_receives_its_first_replicas() {
+    let zones = &["east", "east", "west"];
+    let sites = Sites::start(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
+    let change = post("/cluster", r#"{"set":{"replicas":"east:2,west:1"}}"#);
+    while sites.request(0, &change).contains("clean") {
+        sites.world.run_for(Duration::from_secs(2));
+    }
+    let is_joining = |_| {
+        sites.world.run_for(Duration::from_millis(5));
+        sites.request(2, &get("/ready")).contains("joining")
+    };
+    assert!((0..200).any(is_joining));
+    sites.world.run_for(SETTLE_TIME);
+    sites.expect(2, &get("/ready"), 200, "");
+    sites.expect(2, &put("k", "v"), 200, "OK");
+}
