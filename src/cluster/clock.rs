@@ -229,8 +229,8 @@ impl SkewDetector {
         &self.events
     }
 
-    /// Returns the median offset of the clocks in this node's zone, given those of the peers. Returns `None` unless more
-    /// than half of the zone's clocks, and at least two, are known and have not been found skewed.
+    /// Returns the median offset of the clocks in this node's zone, given those of the peers. Returns `None` unless
+    /// more than half of the zone's clocks, and at least two, are known and have not been found skewed.
     fn zone_offset_ms(&self, peers: &[(NodeId, i64)]) -> Option<i64> {
         let trusted = peers
             .iter()
