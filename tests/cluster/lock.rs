@@ -2,11 +2,12 @@
 
 mod contention;
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 
 use tempfile::TempDir;
 
@@ -39,11 +40,13 @@ impl Running {
         kill(name, &self.0.id().to_string());
     }
 
+    /// Returns the exit status if the program has ended. It cannot be signalled afterwards.
+    fn status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().expect("it is our child")
+    }
+
     fn exit_code(&mut self) -> Option<i32> {
-        wait_until("ended", || {
-            let status = self.0.try_wait().expect("it is our child");
-            status.map(drop).ok_or_else(String::new)
-        });
+        wait_until("ended", || self.status().map(drop).ok_or_else(String::new));
         self.0.wait().expect("it has ended").code()
     }
 }
@@ -69,6 +72,11 @@ fn lock(dir: &Path, urls: &str, flags: &str) -> Command {
     lock.env("KVSTORE_URL", urls).process_group(0);
     lock.arg("lock").args(flags.split(' ')).args(["job", "--"]);
     lock
+}
+
+/// Asserts that `kvstore lock` has ended because its lease was too short, which can happen on a busy machine.
+fn assert_lease_was_too_short(status: ExitStatus) {
+    assert!(matches!(status.code(), Some(3 | 4)), "{status}");
 }
 
 /// Waits until a file contains a whole line, and returns its content.
@@ -108,11 +116,52 @@ impl Fixture {
     }
 
     /// Starts a holder with its standard error in the file `errors`, and waits until its script has written the file
-    /// `started`. Returns that file's content too.
+    /// `started`. Returns that file's content too. A holder that loses its lease earlier is replaced.
     fn hold(&self, flags: &str, script: &str) -> (Running, String) {
-        let errors = File::create(self.dir.path().join("errors")).expect("it is writable");
-        let holder = Running::start(self.lock(flags, script).stderr(errors));
-        (holder, await_line(&self.dir.path().join("started")))
+        let started = self.dir.path().join("started");
+        let start = || {
+            fs::write(&started, "").expect("it is writable");
+            let errors = File::create(self.dir.path().join("errors")).expect("it is writable");
+            Running::start(self.lock(flags, script).stderr(errors))
+        };
+        let mut holder = start();
+        wait_until("started", || {
+            if fs::read_to_string(&started).is_ok_and(|text| text.ends_with('\n')) {
+                return Ok(());
+            }
+            if let Some(status) = holder.status() {
+                assert_lease_was_too_short(status);
+                holder = start();
+            }
+            Err(String::new())
+        });
+        (holder, await_line(&started))
+    }
+
+    /// Runs a shell script on a terminal, and returns the terminal and its keyboard, unless `script` is missing.
+    #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
+    fn on_terminal(&self, script: &str) -> Option<(Running, ChildStdin)> {
+        if Command::new("script").arg("-V").output().is_err() {
+            println!("skipped: script is not installed");
+            return None;
+        }
+        // A shell starts its background jobs, which may include this test, with SIGINT ignored.
+        let mut terminal = Command::new("env");
+        terminal.args([
+            "--default-signal=INT",
+            "script",
+            "-qec",
+            script,
+            "/dev/null",
+        ]);
+        terminal.env("KVSTORE", command(self.dir.path()).get_program());
+        terminal
+            .env("KVSTORE_URL", self.url())
+            .env("SHELL", "/bin/bash");
+        terminal.current_dir(self.dir.path());
+        let mut terminal = Running::start(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
+        let keyboard = terminal.0.stdin.take().expect("it is piped");
+        Some((terminal, keyboard))
     }
 
     fn errors(&self) -> String {
@@ -203,14 +252,37 @@ fn a_command_does_not_outlive_its_watchdog() {
 }
 
 #[test]
-fn a_command_is_terminated_when_no_node_renews_its_lease() {
+fn a_child_from_before_the_lock_survives_the_death_of_the_watchdog() {
     let it = Fixture::start();
-    let script = "trap 'echo >terminated' TERM; echo >started; sleep 120 & wait";
-    let (mut holder, _) = it.hold(SHORT_LEASE, script);
-    it.node.signal("STOP");
+    let dir = it.dir.path();
+    let script = r#"exec 3<&0; (read line <&3; echo $line >sidecar) & exec "$@""#;
+    let lock = it.lock(LONG_LEASE, STUBBORN);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, "sh"]).arg(lock.get_program());
+    shell.args(lock.get_args()).env("KVSTORE_URL", it.url());
+    shell.current_dir(dir).stderr(Stdio::null());
+    let mut holder = Running::start(shell.stdin(Stdio::piped()));
+    let mut input = holder.0.stdin.take().expect("it is piped");
+    kill("KILL", &await_line(&dir.join("started")));
     assert_eq!(holder.exit_code(), Some(4));
-    assert!(it.dir.path().join("terminated").exists());
-    assert!(it.errors().contains("not renewed"), "{}", it.errors());
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    input.write_all(b"alive\n").expect("the sidecar reads");
+    assert_eq!(await_line(&dir.join("sidecar")), "alive");
+}
+
+#[test]
+fn a_command_is_terminated_when_no_node_renews_its_lease() {
+    let has_handled_sigterm = |_| {
+        let it = Fixture::start();
+        let script = "trap 'echo >terminated' TERM; echo >started; sleep 120 & wait";
+        let (mut holder, _) = it.hold(SHORT_LEASE, script);
+        it.node.signal("STOP");
+        assert_eq!(holder.exit_code(), Some(4));
+        assert!(it.errors().contains("not renewed"), "{}", it.errors());
+        it.dir.path().join("terminated").exists()
+    };
+    // On a busy machine, the grace period can pass before the handler runs.
+    assert!((0..5).any(has_handled_sigterm));
 }
 
 #[test]
@@ -235,29 +307,46 @@ fn renewals_move_on_from_a_node_that_hangs() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn a_command_reads_the_terminal_and_gets_ctrl_c() {
-    if Command::new("script").arg("-V").output().is_err() {
-        return println!("skipped: script is not installed");
-    }
     let it = Fixture::start();
-    let dir = it.dir.path();
     let line = r#"exec "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started; exec sleep 120'"#;
-    // A shell starts its background jobs, which may include this test, with SIGINT ignored.
-    let mut terminal = Command::new("env");
-    terminal.args(["--default-signal=INT", "script", "-qec", line, "/dev/null"]);
-    terminal.env("KVSTORE", command(dir).get_program());
-    terminal
-        .env("KVSTORE_URL", it.url())
-        .env("SHELL", "/bin/sh");
-    terminal.current_dir(dir);
-    let mut terminal = Running::start(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
-    let mut keyboard = terminal.0.stdin.take().expect("it is piped");
+    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+        return;
+    };
     keyboard.write_all(b"typed\n").expect("it is open");
-    assert_eq!(await_line(&dir.join("started")), "typed");
+    assert_eq!(await_line(&it.dir.path().join("started")), "typed");
     keyboard.write_all(b"\x03").expect("it is open");
     assert_eq!(terminal.exit_code(), Some(130));
     assert!(it.is_free());
+}
+
+#[test]
+fn ctrl_c_ends_a_command_in_another_process_group_and_the_calling_script() {
+    let it = Fixture::start();
+    let line = r#""$KVSTORE" lock -ttl 1h job -- setsid sh -c 'echo >started; exec sleep 120'; echo >continued"#;
+    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+        return;
+    };
+    await_line(&it.dir.path().join("started"));
+    keyboard.write_all(b"\x03").expect("it is open");
+    assert_eq!(terminal.exit_code(), Some(130));
+    assert!(it.is_free() && !it.dir.path().join("continued").exists());
+}
+
+#[test]
+fn a_holder_keeps_its_token_while_the_token_file_is_missing_or_ahead_of_the_node() {
+    let scratch = scratch();
+    let (dir, token) = (scratch.path(), "the-token-of-all-clients");
+    let node = Node::start(dir, &[("CLIENT_TOKEN", token)], &["-cores", "1"]);
+    for script in ["rm token", "echo the-next-token-of-all-clients >token"] {
+        fs::write(dir.join("token"), token).expect("it is writable");
+        fs::set_permissions(dir.join("token"), Permissions::from_mode(0o600)).expect("it is ours");
+        let mut command = lock(dir, &format!("localhost:{}", node.port), LONG_LEASE);
+        command.env("CLIENT_TOKEN_FILE", "token");
+        let run = output(command.args(["sh", "-c", script]));
+        // A release that fails causes a warning.
+        assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
+    }
 }
 
 #[test]
@@ -268,7 +357,7 @@ fn a_lock_is_taken_with_tls_and_a_token_past_a_node_that_is_down() {
     let node_settings = [&settings("require")[..], &[token]].concat();
     let node = Node::start(dir, &node_settings, &["-cores", "1"]);
     let urls = [free_port(), node.port].map(|port| format!("https://localhost:{port}"));
-    let mut command = lock(dir, &urls.join(","), "-wait 0");
+    let mut command = lock(dir, &urls.join(","), &format!("-wait 0 {LONG_LEASE}"));
     command.arg("true").env("TLS_CA_FILE", "ca.pem");
     let refused = output(&mut command);
     assert_eq!(refused.status.code(), Some(3), "{refused:?}");

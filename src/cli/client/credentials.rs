@@ -5,6 +5,7 @@ use crate::cli::StartError;
 use crate::cli::config::{tls, tokens};
 use crate::remote::Request;
 
+#[derive(Clone)]
 pub(super) struct Credentials {
     /// The URLs for which the certificate authorities are loaded.
     urls: Vec<String>,

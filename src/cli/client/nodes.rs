@@ -47,10 +47,19 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn new(options: CommonOptions) -> Result<Nodes, StartError> {
-        let connection = Connection::new(Clock::start());
         let options = with_default_nodes(options)?;
+        let credentials = Credentials::read(&options.nodes)?;
+        Nodes::with_credentials(options, credentials)
+    }
+
+    /// Returns a client that continues with the credentials of an earlier one. `options` must name the nodes.
+    pub(super) fn with_credentials(
+        options: CommonOptions,
+        credentials: Credentials,
+    ) -> Result<Nodes, StartError> {
+        let connection = Connection::new(Clock::start());
         Ok(Nodes {
-            credentials: Credentials::read(&options.nodes)?,
+            credentials,
             options,
             is_bulk: false,
             has_reached_node: false,
@@ -59,6 +68,10 @@ impl Nodes {
             connection: connection
                 .map_err(|error| not_done(StartError::new(error.to_string(), "ulimit -n")))?,
         })
+    }
+
+    pub(super) fn into_credentials(self) -> Credentials {
+        self.credentials
     }
 
     /// Returns a separate client for each node. These clients do not fail over.

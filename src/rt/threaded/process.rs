@@ -5,7 +5,7 @@
 
 #![expect(
     unsafe_code,
-    reason = "prctl, kill, waitpid and sigaction have no safe wrapper"
+    reason = "prctl, kill, raise, waitpid and sigaction have no safe wrapper"
 )]
 
 use std::collections::BTreeMap;
@@ -18,26 +18,27 @@ use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
+use std::time::Duration;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-pub(crate) use libc::{SIGCONT, SIGKILL, SIGTERM};
+pub(crate) use libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 
 /// A signal that asks this process to end.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Signal {
     pub(crate) number: i32,
-    /// True for Ctrl-C and Ctrl-\, which the terminal sends to all processes of the process group.
+    /// True for Ctrl-C and Ctrl-\, which the terminal sends to all processes of the foreground process group.
     pub(crate) is_from_keyboard: bool,
 }
 
 /// Catches SIGHUP, SIGINT, SIGQUIT and SIGTERM from now on, and returns a function that waits for the next one. A
 /// signal that is ignored, as under `nohup`, stays ignored, also in child processes.
 pub(crate) fn catch_signals() -> io::Result<impl FnMut() -> Option<Signal> + Send> {
-    let numbers = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, SIGTERM];
+    let numbers = [libc::SIGHUP, SIGINT, libc::SIGQUIT, SIGTERM];
     let numbers = numbers.into_iter().filter(|number| !is_ignored(*number));
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers)?;
     Ok(move || {
@@ -47,6 +48,16 @@ pub(crate) fn catch_signals() -> io::Result<impl FnMut() -> Option<Signal> + Sen
             is_from_keyboard: info.si_code == libc::SI_KERNEL && info.si_signo != libc::SIGHUP,
         })
     })
+}
+
+/// Ends this process by the default action of SIGINT. Returns only in the first process of a PID namespace, for which
+/// the kernel discards the signal.
+pub(crate) fn end_by_interrupt() {
+    // SAFETY: neither call takes a pointer.
+    unsafe {
+        libc::signal(SIGINT, libc::SIG_DFL);
+        libc::raise(SIGINT);
+    }
 }
 
 fn is_ignored(signal: i32) -> bool {
@@ -87,7 +98,7 @@ pub(crate) fn own_group() -> i32 {
 }
 
 /// Starts a command in the process group `group`, with one more environment variable, and returns its process id. The
-/// kernel kills the command when the calling thread ends. [`wait_for_child`] returns its exit code.
+/// kernel kills the command when the calling thread ends. [`wait_for_child`] returns how it has ended.
 pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io::Result<u32> {
     let (program, arguments) = argv.split_first().ok_or(ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
@@ -112,17 +123,34 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
     command.spawn().map(|child| child.id())
 }
 
-/// Waits until a child has ended, and returns its process id and its exit code, which is 128 + N after signal N.
-/// Returns `None` if this process has no children.
-pub(crate) fn wait_for_child() -> Option<(u32, u8)> {
+/// How a process has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Exit {
+    Code(u8),
+    Signal(i32),
+}
+
+impl Exit {
+    /// Returns the exit code that a shell reports, which is 128 + N after signal N.
+    pub(crate) fn code(self) -> u8 {
+        match self {
+            Exit::Code(code) => code,
+            Exit::Signal(number) => 128 + number as u8,
+        }
+    }
+}
+
+/// Waits until a child has ended, and returns its process id and how it has ended. Returns `None` if this process has
+/// no children.
+pub(crate) fn wait_for_child() -> Option<(u32, Exit)> {
     let mut status = 0;
     loop {
         // SAFETY: the kernel writes one integer during the call.
         let child = unsafe { libc::waitpid(-1, &raw mut status, libc::__WALL) };
         if let Ok(child) = u32::try_from(child) {
             let status = ExitStatus::from_raw(status);
-            let code = status.code().or(status.signal().map(|number| 128 + number));
-            return Some((child, code.map_or(u8::MAX, |code| code as u8)));
+            let code = Exit::Code(status.code().map_or(u8::MAX, |code| code as u8));
+            return Some((child, status.signal().map_or(code, Exit::Signal)));
         }
         if io::Error::last_os_error().kind() != ErrorKind::Interrupted {
             return None;
@@ -130,33 +158,86 @@ pub(crate) fn wait_for_child() -> Option<(u32, u8)> {
     }
 }
 
-/// Sends each of `signals` to all descendants of this process, parents first. A process that is started meanwhile may
-/// be missed, and so is one that this process has no permission to signal.
-pub(crate) fn signal_descendants(signals: &[i32]) {
-    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    for (process, parent) in entries.filter_map(|entry| with_parent(&entry.file_name())) {
-        children.entry(parent).or_default().push(process);
+/// Sends each of `signals` to the descendants of this process that are not in `except_group`, parents first. A process
+/// that is started meanwhile may be missed, and so is one that this process has no permission to signal.
+pub(crate) fn signal_descendants(signals: &[i32], except_group: Option<i32>) {
+    let descendants = descendants(&[]).into_iter();
+    for process in descendants.filter(|it| Some(it.group) != except_group) {
+        signals.iter().for_each(|signal| process.signal(*signal));
     }
-    let mut parents = vec![std::process::id().cast_signed()];
-    while let Some(parent) = parents.pop() {
-        for child in children.remove(&parent).unwrap_or_default() {
-            for signal in signals {
-                // SAFETY: the call takes no pointer.
-                unsafe { libc::kill(child, *signal) };
-            }
-            parents.push(child);
+}
+
+/// Returns the ids of the children of this process. An id is not reused until this process has waited for the child.
+pub(crate) fn children() -> Vec<i32> {
+    let own_id = std::process::id().cast_signed();
+    let children = descendants(&[])
+        .into_iter()
+        .filter(|it| it.parent == own_id);
+    children.map(|it| it.id).collect()
+}
+
+/// Sends SIGKILL to the descendants of this subreaper every `interval`, until only the children in `spared` and their
+/// descendants are left. No other thread may wait for children meanwhile.
+pub(crate) fn kill_descendants(spared: &[i32], interval: Duration) {
+    loop {
+        // A child that has ended is listed until it is waited for, so a list that misses a new process is not empty.
+        let left = descendants(spared);
+        if left.is_empty() {
+            return;
+        }
+        left.iter().for_each(|process| process.signal(SIGKILL));
+        std::thread::sleep(interval);
+        for process in left {
+            let flags = libc::WNOHANG | libc::__WALL;
+            // SAFETY: the pointer to the status may be null. The call fails for a process that is not a child.
+            unsafe { libc::waitpid(process.id, std::ptr::null_mut(), flags) };
         }
     }
 }
 
-/// Returns the id of the process that an entry of `/proc` describes, and the id of its parent.
-fn with_parent(entry: &OsStr) -> Option<(i32, i32)> {
-    let process: i32 = entry.to_str()?.parse().ok()?;
-    let stat = std::fs::read(format!("/proc/{process}/stat")).ok()?;
-    // The state and the parent follow the name, which is in parentheses and may contain any bytes.
-    let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-    Some((process, fields.split_whitespace().nth(1)?.parse().ok()?))
+/// A process that `/proc` lists.
+struct Process {
+    id: i32,
+    parent: i32,
+    group: i32,
+}
+
+impl Process {
+    /// Reads the process that an entry of `/proc` describes.
+    fn read(entry: &OsStr) -> Option<Process> {
+        let id: i32 = entry.to_str()?.parse().ok()?;
+        let stat = std::fs::read(format!("/proc/{id}/stat")).ok()?;
+        // The state, the parent and the group follow the name, which is in parentheses and may contain any bytes.
+        let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
+        let mut fields = fields.split_whitespace().skip(1);
+        let parent = fields.next()?.parse().ok()?;
+        let group = fields.next()?.parse().ok()?;
+        Some(Process { id, parent, group })
+    }
+
+    fn signal(&self, signal: i32) {
+        // SAFETY: the call takes no pointer.
+        unsafe { libc::kill(self.id, signal) };
+    }
+}
+
+/// Returns the descendants of this process, parents first, without the processes in `spared` and their descendants.
+fn descendants(spared: &[i32]) -> Vec<Process> {
+    let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = entries.filter_map(|entry| Process::read(&entry.file_name()));
+    for process in processes.filter(|it| !spared.contains(&it.id)) {
+        children.entry(process.parent).or_default().push(process);
+    }
+    let mut found = Vec::new();
+    let mut parents = vec![std::process::id().cast_signed()];
+    while let Some(parent) = parents.pop() {
+        for child in children.remove(&parent).unwrap_or_default() {
+            parents.push(child.id);
+            found.push(child);
+        }
+    }
+    found
 }
 
 /// One end of a connection between this program and a child process that runs the same program. Each message is a line

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use super::{Running, SHORT_LEASE, lock};
+use super::{Running, SHORT_LEASE, assert_lease_was_too_short, lock};
 use crate::process::scratch;
 use crate::three_nodes::{ThreeNodes, wait_until};
 
@@ -32,8 +32,9 @@ fn twenty_lock_commands_on_three_nodes_never_overlap_while_nodes_and_holders_are
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();
     let dir = scratch.path();
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
     let start = |number: usize| {
-        let urls = [0, 1, 2].map(|at| format!("localhost:{}", cluster.port((number + at) % 3)));
+        let urls = [0, 1, 2].map(|at| format!("localhost:{}", ports[(number + at) % 3]));
         let mut command = lock(dir, &urls.join(","), &format!("-q {SHORT_LEASE}"));
         command.args(["sh", "-c", SCRIPT, "sh", &number.to_string()]);
         Running::start(command.stdin(Stdio::piped()))
@@ -41,7 +42,15 @@ fn twenty_lock_commands_on_three_nodes_never_overlap_while_nodes_and_holders_are
     let mut commands: Vec<Running> = (0..COMMANDS).map(start).collect();
     for turn in 0..COMMANDS {
         wait_until(&format!("held for time {turn}"), || {
+            let statuses: Vec<_> = commands.iter_mut().map(Running::status).collect();
             let holders = holders(dir);
+            // A command that has ended before it could record itself competes again.
+            for (number, status) in statuses.into_iter().enumerate() {
+                if let Some(status) = status.filter(|_| holders.iter().all(|it| it.1 != number)) {
+                    assert_lease_was_too_short(status);
+                    commands[number] = start(number);
+                }
+            }
             let is_held = holders.len() > turn;
             is_held.then_some(()).ok_or(format!("{holders:?}"))
         });
@@ -52,9 +61,10 @@ fn twenty_lock_commands_on_three_nodes_never_overlap_while_nodes_and_holders_are
             3 => cluster.start_node(node),
             _ => {}
         }
+        let is_running = holder.status().is_none();
         match turn {
-            1 | 9 | 15 => holder.signal("KILL"),
-            4 | 11 => holder.signal("STOP"),
+            1 | 9 | 15 if is_running => holder.signal("KILL"),
+            4 | 11 if is_running => holder.signal("STOP"),
             // Without a majority, the lease runs out.
             7 => {
                 cluster.kill((node + 1) % 3);

@@ -16,6 +16,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::client::{NOT_DONE, NOT_FOUND, UNKNOWN};
+use crate::rt::threaded::process::{Exit, SIGINT, Signal};
 
 /// The exit codes for a lock that somebody else holds, and for a lease that was lost.
 const NOT_ACQUIRED: u8 = NOT_FOUND;
@@ -24,6 +25,9 @@ const LEASE_LOST: u8 = UNKNOWN;
 /// The initial and the maximum pause before requests that have made no progress are repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The holder gives up when this many writes were confirmed too late to start the command.
+const LATE_GRANTS_MAX: u32 = 5;
 
 const STATUS_HINT: &str = "kvstore status shows the state of the nodes";
 const INTERRUPTED_HINT: &str = "the command may have done only a part of its work";
@@ -45,11 +49,7 @@ pub(super) struct Config {
 #[derive(Debug)]
 pub(super) enum Event {
     Reply(Attempt, Reply),
-    /// A signal asks this process to end. `has_reached_command` is true if the command's processes got it too.
-    Signal {
-        number: i32,
-        has_reached_command: bool,
-    },
+    Signal(Signal),
     Ended(Ending),
     Timer,
 }
@@ -61,6 +61,8 @@ pub(super) enum Action {
     Start(Version, Deadlines),
     Order(Order),
     Warn(String),
+    /// End by the default action of SIGINT, without which a calling shell would go on with its script.
+    EndByInterrupt,
     Exit(Outcome),
 }
 
@@ -104,6 +106,11 @@ pub(super) struct Holder {
     has_reached_node: bool,
     /// The version of another holder at the last attempt to acquire, and the pause before the next attempt.
     other_holder: Option<(Option<Version>, Duration)>,
+    /// The number of writes that were confirmed too late to start the command.
+    late_grants: u32,
+    has_received_sigint: bool,
+    /// What has ended the command or the wait for the lock.
+    exit: Option<Exit>,
     actions: Vec<Action>,
 }
 
@@ -126,6 +133,9 @@ impl Holder {
             refusal: None,
             has_reached_node: false,
             other_holder: None,
+            late_grants: 0,
+            has_received_sigint: false,
+            exit: None,
             actions: Vec::new(),
         }
     }
@@ -138,26 +148,38 @@ impl Holder {
     }
 
     pub(super) fn step(&mut self, now: Instant, event: Event) -> Vec<Action> {
-        match (event, &self.stage) {
-            (Event::Reply(attempt, reply), _) => self.on_reply(now, attempt, reply),
-            (Event::Signal { number, .. }, Stage::Acquiring) => {
-                self.finish(now, Ok(128 + number as u8), now);
-            }
-            (
-                Event::Signal {
-                    number,
-                    has_reached_command: false,
-                },
-                Stage::Running,
-            ) => self.actions.push(Action::Order(Order::Signal(number))),
-            (Event::Ended(ending), _) => {
+        match event {
+            Event::Reply(attempt, reply) => self.on_reply(now, attempt, reply),
+            Event::Signal(signal) => self.on_signal(now, signal),
+            Event::Ended(ending) => {
+                if let Ending::Exited(exit) = ending {
+                    self.exit = Some(exit);
+                }
                 let outcome = self.outcome_of(ending);
                 self.finish(now, outcome, now + self.config.timeout);
             }
-            (Event::Signal { .. } | Event::Timer, _) => {}
+            Event::Timer => {}
         }
         self.run_timers(now);
         std::mem::take(&mut self.actions)
+    }
+
+    fn on_signal(&mut self, now: Instant, signal: Signal) {
+        let number = signal.number;
+        self.has_received_sigint |= number == SIGINT;
+        match self.stage {
+            Stage::Acquiring => {
+                let exit = Exit::Signal(number);
+                self.exit = Some(exit);
+                self.finish(now, Ok(exit.code()), now);
+            }
+            Stage::Running if signal.is_from_keyboard => {
+                self.actions
+                    .push(Action::Order(Order::KeyboardSignal(number)));
+            }
+            Stage::Running => self.actions.push(Action::Order(Order::Signal(number))),
+            Stage::Finishing { .. } | Stage::Done => {}
+        }
     }
 
     fn run_timers(&mut self, now: Instant) {
@@ -248,12 +270,16 @@ impl Holder {
                 self.stage = Stage::Running;
                 self.actions.push(Action::Start(lease.fence, deadlines));
             }
-            Stage::Acquiring if operation != Operation::Acquire && self.is_wait_over(now) => {
-                let error = "the nodes answer too slowly for the lease";
-                self.finish(now, failed(NOT_DONE, error, "use a longer -ttl"), now);
+            // So much of the lease is gone that it must be renewed before the command starts.
+            Stage::Acquiring => {
+                self.late_grants += 1;
+                let is_out_of_time = operation != Operation::Acquire && self.is_wait_over(now);
+                if is_out_of_time || self.late_grants == LATE_GRANTS_MAX {
+                    let error = "the nodes answer too slowly for the lease";
+                    self.finish(now, failed(NOT_DONE, error, "use a longer -ttl"), now);
+                }
             }
-            // So much of the lease is gone that it is renewed before the command starts.
-            Stage::Acquiring | Stage::Done => {}
+            Stage::Done => {}
             Stage::Running => self.actions.push(Action::Order(Order::Extend(deadlines))),
             Stage::Finishing { .. } => self.begin(Operation::Release(version), now),
         }
@@ -340,7 +366,7 @@ impl Holder {
         match ending {
             Ending::NotStarted { exit, why } => failed(exit, why, "the command follows --"),
             _ if self.lease.is_none() => overwritten(&self.config.name),
-            Ending::Exited(code) => Ok(code),
+            Ending::Exited(exit) => Ok(exit.code()),
             Ending::Terminated => {
                 let why = self.last_error.as_deref();
                 let why = why.unwrap_or("this process was stopped, or a node was slow");
@@ -373,6 +399,11 @@ impl Holder {
     fn exit(&mut self) {
         self.end_operation();
         if let Stage::Finishing { outcome, .. } = std::mem::replace(&mut self.stage, Stage::Done) {
+            let is_interrupted =
+                self.has_received_sigint && self.exit == Some(Exit::Signal(SIGINT));
+            if is_interrupted && outcome.is_ok() {
+                self.actions.push(Action::EndByInterrupt);
+            }
             self.actions.push(Action::Exit(outcome));
         }
     }

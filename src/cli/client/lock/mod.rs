@@ -18,6 +18,7 @@ use self::lease::Schedule;
 use self::request::{Attempt, Cause, Operation, POLL_WAIT, Reply, Requests};
 use self::watchdog::Watchdog;
 pub(in crate::cli) use self::watchdog::run_if_watchdog;
+use super::credentials::Credentials;
 use super::nodes::Nodes;
 use super::options::CommonOptions;
 use super::{UNKNOWN, not_done, warn};
@@ -38,9 +39,17 @@ pub(super) struct Lock {
     pub(super) wait: Option<Duration>,
 }
 
+/// A message from a background thread.
+enum Input {
+    Event(Event),
+    /// The credentials as an attempt has left them. The next attempt may need the previous token that they contain.
+    Credentials(Credentials),
+}
+
 /// Runs the command under the lock, and returns its exit code.
 pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError> {
     let options = Nodes::new(options)?.options().clone();
+    let mut credentials = Credentials::read(&options.nodes)?;
     let inbox = Inbox::new();
     prepare_process(&inbox).map_err(|error| {
         let error = format!("cannot supervise a command: {error}");
@@ -64,26 +73,37 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
     let mut holder = Holder::new(config, boot_time());
     let mut watchdog: Option<Watchdog> = None;
     loop {
-        let event = inbox.receive(holder.due()).unwrap_or(Event::Timer);
+        let event = match inbox.receive(holder.due()) {
+            Some(Input::Event(event)) => event,
+            Some(Input::Credentials(latest)) => {
+                credentials = latest;
+                continue;
+            }
+            None => Event::Timer,
+        };
         for action in holder.step(boot_time(), event) {
             match action {
                 Action::Send(attempt) => {
                     let (request, options) = (requests.build(attempt), options.clone());
+                    let credentials = credentials.clone();
                     // Each attempt has its own thread and connection, so a node or a name lookup that hangs delays
                     // nothing else.
                     inbox.spawn(move |send| {
-                        send(Event::Reply(attempt, exchange(attempt, request, options)));
+                        let reply = exchange(attempt, request, options, credentials, send);
+                        send(Input::Event(Event::Reply(attempt, reply)));
                     });
                 }
                 Action::Start(fence, deadlines) => {
                     let started = Watchdog::start(&lock.command, fence, deadlines);
                     watchdog = started.clone().ok();
                     inbox.spawn(move |send| {
-                        send(Event::Ended(started.map_or_else(|it| it, |it| it.wait())));
+                        let ending = started.map_or_else(|it| it, |it| it.wait());
+                        send(Input::Event(Event::Ended(ending)));
                     });
                 }
                 Action::Order(order) => watchdog.iter().for_each(|it| it.order(order)),
                 Action::Warn(text) => warn(options.quiet, &text),
+                Action::EndByInterrupt => process::end_by_interrupt(),
                 Action::Exit(outcome) => return outcome,
             }
         }
@@ -91,27 +111,35 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
 }
 
 /// Makes this process a subreaper, and turns its signals into events.
-fn prepare_process(inbox: &Inbox<Event>) -> io::Result<()> {
+fn prepare_process(inbox: &Inbox<Input>) -> io::Result<()> {
     process::become_subreaper()?;
     let mut next_signal = process::catch_signals()?;
     inbox.spawn(move |send| {
         while let Some(signal) = next_signal() {
-            send(Event::Signal {
-                number: signal.number,
-                has_reached_command: signal.is_from_keyboard,
-            });
+            send(Input::Event(Event::Signal(signal)));
         }
     });
     Ok(())
 }
 
-/// Sends a request to the attempt's node. The token and the certificate authorities are read again each time.
-fn exchange(attempt: Attempt, request: Request, mut options: CommonOptions) -> Reply {
+/// Sends a request to the attempt's node. The new connection reloads the credentials, which are then sent back.
+fn exchange(
+    attempt: Attempt,
+    request: Request,
+    mut options: CommonOptions,
+    credentials: Credentials,
+    send: &dyn Fn(Input),
+) -> Reply {
     if attempt.operation == Operation::Wait {
         options.timeout += POLL_WAIT;
     }
-    let node = &options.nodes[attempt.node];
-    let response = Nodes::for_node(&options, node).and_then(|mut nodes| nodes.send_once(request));
+    let node = &options.nodes[attempt.node].clone();
+    options.nodes = vec![node.clone()];
+    let response = Nodes::with_credentials(options, credentials).and_then(|mut nodes| {
+        let response = nodes.send_once(request);
+        send(Input::Credentials(nodes.into_credentials()));
+        response
+    });
     match response {
         Ok(response) => Reply::of(attempt.operation, response, node),
         Err(failure) if failure.exit == UNKNOWN => {

@@ -14,7 +14,7 @@ use super::lease::Deadlines;
 use super::supervisor::{Delivery, Ending, Event, KILL_INTERVAL, Order, Supervisor};
 use crate::base::version::Version;
 use crate::rt::threaded::inbox::{Inbox, boot_time};
-use crate::rt::threaded::process::{self, Channel, SIGCONT, SIGKILL, SIGTERM};
+use crate::rt::threaded::process::{self, Channel, SIGCONT, SIGKILL, SIGTERM, signal_descendants};
 
 /// The name of the watchdog process. It does not contain "kvstore", so that `pkill kvstore` leaves the watchdog alive.
 const NAME: &CStr = c"lock-watchdog";
@@ -44,7 +44,11 @@ struct Start {
 
 /// The handle with which `kvstore lock` controls its watchdog.
 #[derive(Clone)]
-pub(super) struct Watchdog(Channel);
+pub(super) struct Watchdog {
+    channel: Channel,
+    /// The children that this process had before the watchdog, as after `sidecar & exec kvstore lock`.
+    inherited: Vec<i32>,
+}
 
 impl Watchdog {
     /// Starts a watchdog, which starts the command.
@@ -53,6 +57,7 @@ impl Watchdog {
         fence: Version,
         deadlines: Deadlines,
     ) -> Result<Watchdog, Ending> {
+        let inherited = process::children();
         let channel = Channel::to_new_child(NAME).map_err(|error| cannot_supervise(&error))?;
         channel.send(&Message::Start(Start {
             command: command.to_vec(),
@@ -60,32 +65,22 @@ impl Watchdog {
             group: process::own_group(),
             deadlines,
         }));
-        Ok(Watchdog(channel))
+        Ok(Watchdog { channel, inherited })
     }
 
     pub(super) fn order(&self, order: Order) {
-        self.0.send(&Message::Order(order));
+        self.channel.send(&Message::Order(order));
     }
 
     /// Waits until all processes of the command have ended. The calling process must be a subreaper, so that it adopts
     /// them if the watchdog dies.
     pub(super) fn wait(&self) -> Ending {
-        if let Some(ending) = self.0.messages().next() {
+        if let Some(ending) = self.channel.messages().next() {
             process::wait_for_child();
             return ending;
         }
-        let none_left = Inbox::new();
-        none_left.spawn(|send| {
-            while process::wait_for_child().is_some() {}
-            send(());
-        });
-        loop {
-            process::signal_descendants(&[SIGKILL]);
-            let deadline = boot_time() + KILL_INTERVAL;
-            if none_left.receive(Some(deadline)).is_some() {
-                return Ending::WatchdogDied;
-            }
-        }
+        process::kill_descendants(&self.inherited, KILL_INTERVAL);
+        Ending::WatchdogDied
     }
 }
 
@@ -108,6 +103,7 @@ pub(in crate::cli) fn run_if_watchdog() -> Option<ExitCode> {
 enum Input {
     Start(Start),
     Event(Event),
+    NotStarted(Ending),
     /// All processes of the command have ended.
     NoneLeft,
 }
@@ -131,34 +127,43 @@ fn supervise(channel: Channel) -> io::Result<Ending> {
         Some(Input::Start(start)) if boot_time() < start.deadlines.terminate_at() => start,
         _ => return Ok(Ending::Terminated),
     };
-    let fence = (FENCE_VARIABLE, &*start.fence);
-    let command = match process::spawn(&start.command, fence, start.group) {
-        Ok(command) => command,
-        Err(error) => return Ok(not_started(&start.command[0], &error)),
-    };
-    inbox.spawn(move |send| {
-        while let Some((child, code)) = process::wait_for_child() {
-            if child == command {
-                send(Input::Event(Event::Exited(code)));
-            }
-        }
-        send(Input::NoneLeft);
-    });
-    let mut supervisor = Supervisor::new(start.deadlines);
+    let (group, mut supervisor) = (start.group, Supervisor::new(start.deadlines));
+    // Starting a program can block, for example on a network file system, and the deadlines apply meanwhile.
+    inbox.spawn(move |send| run_command(&start, send));
     loop {
         let event = match inbox.receive(Some(supervisor.due())) {
             Some(Input::NoneLeft) => return Ok(supervisor.ending()),
+            Some(Input::NotStarted(ending)) => return Ok(ending),
             Some(Input::Event(event)) => event,
             Some(Input::Start(_)) | None => Event::Timer,
         };
         // A stopped process handles a signal only after SIGCONT.
         match supervisor.step(boot_time(), event) {
-            Some(Delivery::Forward(number)) => process::signal_descendants(&[number, SIGCONT]),
-            Some(Delivery::Terminate) => process::signal_descendants(&[SIGTERM, SIGCONT]),
-            Some(Delivery::Kill) => process::signal_descendants(&[SIGKILL]),
+            Some(Delivery::Forward(number)) => signal_descendants(&[number, SIGCONT], None),
+            Some(Delivery::ForwardOutsideGroup(number)) => {
+                signal_descendants(&[number, SIGCONT], Some(group));
+            }
+            Some(Delivery::Terminate) => signal_descendants(&[SIGTERM, SIGCONT], None),
+            Some(Delivery::Kill) => signal_descendants(&[SIGKILL], None),
             None => {}
         }
     }
+}
+
+/// Starts the command and waits for all of its processes. The kernel kills the command if this thread ends earlier.
+fn run_command(start: &Start, send: &dyn Fn(Input)) {
+    let fence = (FENCE_VARIABLE, &*start.fence);
+    let command = match process::spawn(&start.command, fence, start.group) {
+        Ok(command) => command,
+        Err(error) => return send(Input::NotStarted(not_started(&start.command[0], &error))),
+    };
+    send(Input::Event(Event::Started));
+    while let Some((child, exit)) = process::wait_for_child() {
+        if child == command {
+            send(Input::Event(Event::Exited(exit)));
+        }
+    }
+    send(Input::NoneLeft);
 }
 
 fn not_started(program: &OsString, error: &io::Error) -> Ending {

@@ -80,11 +80,11 @@ impl Scenario {
         self.step(Event::Reply(self.last(), reply))
     }
 
-    fn signal(&mut self, has_reached_command: bool) -> Vec<Action> {
-        self.step(Event::Signal {
-            number: 2,
-            has_reached_command,
-        })
+    fn signal(&mut self, is_from_keyboard: bool) -> Vec<Action> {
+        self.step(Event::Signal(Signal {
+            number: SIGINT,
+            is_from_keyboard,
+        }))
     }
 
     /// Lets all three nodes fail, and returns the actions after the last failure.
@@ -112,7 +112,7 @@ fn a_lease_counts_from_its_request_and_the_latest_version_is_released() {
     let extend = Action::Order(Order::Extend(deadlines(it.now)));
     it.now = it.now + Duration::from_secs(1);
     assert_eq!(it.reply(Reply::Applied(version(2))), [extend]);
-    assert_eq!(it.step(Event::Ended(Ending::Exited(7))), []);
+    assert_eq!(it.step(Event::Ended(Ending::Exited(Exit::Code(7)))), []);
     assert_eq!(it.last().operation, Operation::Release(version(2)));
     assert_eq!(exit_code(&it.reply(Reply::Applied(version(3)))), 7);
 }
@@ -209,7 +209,7 @@ fn a_lock_that_is_confirmed_late_is_renewed_before_the_command_starts() {
 fn a_renewal_with_an_unknown_outcome_is_resolved_before_the_release() {
     let mut it = Scenario::running();
     it.advance();
-    assert_eq!(it.step(Event::Ended(Ending::Exited(0))), []);
+    assert_eq!(it.step(Event::Ended(Ending::Exited(Exit::Code(0)))), []);
     it.reply(failure(Cause::Unavailable));
     assert_eq!(it.last().operation, Operation::Renew(version(1)));
     it.reply(Reply::Applied(version(2)));
@@ -222,7 +222,10 @@ fn an_overwritten_lock_ends_the_command_and_is_not_released() {
     it.advance();
     let actions = it.reply(Reply::Unmet(Some(version(9))));
     assert_eq!(actions, [Action::Order(Order::Terminate)]);
-    assert_eq!(exit_code(&it.step(Event::Ended(Ending::Exited(0)))), 4);
+    assert_eq!(
+        exit_code(&it.step(Event::Ended(Ending::Exited(Exit::Code(0))))),
+        4
+    );
     assert_eq!(it.sent.len(), 2);
 }
 
@@ -230,7 +233,7 @@ fn an_overwritten_lock_ends_the_command_and_is_not_released() {
 fn a_refused_release_means_a_lost_lock_unless_an_earlier_attempt_explains_it() {
     for (has_retried, exit) in [(false, 4), (true, 0)] {
         let mut it = Scenario::running();
-        it.step(Event::Ended(Ending::Exited(0)));
+        it.step(Event::Ended(Ending::Exited(Exit::Code(0))));
         if has_retried {
             it.reply(failure(Cause::Unreachable));
         }
@@ -240,7 +243,7 @@ fn a_refused_release_means_a_lost_lock_unless_an_earlier_attempt_explains_it() {
 
 #[test]
 fn silent_nodes_delay_the_exit_only_for_a_while() {
-    for (ending, exit) in [(Ending::Exited(7), 7), (Ending::Terminated, 4)] {
+    for (ending, exit) in [(Ending::Exited(Exit::Code(7)), 7), (Ending::Terminated, 4)] {
         let mut it = Scenario::running();
         let mut actions = it.step(Event::Ended(ending));
         while actions.is_empty() && it.now < second(10) {
@@ -254,7 +257,8 @@ fn silent_nodes_delay_the_exit_only_for_a_while() {
 fn a_signal_ends_the_wait_or_reaches_the_command_once() {
     let mut it = Scenario::start(None);
     it.reply(Reply::Unmet(Some(version(1))));
-    assert_eq!(exit_code(&it.signal(true)), 130);
+    let interrupted = [Action::EndByInterrupt, Action::Exit(Ok(130))];
+    assert_eq!(it.signal(true), interrupted);
 
     let mut it = Scenario::start(None);
     assert_eq!(it.signal(false), []);
@@ -263,6 +267,36 @@ fn a_signal_ends_the_wait_or_reaches_the_command_once() {
     assert_eq!(exit_code(&it.reply(Reply::Applied(version(2)))), 130);
 
     let mut it = Scenario::running();
-    assert_eq!(it.signal(true), []);
+    assert_eq!(it.signal(true), [Action::Order(Order::KeyboardSignal(2))]);
     assert_eq!(it.signal(false), [Action::Order(Order::Signal(2))]);
+}
+
+#[test]
+fn ctrl_c_interrupts_the_caller_after_the_release_only_if_the_command_has_died_of_it() {
+    for (is_pressed, exit, is_interrupted) in [
+        (true, Exit::Signal(SIGINT), true),
+        (true, Exit::Code(130), false),
+        (false, Exit::Signal(SIGINT), false),
+    ] {
+        let mut it = Scenario::running();
+        if is_pressed {
+            it.signal(true);
+        }
+        assert_eq!(it.step(Event::Ended(Ending::Exited(exit))), []);
+        let actions = it.reply(Reply::Applied(version(2)));
+        assert_eq!(actions.contains(&Action::EndByInterrupt), is_interrupted);
+        assert_eq!(exit_code(&actions), 130);
+    }
+}
+
+#[test]
+fn a_lock_that_is_always_confirmed_late_is_released_and_given_up() {
+    let mut it = Scenario::start(None);
+    let last = u64::from(LATE_GRANTS_MAX);
+    for grant in 1..=last {
+        it.now = it.now + Duration::from_secs(4);
+        assert_eq!(it.reply(Reply::Applied(version(grant))), []);
+    }
+    assert_eq!(it.last().operation, Operation::Release(version(last)));
+    assert_eq!(exit_code(&it.reply(Reply::Applied(version(last + 1)))), 3);
 }
