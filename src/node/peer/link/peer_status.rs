@@ -101,7 +101,10 @@ impl Peers {
         node: NodeId,
         version: u16,
     ) -> bool {
-        self.peers[node.index()].protocol_version.replace(version) != Some(version)
+        let peer = &mut self.peers[node.index()];
+        let has_changed = peer.reported_version() != Some(version);
+        (peer.protocol_version, peer.is_version_inferred) = (Some(version), false);
+        has_changed
     }
 
     /// True if any link to the member is open.
