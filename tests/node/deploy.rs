@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use kvstore::cli::config::settings::SETTINGS;
 
@@ -23,11 +24,26 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn rules_and_dashboard_name_metrics_that_exist() {
     let dir = scratch();
-    // Some metrics exist only on members of a cluster.
-    let peer = format!("localhost:{}", free_port());
-    let node = Node::start(dir.path(), &[], &["-peers", &peer]);
-    let page = node.connect().get("/metrics?format=prometheus");
-    let page = page.expect("an answer").text();
+    // Some metrics exist only on members of a cluster, and the latency only for a peer that has answered.
+    let (other_dir, ports) = (scratch(), [free_port(), free_port()]);
+    let peers = ports.map(|port| format!("localhost:{port}")).join(",");
+    let start = |dir: &Path, port| {
+        Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts")
+    };
+    let (node, _peer) = (
+        start(dir.path(), ports[0]),
+        start(other_dir.path(), ports[1]),
+    );
+    let since = Instant::now();
+    let page = loop {
+        let page = node.connect().get("/metrics?format=prometheus");
+        let page = page.expect("an answer").text();
+        if page.contains("\nkvstore_peer_latency_seconds{") {
+            break page;
+        }
+        assert!(since.elapsed().as_secs() < 60, "no latency in {page}");
+        std::thread::sleep(Duration::from_millis(20));
+    };
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let there: BTreeSet<&str> = samples.filter_map(|line| words(line).next()).collect();
     assert!(there.len() > 30, "{page}");
