@@ -144,7 +144,9 @@ CONF
 start_redis() {
     if command -v valkey-server >/dev/null; then redis_name=valkey; else redis_name=redis; fi
     have $redis_name-server && have $redis_name-benchmark || return 0
-    mkdir -p "$dir/redis"
+    # A server that loads the log of earlier rows refuses requests meanwhile.
+    rm -rf "$dir/redis"
+    mkdir "$dir/redis"
     on_core_0 $redis_name-server --port 28379 --bind 127.0.0.1 --save '' --appendonly yes --appendfsync always --dir "$dir/redis"
     redis=$last
     until_open 28379
