@@ -1,4 +1,8 @@
 //! Clusters in two zones: a cut between the zones under load, and the settings and commands for zones.
+#![expect(
+    clippy::disallowed_types,
+    reason = "the threads of the clients share their answers"
+)]
 
 mod link;
 

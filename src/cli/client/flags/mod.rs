@@ -29,6 +29,7 @@ use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_t
 
 /// A parsed command line: a request for help, or an action with its options.
 #[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub(super) enum Invocation {
     Help,
     Run(Action, CommonOptions),
