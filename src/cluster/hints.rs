@@ -357,12 +357,16 @@ impl Handoff {
     }
 
     fn end_pass(&mut self, now: Instant) {
-        let Some(mut pass) = self.pass.take() else {
+        let Some(pass) = self.pass.take() else {
             return;
         };
         if std::mem::take(&mut self.incomplete) {
-            if let Some((unreadable, _)) = &self.unreadable {
-                pass.union(unreadable);
+            if let Some((unreadable, until)) = &mut self.unreadable {
+                // This pass was not a retry, so the delay does not grow. Otherwise a few seconds of read errors, with a
+                // pass for each newly marked slice, would postpone the retry by up to an hour.
+                unreadable.union(&pass);
+                *until = (*until).max(now + DAMAGE_RETRY_MIN);
+                return;
             }
             self.unreadable = Some((pass, now + self.retry_delay));
             self.retry_delay = (self.retry_delay * 2).min(DAMAGE_RETRY_MAX);
