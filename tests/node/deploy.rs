@@ -24,8 +24,9 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn rules_and_dashboard_name_metrics_that_exist() {
     let dir = scratch();
-    // Some metrics exist only on members of a cluster, and the latency only for a peer that has answered.
-    let (other_dir, ports) = (scratch(), [free_port(), free_port()]);
+    // Some metrics exist only on members of a cluster. The latency needs a peer that answers, and the time for which
+    // purging is held up needs one that is down.
+    let (other_dir, ports) = (scratch(), [free_port(), free_port(), free_port()]);
     let peers = ports.map(|port| format!("localhost:{port}")).join(",");
     let start = |dir: &Path, port| {
         Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts")
@@ -38,10 +39,14 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     let page = loop {
         let page = node.connect().get("/metrics?format=prometheus");
         let page = page.expect("an answer").text();
-        if page.contains("\nkvstore_peer_latency_seconds{") {
+        let has = |name| page.contains(&format!("\n{name}"));
+        if has("kvstore_peer_latency_seconds") && has("kvstore_purge_held_seconds") {
             break page;
         }
-        assert!(since.elapsed().as_secs() < 60, "no latency in {page}");
+        assert!(
+            since.elapsed().as_secs() < 60,
+            "a metric is missing: {page}"
+        );
         std::thread::sleep(Duration::from_millis(20));
     };
     let samples = page.lines().filter(|line| !line.starts_with('#'));
