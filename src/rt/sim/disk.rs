@@ -259,8 +259,6 @@ pub(super) struct Drive {
     /// Injected read corruption: a part of a path, and N such that one in N reads of matching files is corrupt.
     rot: Option<(String, u32)>,
     rotten_reads: u64,
-    /// The bits that corrupt reads have flipped, by file, position and length of the read.
-    rotten_bits: BTreeMap<(PathBuf, u64, usize), BTreeSet<usize>>,
     pub(super) slowness: Duration,
 }
 
@@ -341,17 +339,6 @@ impl Drive {
         let corrupts_read = path.to_string_lossy().contains(part.as_str()) && chance(*one_in);
         self.rotten_reads += u64::from(corrupts_read);
         corrupts_read
-    }
-
-    /// Flips the bit `drawn` of a corrupt read, or the next bit that no earlier read of these bytes has had wrong. The
-    /// same wrong bytes in two reads would be lasting corruption, which is a different fault.
-    pub(super) fn flip_new_bit(&mut self, path: &Path, pos: u64, bytes: &mut [u8], drawn: usize) {
-        let bits = bytes.len() * 8;
-        let read = (path.to_owned(), pos, bytes.len());
-        let used = self.rotten_bits.entry(read).or_default();
-        let mut candidates = (drawn..bits).chain(0..drawn);
-        let bit = candidates.find(|bit| used.insert(*bit)).unwrap_or(drawn);
-        bytes[bit / 8] ^= 1 << (bit % 8);
     }
 
     /// Returns the space under the configured capacity, or `None` if the capacity is unlimited.

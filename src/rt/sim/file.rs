@@ -233,7 +233,7 @@ impl File {
         let found = usize::try_from(pos)
             .ok()
             .and_then(|pos| self.link.borrow().visible().read(pos, len));
-        let mut bytes = found.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = found.ok_or(io::ErrorKind::UnexpectedEof)?;
         let chance = |one_in| {
             self.process
                 .shared
@@ -243,14 +243,12 @@ impl File {
         let is_corrupt = self
             .process
             .drive(|drive| drive.corrupts_read(&self.path, chance));
-        if !is_corrupt || bytes.is_empty() {
-            return Ok(self.process.damaged(bytes, fault));
-        }
-        let exec = &self.process.shared.exec;
-        let drawn = exec.with_rng(|rng| rng.usize(..bytes.len() * 8));
-        self.process
-            .drive(|drive| drive.flip_new_bit(&self.path, pos, &mut bytes, drawn));
-        Ok(bytes)
+        let fault = if is_corrupt {
+            Some(Fault::FlipRead)
+        } else {
+            fault
+        };
+        Ok(self.process.damaged(bytes, fault))
     }
 
     pub(in crate::rt) async fn write_at(&self, bytes: Vec<u8>, pos: u64) -> io::Result<()> {

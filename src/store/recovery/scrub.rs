@@ -3,13 +3,14 @@
 //!
 //! ```text
 //!  a read or a compaction fails ─▶ the table is suspect ─▶ read it whole ─┬─ all can be read ─▶ no longer suspect
-//!                                                                        └─ twice the same wrong bytes ─▶ copy, gaps
+//!                                                                        └─ the same wrong bytes ─▶ copy, gaps
 //! ```
 //!
 //! The blobs that the table refers to are read with it. A corrupt blob costs one row, and leaves a gap of one key.
 //!
-//! If the wrong bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or
-//! the memory is at fault. Nothing is given up then, and the table is scrubbed again later.
+//! Two scrubs must find the same wrong bytes, and the second one then reads them `CONFIRMING_READS` more times. If the
+//! bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or the memory is
+//! at fault. Nothing is given up then, and the table is scrubbed again later.
 //!
 //! After a scrub, compactions continue normally. The corrupt file is kept under another name until the shard is opened
 //! without a gap, because an operator may want its bytes if no other replica has the rows.
@@ -32,10 +33,16 @@ use crate::store::format::edit::{Edit, GAPS, TableMeta};
 use crate::store::format::table::BlockHandle;
 use crate::store::format::{DAMAGED_SUFFIX, blob_name, table_name};
 use crate::store::table::Table;
+use crate::store::table::blobs::Blob;
 use crate::store::{Page, ReadError, Store};
 
-/// The minimum time between the two reads that confirm a corrupt block.
+/// The minimum time between the two scrubs that find a corrupt block.
 const REREAD_DELAY: Duration = Duration::from_secs(1);
+/// How often the second scrub reads the wrong bytes again before it gives them up. A short block has so few bits that
+/// two transient errors may flip the same one.
+const CONFIRMING_READS: usize = 3;
+/// The pause before each confirming read. It is short, because the compactions of the core wait meanwhile.
+const CONFIRMING_READ_DELAY: Duration = Duration::from_millis(100);
 /// How long a block that fails with an I/O error may take to become readable before it is given up.
 const IO_ERROR_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -44,6 +51,8 @@ struct BadPart {
     error: FileError,
     /// The checksum of the bytes that were read, or `None` if the disk has refused the read.
     checksum: Option<u32>,
+    /// The block that is bad, or that refers to the bad blob.
+    block: BlockHandle,
     /// The row of a blob, or `None` for a block.
     blob_row: Option<BlobRow>,
 }
@@ -51,7 +60,7 @@ struct BadPart {
 struct BlobRow {
     key: Vec<u8>,
     version: Version,
-    file: u64,
+    blob: Blob,
 }
 
 impl Store {
@@ -77,7 +86,9 @@ impl Store {
             false => REREAD_DELAY,
         };
         let now = self.rt.now();
-        if now.since(table.suspect_since(fingerprint(&damage), now)) < delay {
+        if now.since(table.suspect_since(fingerprint(&damage), now)) < delay
+            || !self.confirm_damage(table, &damage, pace).await?
+        {
             // The lane does not wait here. It retries the job after its backoff.
             return Err(JobError::Damaged(first.error.to_string()));
         }
@@ -86,6 +97,30 @@ impl Store {
             .await?;
         self.replace_corrupt_table(table, level, &damage, (copy, intact_rows))
             .await
+    }
+
+    /// Reads the parts with wrong bytes again, and returns true if every read returns the same bytes as before. Parts
+    /// that the disk refuses to read are left out, because they have been tried for `IO_ERROR_TIMEOUT`.
+    async fn confirm_damage(
+        &self,
+        table: &Table,
+        damage: &[BadPart],
+        pace: &Pace,
+    ) -> Result<bool, JobError> {
+        for _ in 0..CONFIRMING_READS {
+            self.rt.sleep(CONFIRMING_READ_DELAY).await;
+            for bad in damage.iter().filter(|bad| bad.checksum.is_some()) {
+                let read = match &bad.blob_row {
+                    Some(row) => row.blob.read_raw().await,
+                    None => table.read(bad.block.offset, bad.block.bytes as usize).await,
+                };
+                if checksum_of(&read) != bad.checksum {
+                    return Ok(false);
+                }
+                self.yield_if_due(pace).await?;
+            }
+        }
+        Ok(true)
     }
 
     /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
@@ -114,9 +149,14 @@ impl Store {
         let blocks = (0..).map_while(|number| table.index().handle(number));
         for handle in blocks.take_while(|_| goes_on()) {
             let read = table.read(handle.offset, handle.bytes as usize).await;
-            match check(read, |bytes| parse_and_verify(table, handle, &bytes)) {
+            match check(handle, read, |bytes| {
+                parse_and_verify(table, handle, &bytes)
+            }) {
                 Ok(_) if table.blob_files().is_empty() => {}
-                Ok(block) => self.find_bad_blobs(table, block, &mut damage, pace).await?,
+                Ok(block) => {
+                    self.find_bad_blobs(table, (handle, block), &mut damage, pace)
+                        .await?
+                }
                 Err(bad) => damage.push(*bad),
             }
             self.yield_if_due(pace).await?;
@@ -128,7 +168,7 @@ impl Store {
     async fn find_bad_blobs(
         &self,
         table: &Rc<Table>,
-        block: Rc<Block>,
+        (handle, block): (BlockHandle, Rc<Block>),
         damage: &mut Vec<BadPart>,
         pace: &Pace,
     ) -> Result<(), JobError> {
@@ -140,11 +180,12 @@ impl Store {
                 continue;
             }
             let blob = table.blob(&stored.entry);
-            if let Err(bad) = check(blob.read_raw().await, |bytes| blob.unpack(bytes)) {
+            let read = blob.read_raw().await;
+            if let Err(bad) = check(handle, read, |bytes| blob.unpack(bytes)) {
                 let blob_row = Some(BlobRow {
                     key: key.to_vec(),
                     version: stored.entry.version,
-                    file: blob.reference.file,
+                    blob,
                 });
                 damage.push(BadPart { blob_row, ..*bad });
             }
@@ -250,7 +291,8 @@ impl Store {
         table.erase_from(self.shared.cache());
         self.quarantine_table(meta.id).await;
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
-        for file in lost_rows.map(|row| row.file).collect::<BTreeSet<u64>>() {
+        let files: BTreeSet<u64> = lost_rows.map(|row| row.blob.reference.file).collect();
+        for file in files {
             // The file stays in use for its other values. The second name keeps it from garbage collection.
             let path = self.blob_dir.path_of(file);
             self.rt.link(&path, &quarantined(&path)).await.ok();
@@ -265,7 +307,9 @@ impl Store {
             damage[0]
                 .blob_row
                 .as_ref()
-                .map_or(table_name(meta.id), |row| blob_name(row.file)),
+                .map_or(table_name(meta.id), |row| blob_name(
+                    row.blob.reference.file
+                )),
         ));
         Ok(())
     }
@@ -357,17 +401,27 @@ impl BadPart {
 
 /// Parses the result of a read, or describes what is wrong with it.
 fn check<T>(
+    block: BlockHandle,
     read: Result<Vec<u8>, FileError>,
     parse: impl FnOnce(Vec<u8>) -> Result<T, FileError>,
 ) -> Result<T, Box<BadPart>> {
-    let checksum = read.as_ref().map_or(0, |bytes| crc32fast::hash(bytes));
+    let checksum = checksum_of(&read);
     read.and_then(parse).map_err(|error| {
         Box::new(BadPart {
-            checksum: error.io.is_none().then_some(checksum),
+            checksum: checksum.filter(|_| error.io.is_none()),
             error,
+            block,
             blob_row: None,
         })
     })
+}
+
+/// Returns the checksum of the bytes of a read: 0 if the file lacks them, and `None` after an I/O error.
+fn checksum_of(read: &Result<Vec<u8>, FileError>) -> Option<u32> {
+    match read {
+        Ok(bytes) => Some(crc32fast::hash(bytes)),
+        Err(error) => error.io.is_none().then_some(0),
+    }
 }
 
 /// Returns the name under which a corrupt file is kept.

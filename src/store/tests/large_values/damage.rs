@@ -71,6 +71,36 @@ fn a_flipped_bit_in_a_blob_costs_one_value_until_it_is_repaired() {
     });
 }
 
+/// The second scrub follows the first after a second, and then reads the wrong bytes three more times, 100 ms apart.
+#[test]
+fn a_block_or_a_blob_is_given_up_only_if_five_reads_find_the_same_bit_flipped() {
+    for extension in ["sst", "blob"] {
+        for (wrong_reads, lasts_ms) in [(2, 1050), (3, 1150), (4, 1250), (5, 1450)] {
+            with_shard(async |rt, world, mut shard| {
+                let (model, disk) = (shard.fill_with_values(10).await, world.disk(1));
+                let mut paths = disk.files().into_iter().map(|(path, _)| path);
+                let path = paths.find(|path| path.extension() == Some(extension.as_ref()));
+                let flip = || disk.flip(path.as_ref().unwrap(), 20, 1);
+                assert!(flip());
+                assert!(shard.entry(&key(0)).await.is_err());
+                while shard.shared.job_failures() == 0 {
+                    rt.sleep(Duration::from_millis(1)).await;
+                }
+                rt.sleep(Duration::from_millis(lasts_ms)).await;
+                // A table that has been given up has another name.
+                assert!(flip() || wrong_reads == 5);
+                rt.sleep(Duration::from_secs(30)).await;
+                let is_given_up = !shard.store.gaps().is_empty();
+                assert_eq!(is_given_up, wrong_reads == 5, "{extension}, {wrong_reads}");
+                if !is_given_up {
+                    assert!(shard.store.check_intact().is_ok());
+                    shard.assert_holds(&model).await;
+                }
+            });
+        }
+    }
+}
+
 #[test]
 fn a_corrupt_blob_is_found_although_nobody_reads_it() {
     with_shard(async |rt, world, mut shard| {
