@@ -1,9 +1,9 @@
 //! A cursor that reads a table in ascending or descending key order, with read-ahead.
 //!
 //! The first read covers only the expected rows, because many scans are short. Later reads fetch whole blocks: 32 KiB
-//! at first, doubling with every read up to 256 KiB. A scan that has come that far will probably continue, so from then
-//! on a forward cursor has the next read in flight while the previous one is consumed. `advance_in_block` never waits,
-//! so a merge steps through most entries without suspending:
+//! at first, doubling with every read up to 256 KiB. Most pages of a scan end within the first read of that size. From
+//! the second one on, a forward cursor has the next read in flight while the previous one is consumed.
+//! `advance_in_block` never waits, so a merge steps through most entries without suspending:
 //!
 //! ```text
 //! while let Some(head) = cursor.head() { ...; if !cursor.advance_in_block()? { cursor.advance().await?; } }
@@ -53,6 +53,8 @@ struct ReadAhead {
     bytes: Vec<u8>,
     /// Size of the next read.
     next_bytes: u64,
+    /// True if a read since the last seek has had the maximum size.
+    has_read_max: bool,
 }
 
 /// Rows with a total size up to this seldom extend into a second block.
@@ -73,6 +75,7 @@ impl TableCursor {
                 start: 0,
                 bytes: Vec::new(),
                 next_bytes: 0,
+                has_read_max: false,
             },
             next: None,
         }
@@ -100,6 +103,7 @@ impl TableCursor {
     /// Starts a seek. If the block is cached, the processor prefetches it while other cursors start their seeks.
     pub(in crate::store) fn start_seek(&mut self, key: &[u8]) {
         self.ahead.next_bytes = self.first_bytes;
+        self.ahead.has_read_max = false;
         self.next = None;
         self.number = match self.preceding {
             None => self.table.index().find(key),
@@ -264,12 +268,14 @@ impl TableCursor {
             }
         };
         let end = start + bytes.len() as u64;
-        let is_long = self.ahead.next_bytes >= AHEAD_BYTES_MAX && self.preceding.is_none();
+        let is_long = self.ahead.has_read_max && self.preceding.is_none();
+        let has_read_max = self.ahead.next_bytes >= AHEAD_BYTES_MAX;
         let next_bytes = (self.ahead.next_bytes * 2).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX);
         self.ahead = ReadAhead {
             start,
             bytes,
             next_bytes,
+            has_read_max,
         };
         if is_long {
             self.begin_next(end);
@@ -439,6 +445,31 @@ mod tests {
                     cursor.advance().await.unwrap();
                 }
                 assert_eq!(world.disk(0).ops() - before, 1, "{count} rows from {from}");
+            }
+        });
+    }
+
+    #[test]
+    fn a_page_of_a_scan_starts_no_read_that_it_does_not_use() {
+        let world = World::new(8);
+        let rt = world.boot(0, 1).remove(0);
+        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
+        let state = State::Live { value, text: false };
+        let entry = Entry { version, state };
+        let rows: Rows = (0..10_000u32)
+            .map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false)))
+            .collect();
+        let path = Path::new("/t.sst");
+        world.run(&rt, async {
+            let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
+            let table = Table::open(&rt, path, 0, meta).await.unwrap();
+            let mut cursor = table.cursor(None);
+            cursor.seek(b"").await.unwrap();
+            for is_reading_ahead in [false, true] {
+                for _ in 0..3500 {
+                    cursor.advance().await.unwrap();
+                }
+                assert_eq!(cursor.next.is_some(), is_reading_ahead);
             }
         });
     }
