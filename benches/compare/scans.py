@@ -13,7 +13,8 @@ from settings import Settings
 
 BATCH_ITEMS = 1000
 NEWEST_ROWS = 10
-# A scan that takes longer than this is measured only once.
+# A scan that takes longer than this is measured only once. So is the first scan after the deletions, because it fills
+# the block cache for its repetitions.
 SLOW_S = 1.0
 ROUND = "200ms"
 VALKEY_REQUESTS = 2000
@@ -92,7 +93,7 @@ class Queue:
                 took = time.monotonic() - began
                 if list(json.loads(body)) != [key(number) for number in jobs]:
                     raise Failed(f"{path} returned the wrong rows")
-                if took > SLOW_S:
+                if took > SLOW_S or figure == AT_ONCE:
                     self.results.add(self.server, name, took * 1000)
                 else:
                     paths[name] = path
