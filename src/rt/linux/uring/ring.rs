@@ -48,6 +48,9 @@ const SUBMISSION_ENTRIES: u32 = 64;
 const COMPLETION_ENTRIES: u32 = (2 * DURABLE_WRITES_MAX + OTHER_TRANSFERS_MAX) as u32;
 /// A loop that has not polled for this long counts as absent.
 const LOOP_TIMEOUT: Duration = Duration::from_millis(10);
+/// A durable write of this length is submitted at once. Its writers wait for the disk rather than for the CPU, so the
+/// disk should not be idle while the loop responds to the writers of the previous group.
+const LONG_DURABLE_WRITE_BYTES: usize = 16 << 10;
 /// Marks a flush in the user data of an entry. The other bits are the transfer's ticket, which never has this one.
 const FLUSH: u64 = 1 << 31;
 
@@ -187,10 +190,12 @@ impl Ring {
     fn begin(&self, transfer: Transfer) -> Awaited<'_> {
         let mut inner = self.inner.borrow_mut();
         let lane = transfer.operation.lane();
+        let is_urgent = matches!(transfer.operation, Operation::DurableWrite { .. })
+            && transfer.buf.len() >= LONG_DURABLE_WRITE_BYTES;
         let ticket = inner.transfers.insert(transfer);
         inner.lanes[lane].backlog.push_back(ticket);
         drop(inner);
-        if !self.is_loop_active.get() {
+        if is_urgent || !self.is_loop_active.get() {
             self.submit();
         }
         self.idle_reaper.take().into_iter().for_each(Waker::wake);
