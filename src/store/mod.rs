@@ -116,6 +116,8 @@ pub struct Store {
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
+    /// True while the manifest edit that closes a gap is being written.
+    is_closing_gap: Cell<bool>,
 }
 
 /// The state that readers see. Every change is made without an await point, so readers never see part of one.

@@ -349,6 +349,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
             store.admission.log_space_state();
             store.scheduler.freeze_for_tombstones(&store);
             store.scheduler.schedule_verification(&store);
+            store.close_overwritten_gaps().await;
             store.shrink_if_idle().await;
             store.replenish_reserve().await;
             if is_stale_check_due {

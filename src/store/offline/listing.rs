@@ -81,8 +81,9 @@ fn known_gap(tree: &ShardFiles, gap: &TableMeta) -> Damage {
         from: gap.smallest.clone(),
         to,
     };
-    let why = "a block of this table was lost while the node ran";
-    let lost = Lost::Entries { keys, count: None };
+    let why = "a block or a large value of this table was lost while the node ran";
+    let count = (gap.smallest == gap.largest).then_some(1);
+    let lost = Lost::Entries { keys, count };
     tree.damage(&tree.table(gap.id), 0, why, lost)
 }
 

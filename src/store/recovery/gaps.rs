@@ -6,6 +6,7 @@
 //!
 //! Gaps are created by scrubbing a table and by resetting a shard. The manifest lists them beside the tables
 //! ([`GAPS`](super::format::edit::GAPS)). The node closes a gap when it has fetched the range from all other replicas.
+//! A gap of one key also closes when that key has been written again.
 
 use crate::base::injected_bugs;
 use crate::base::injected_bugs::Bug;

@@ -105,6 +105,7 @@ impl Store {
             is_writable: Cell::new(false),
             wal_ended: Cell::new(false),
             closing: Cell::new(false),
+            is_closing_gap: Cell::new(false),
             options,
         });
         store

@@ -15,7 +15,7 @@
 //! After a scrub, compactions continue normally. The corrupt file is kept under another name until the shard is opened
 //! without a gap, because an operator may want its bytes if no other replica has the rows.
 //!
-//! Fetching the lost rows, and deciding when a gap may be closed, is done in `node/repair/range_repair.rs`.
+//! Fetching the lost rows, and deciding when they are complete, is done in `node/repair/range_repair.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::gaps;
+use crate::base::hash::KeyHash;
 use crate::base::version::Version;
 use crate::store::compaction::job::JobError;
 use crate::store::compaction::new_tables::NewTables;
@@ -344,10 +345,27 @@ impl Store {
         }
     }
 
+    /// Closes the gaps of single keys that have been written or deleted since, so that their lost rows no longer
+    /// matter. After an error the gap stays open until the next call.
+    pub(crate) async fn close_overwritten_gaps(&self) {
+        let gaps = self.gaps().into_iter();
+        for gap in gaps.filter(|gap| gap.smallest == gap.largest && self.is_writable.get()) {
+            let key = &gap.smallest;
+            let found = self.version_from_disk(key, KeyHash::of(key)).await;
+            if found.is_ok_and(|version| version > Some(gap.max_version)) {
+                self.close_gap(gap.id).await.ok();
+            }
+        }
+    }
+
     /// Closes a gap whose rows have been fetched from elsewhere or are given up. After an error the gap stays open.
     pub async fn close_gap(&self, id: u64) -> Result<(), String> {
         if self.closing.get() || !self.gaps().iter().any(|gap| gap.id == id) {
             return Ok(());
+        }
+        // Removing one gap twice would contradict the manifest, which is fatal.
+        if self.is_closing_gap.replace(true) {
+            return Err("a gap is already being closed".to_owned());
         }
         self.scheduler.job_started();
         let edit = Edit {
@@ -358,6 +376,7 @@ impl Store {
         if committed.is_ok() {
             self.state.borrow_mut().gaps.remove(id);
         }
+        self.is_closing_gap.set(false);
         self.scheduler.job_ended();
         committed.map_err(|error| match error {
             JobError::Manifest(why) => {

@@ -49,4 +49,11 @@ fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes:
     node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);
     assert!(read(lost[0]).ends_with("new"));
     assert!((0..keys).all(|at| read(at).starts_with("200 ")));
+    // The range of a lost block may have held other keys, but that of a lost large value has only one.
+    node.world.run_for(Duration::from_secs(15));
+    let count = node.client(async |client| client.request(&get("/scan?count=true")).await);
+    for response in [health(), count] {
+        let is_repaired = response.starts_with("200 ");
+        assert_eq!(is_repaired, extension == "blob", "{response}");
+    }
 }

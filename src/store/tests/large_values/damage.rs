@@ -1,6 +1,7 @@
 //! Tests of corrupt and missing blob files, in a running shard and in the offline tools.
 
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
@@ -108,6 +109,24 @@ fn a_corrupt_blob_is_found_although_nobody_reads_it() {
         assert!(world.disk(1).flip(&blob_files(&world.disk(1))[0].0, 0, 1));
         rt.sleep(Duration::from_secs(400)).await;
         assert_eq!(shard.store.gaps().len(), 1);
+    });
+}
+
+#[test]
+fn deleting_a_corrupt_large_value_closes_its_gap() {
+    with_shard(async |rt, world, mut shard| {
+        fill_and_flip(world, &mut shard).await;
+        assert!(shard.entry(&key(1)).await.is_err());
+        rt.sleep(Duration::from_secs(30)).await;
+        assert_eq!(shard.store.gaps().len(), 1, "an older value is no repair");
+        shard.write(&[("key0001", None)]).await;
+        // Two attempts at once, as when range repair closes the same gap.
+        let store = Rc::clone(&shard.store);
+        rt.spawn(async move { store.close_overwritten_gaps().await });
+        shard.store.close_overwritten_gaps().await;
+        rt.sleep(Duration::from_secs(1)).await;
+        assert_eq!(shard.shared.completions().failure(), None);
+        assert_eq!(shard.keys(ScanRange::default(), 500).await.len(), 99);
     });
 }
 
