@@ -32,7 +32,7 @@ impl Store {
         let (current, line) = initial_current(shard);
         rt.replace(&to.join(current), &line).await?;
         let found = RecoveredManifest::read(rt, &dir, Owner { node, shard }).await;
-        let found = found.map_err(|error| io::Error::other(error.to_string()))?;
+        let found = found.map_err(|failed| io::Error::other(failed.error.to_string()))?;
         self.flush_acknowledged().await?;
         if !self.state.borrow().gaps.is_empty() {
             let why =

@@ -18,6 +18,32 @@ pub struct FileError {
     pub why: String,
 }
 
+/// An error in loading a file that a shard needs in order to open, with a checksum of the bytes that were rejected.
+#[derive(Debug)]
+pub(crate) struct LoadError {
+    pub(crate) error: FileError,
+    /// The checksum of the rejected bytes, as they were read. It is 0 if the error does not depend on any bytes, as for
+    /// a file with the wrong length, and `None` if the file may be intact.
+    pub(crate) checksum: Option<u32>,
+}
+
+impl LoadError {
+    /// Wraps an error after which the file may be intact, whatever its kind.
+    pub(crate) fn inconclusive(error: FileError) -> LoadError {
+        let checksum = None;
+        LoadError { error, checksum }
+    }
+
+    /// Returns a number that is the same for two errors only if they were found at the same place and in the same
+    /// bytes, or `None` if the file may be intact.
+    pub(crate) fn fingerprint(&self) -> Option<u32> {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&self.checksum?.to_le_bytes());
+        hasher.update(self.error.to_string().as_bytes());
+        Some(hasher.finalize())
+    }
+}
+
 impl FileError {
     pub(crate) fn corrupt(file: &Path, offset: u64, why: impl Into<String>) -> FileError {
         FileError {
@@ -47,6 +73,14 @@ impl FileError {
         ))
     }
 
+    /// Adds the checksum of the bytes in which this error was found.
+    pub(crate) fn found_in(self, bytes: &[u8]) -> LoadError {
+        LoadError {
+            checksum: self.io.is_none().then(|| crc32fast::hash(bytes)),
+            error: self,
+        }
+    }
+
     /// Makes the path relative to the data directory `dir`. Such a path is short, and still names the shard.
     pub(crate) fn relative_to(mut self, dir: &Path) -> FileError {
         if let Ok(short) = self.file.strip_prefix(dir) {
@@ -69,6 +103,18 @@ impl fmt::Display for FileError {
 }
 
 impl std::error::Error for FileError {}
+
+impl From<FileError> for LoadError {
+    fn from(error: FileError) -> LoadError {
+        error.found_in(&[])
+    }
+}
+
+impl From<LoadError> for FileError {
+    fn from(failed: LoadError) -> FileError {
+        failed.error
+    }
+}
 
 impl From<FileError> for ReadError {
     fn from(error: FileError) -> ReadError {

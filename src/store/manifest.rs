@@ -27,7 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::task::{Poll, Waker};
 
-use super::error::FileError;
+use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
     BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, Header, Kind, Log,
@@ -104,7 +104,7 @@ impl RecoveredManifest {
         rt: &Rt,
         dir: &Path,
         owner: Owner,
-    ) -> Result<RecoveredManifest, FileError> {
+    ) -> Result<RecoveredManifest, LoadError> {
         let current = current(rt, dir).await?;
         let names = rt.list(dir).await.map_err(FileError::io(dir))?;
         let ids: Vec<u64> = names.iter().filter_map(|name| manifest_id(name)).collect();
@@ -485,12 +485,12 @@ async fn discard(rt: &Rt, path: &Path) {
 }
 
 /// Returns the id of the manifest that CURRENT names, or `None` if the shard has never been opened.
-async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, FileError> {
+async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, LoadError> {
     let path = dir.join(CURRENT);
     let bytes = match rt.read_file(&path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let why = "the file is missing; it was made with the data directory, so files of this shard are lost";
-            return Err(FileError::corrupt(&path, 0, why));
+            return Err(FileError::corrupt(&path, 0, why).into());
         }
         read => read.map_err(FileError::io(&path))?,
     };
@@ -504,7 +504,7 @@ async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, FileError> {
         .and_then(manifest_id);
     match id {
         Some(id) => Ok(Some(id)),
-        None => Err(FileError::corrupt(&path, 0, "it does not name a manifest")),
+        None => Err(FileError::corrupt(&path, 0, "it does not name a manifest").found_in(&bytes)),
     }
 }
 
@@ -515,7 +515,7 @@ async fn check_shard_is_empty(
     dir: &Path,
     owner: Owner,
     ids: &[u64],
-) -> Result<(), FileError> {
+) -> Result<(), LoadError> {
     for (below, is_data) in [
         ("sst", table_id as fn(&str) -> Option<u64>),
         ("wal", segment_id),
@@ -527,39 +527,45 @@ async fn check_shard_is_empty(
         };
         if names.iter().any(|name| is_data(name).is_some()) {
             let why = "CURRENT says that the shard is new, but there is data here";
-            return Err(FileError::corrupt(&below, 0, why));
+            return Err(FileError::corrupt(&below, 0, why).into());
         }
     }
     for id in ids {
         let state = read(rt, dir, owner, *id).await?;
         if !state.tables.is_empty() || state.flushed_seq > 0 {
             let why = "CURRENT says that the shard is new, but this manifest lists data";
-            return Err(FileError::corrupt(&dir.join(manifest_name(*id)), 0, why));
+            return Err(FileError::corrupt(&dir.join(manifest_name(*id)), 0, why).into());
         }
     }
     Ok(())
 }
 
-/// Reads the manifest with this id, validates its header, and replays it.
+/// Reads the manifest with this id.
 pub(super) async fn read(
     rt: &Rt,
     dir: &Path,
     owner: Owner,
     id: u64,
-) -> Result<Contents, FileError> {
+) -> Result<Contents, LoadError> {
     let path = dir.join(manifest_name(id));
-    let corrupt = |offset: u64, why: &str| FileError::corrupt(&path, offset, why);
     let file = match rt.read_file(&path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(corrupt(0, "CURRENT names this manifest, but it is missing"));
+            let why = "CURRENT names this manifest, but it is missing";
+            return Err(FileError::corrupt(&path, 0, why).into());
         }
         file => file.map_err(FileError::io(&path))?,
     };
-    let header = match Header::decode(Log::Manifest, owner, &file) {
+    parse(&path, &file, owner, id).map_err(|error| error.found_in(&file))
+}
+
+/// Validates the header of a manifest, and replays its edits.
+fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, FileError> {
+    let corrupt = |offset: u64, why: &str| FileError::corrupt(path, offset, why);
+    let header = match Header::decode(Log::Manifest, owner, file) {
         Ok(header) => header,
         Err(BadHeader::UnknownFormat(format)) => {
             let why = format!("format {format} is unknown; this program reads formats 1 to 3");
-            return Err(FileError::from_newer_version(&path, &why));
+            return Err(FileError::from_newer_version(path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
             let (shard, node) = (owner.shard, owner.node);
@@ -576,7 +582,7 @@ pub(super) async fn read(
             "the file's name or length does not match its header",
         ));
     }
-    replay(&path, &file, header)
+    replay(path, file, header)
 }
 
 /// Replays the edits of one manifest.

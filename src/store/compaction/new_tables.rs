@@ -151,7 +151,8 @@ impl Store {
         let path = self.dir.join("sst").join(table_name(meta.id));
         let table =
             Table::open_sharing(&self.rt, &path, (self.options.shard, &self.blob_dir), meta)
-                .await?;
+                .await
+                .map_err(|failed| failed.error)?;
         table.open_blob_files().await?;
         Ok(table)
     }

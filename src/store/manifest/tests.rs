@@ -297,8 +297,8 @@ fn corruption_is_detected_or_harmless() {
     let check =
         |what: &str| match world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), OWNER)) {
             Ok(found) => assert_eq!(found.contents, expected(3, 3), "{what}"),
-            Err(error) if error.io.is_none() => {}
-            Err(error) => panic!("{what}: {error}"),
+            Err(failed) if failed.error.io.is_none() => {}
+            Err(failed) => panic!("{what}: {}", failed.error),
         };
     for (path, intact) in names.iter().zip(&intact) {
         let bytes = (0..intact.len().min(10 * PAGE)).filter(|byte| byte % PAGE < 160);
@@ -352,5 +352,5 @@ fn the_manifest_of_another_shard_is_refused() {
     world.run(&rt, open(&rt)).map(|_| ()).unwrap();
     let other = Owner { shard: 2, ..OWNER };
     let refused = world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), other));
-    assert!(refused.is_err_and(|why| why.to_string().contains("belongs to shard 1")));
+    assert!(refused.is_err_and(|failed| failed.error.why.contains("belongs to shard 1")));
 }

@@ -103,6 +103,7 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
     for (level, meta) in listed.into_values() {
         let path = tree.path("sst").join(table_name(meta.id));
         let table = Table::open_sharing(rt, &path, (shard, &blob_dir), meta).await;
+        let table = table.map_err(FileError::from);
         tables.push((level, table.map_err(with_data_dir(tree))?));
     }
     let mut log = Memtable::default();

@@ -94,7 +94,8 @@ pub(super) async fn read(
     damages: &mut Vec<Damage>,
 ) -> Result<Listing, FileError> {
     let dir = tree.path("");
-    let error = match RecoveredManifest::read(rt, &dir, tree.owner).await {
+    let found = RecoveredManifest::read(rt, &dir, tree.owner).await;
+    let error = match found.map_err(FileError::from) {
         Ok(read) => return Ok(Listing::certain(tree, &read.contents, damages)),
         Err(error) if is_access_error(&error) => return Err(error),
         Err(error) => error.relative_to(&tree.dir),

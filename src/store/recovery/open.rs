@@ -17,7 +17,7 @@ use crate::rt::Rt;
 use crate::store::blob::BlobDir;
 use crate::store::blob::live::LiveBlobs;
 use crate::store::compaction::scheduler::Scheduler;
-use crate::store::error::FileError;
+use crate::store::error::{FileError, LoadError};
 use crate::store::format::edit::TableMeta;
 use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, blob_id, shard_dir, table_id, table_name};
 use crate::store::levels::Levels;
@@ -42,14 +42,14 @@ impl Store {
     ) -> Result<(Rc<Store>, Opened), OpenError> {
         let data_dir = options.dir.clone();
         let opened = Store::recover(rt, options, shared).await;
-        opened.map_err(|error| error.relative_to(&data_dir).into())
+        opened.map_err(|failed| failed.error.relative_to(&data_dir).into())
     }
 
     pub(super) async fn recover(
         rt: &Rt,
         options: Options,
         shared: &Rc<Shared>,
-    ) -> Result<(Rc<Store>, Opened), FileError> {
+    ) -> Result<(Rc<Store>, Opened), LoadError> {
         let dir = options.dir.join(shard_dir(options.shard));
         let (disk, shards) = (rt.space(&dir), shared.shards_on_disk());
         let (options, started_at) = (disk_space::fit_to_disk(options, disk, shards), rt.now());
@@ -108,9 +108,9 @@ impl Store {
             is_closing_gap: Cell::new(false),
             options,
         });
-        store
-            .become_writable_when_possible(resume, unapplied_wal)
-            .await?;
+        // All files have been read intact once, so a later error does not show that a file is corrupt.
+        let writable = store.become_writable_when_possible(resume, unapplied_wal);
+        writable.await.map_err(LoadError::inconclusive)?;
         Ok((store, opened))
     }
 }
@@ -159,7 +159,7 @@ async fn open_tables(
     dir: &Path,
     shard: (u16, &Rc<BlobDir>),
     listed: &BTreeMap<u64, (u8, TableMeta)>,
-) -> Result<Vec<(u8, Rc<Table>)>, FileError> {
+) -> Result<Vec<(u8, Rc<Table>)>, LoadError> {
     check_levels_disjoint(dir, listed)?;
     let mut tables = Vec::new();
     for (level, meta) in listed.values() {

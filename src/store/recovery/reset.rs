@@ -18,7 +18,6 @@ use std::rc::Rc;
 use super::gaps::Gaps;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::rt::file::Mode;
 use crate::store::error::FileError;
 use crate::store::format::edit::{Edit, GAPS};
 use crate::store::format::{CURRENT, DAMAGED_SUFFIX, NO_MANIFEST, Owner, current_line, shard_dir};
@@ -27,14 +26,12 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{OpenError, Opened, Store};
 
-/// Bytes of a damaged file that are read at a time.
-const CHUNK_BYTES: u64 = 1 << 20;
-
 /// The reason why another attempt to open a shard has failed.
 #[derive(Debug)]
 pub struct ReopenError {
     pub why: String,
-    /// A checksum of the corrupt file as it was read. `None` means an I/O error, so the file may be intact.
+    /// A checksum of the error and of the wrong bytes that this attempt has read. `None` means that the file may be
+    /// intact, as after an I/O error.
     pub sign: Option<u32>,
 }
 
@@ -48,12 +45,9 @@ impl Store {
         let data_dir = options.dir.clone();
         match Store::recover(rt, options, shared).await {
             Ok(opened) => Ok(opened),
-            Err(error) => Err(ReopenError {
-                sign: match error.io {
-                    None => file_checksum(rt, &error.file).await.ok(),
-                    Some(_) => None,
-                },
-                why: error.relative_to(&data_dir).to_string(),
+            Err(failed) => Err(ReopenError {
+                sign: failed.fingerprint(),
+                why: failed.error.relative_to(&data_dir).to_string(),
             }),
         }
     }
@@ -149,22 +143,4 @@ async fn prepare(
     written.map_err(|error| match error {
         AppendError::Unwritten(error) | AppendError::Unknown(error) => failed(error),
     })
-}
-
-/// Returns a checksum of the file's current content on disk.
-async fn file_checksum(rt: &Rt, path: &Path) -> io::Result<u32> {
-    let file = match rt.open(path, Mode::Read).await {
-        // A missing file is corruption that does not change by itself, so it gets a fixed checksum.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        file => file?,
-    };
-    let mut hasher = crc32fast::Hasher::new();
-    let mut at = 0;
-    while at < file.len() {
-        let count = CHUNK_BYTES.min(file.len() - at);
-        hasher.update(&file.read_at(at, count as usize).await?);
-        at += count;
-        rt.yield_now().await;
-    }
-    Ok(hasher.finalize())
 }

@@ -27,7 +27,7 @@ use self::cursor::TableCursor;
 use self::liveness::BlockExpiries;
 use super::blob::{BlobDir, BlobFile};
 use super::compaction::in_flight::InFlight;
-use super::error::FileError;
+use super::error::{FileError, LoadError};
 use super::format::blob::decode_file_list;
 use super::format::block::Block;
 use super::format::bloom::Filter;
@@ -98,23 +98,21 @@ struct Tail {
 }
 
 impl Tail {
-    async fn read(file: &ReadHandle, meta: &TableMeta, name: &Path) -> Result<Tail, FileError> {
+    async fn read(file: &ReadHandle, meta: &TableMeta, name: &Path) -> Result<Tail, LoadError> {
         let failed = |error| FileError::io(name)(error);
         let damaged = |offset, why| damaged_file(name, offset, why);
         let bytes = file.len();
         if bytes != meta.bytes || bytes < FOOTER_BYTES as u64 {
-            return Err(damaged(
-                bytes,
-                Corrupt("the file's length does not match the manifest"),
-            ));
+            let why = Corrupt("the file's length does not match the manifest");
+            return Err(damaged(bytes, why).into());
         }
         let footer_at = bytes - FOOTER_BYTES as u64;
         let tail_at = bytes.saturating_sub(TAIL_BYTES);
         let tail = file.read_at(tail_at, (bytes - tail_at) as usize).await;
         let mut tail = tail.map_err(failed)?;
         let page = tail.split_off((footer_at - tail_at) as usize);
-        let (footer, file_list) =
-            Footer::decode_any(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why))?;
+        let (footer, file_list) = Footer::decode_any(&page, meta.id, bytes)
+            .map_err(|why| damaged(footer_at, why).found_in(&page))?;
         let start = footer.index.offset.min(tail_at);
         if start < tail_at {
             let head = file.read_at(start, (tail_at - start) as usize).await;
@@ -149,7 +147,7 @@ impl Table {
         meta: TableMeta,
     ) -> Result<Rc<Table>, FileError> {
         let blob_dir = BlobDir::new(rt, path.parent().unwrap_or(path), shard);
-        Table::open_sharing(rt, path, (shard, &blob_dir), meta).await
+        Ok(Table::open_sharing(rt, path, (shard, &blob_dir), meta).await?)
     }
 
     /// Like [`Table::open`], but the table shares its blob files with the other tables of `blob_dir`.
@@ -158,9 +156,8 @@ impl Table {
         path: &Path,
         (shard, blob_dir): (u16, &Rc<BlobDir>),
         meta: TableMeta,
-    ) -> Result<Rc<Table>, FileError> {
+    ) -> Result<Rc<Table>, LoadError> {
         let name = relative_path(shard, meta.id);
-        let damaged = |offset, why| damaged_file(&name, offset, why);
         let file = rt.open_reader(path).await.map_err(FileError::io(&name))?;
         let Tail {
             footer,
@@ -168,6 +165,7 @@ impl Table {
             start,
             bytes: tail,
         } = Tail::read(&file, &meta, &name).await?;
+        let damaged = |offset, why| damaged_file(&name, offset, why).found_in(&tail);
         let payload = |handle: BlockHandle, kind| {
             let from = (handle.offset - start) as usize;
             let block = tail.get(from..from + handle.bytes as usize);

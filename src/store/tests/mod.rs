@@ -27,6 +27,7 @@ mod full_disk;
 mod large_values;
 mod long_groups;
 mod offline_salvage;
+mod reopening;
 mod row_meta;
 mod scans;
 mod table_boundaries;

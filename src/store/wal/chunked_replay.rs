@@ -15,7 +15,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
-use crate::store::error::FileError;
+use crate::store::error::{FileError, LoadError};
 use crate::store::format::frame::{Header, Log};
 use crate::store::format::log_reader::LogReader;
 use crate::store::format::record::Ops;
@@ -45,7 +45,7 @@ impl State {
         owner: Owner,
         flushed_seq: u64,
         memtable_bytes: u64,
-    ) -> Result<(Replayed, Option<UnappliedWal>), FileError> {
+    ) -> Result<(Replayed, Option<UnappliedWal>), LoadError> {
         let mut group = flushed_seq;
         let mut unapplied: Option<UnappliedWal> = None;
         let mut apply = |seq, op: Row<'_>| {
@@ -69,7 +69,7 @@ impl State {
                 None => self.insert(op, seq),
             }
         };
-        let replayed = replay::replay(rt, wal_dir, owner, flushed_seq, &mut apply).await?;
+        let replayed = replay::load(rt, wal_dir, owner, flushed_seq, &mut apply).await?;
         if let Some(rest) = &mut unapplied {
             let files = replayed.resume.old_segments.iter();
             let files = files.filter(|file| file.last_seq > rest.after);

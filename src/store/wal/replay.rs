@@ -23,7 +23,7 @@ use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
-use crate::store::error::FileError;
+use crate::store::error::{FileError, LoadError};
 use crate::store::format::frame::{BadHeader, Header, Log, claims_group};
 use crate::store::format::log_reader::{End, LogReader};
 use crate::store::format::record::Ops;
@@ -97,18 +97,30 @@ pub async fn replay(
     flushed_seq: u64,
     apply: &mut dyn FnMut(u64, Row<'_>),
 ) -> Result<Replayed, FileError> {
+    Ok(load(rt, dir, owner, flushed_seq, apply).await?)
+}
+
+/// Like [`replay`], but an error comes with the checksum of the bytes in which it was found.
+pub(super) async fn load(
+    rt: &Rt,
+    dir: &Path,
+    owner: Owner,
+    flushed_seq: u64,
+    apply: &mut dyn FnMut(u64, Row<'_>),
+) -> Result<Replayed, LoadError> {
     let files = open_segments(rt, dir).await?;
-    let mut found = Vec::new();
+    let (mut found, mut header_pages) = (Vec::new(), Vec::new());
     for file in &files {
-        let seen = SegmentProbe::read(file, owner).await;
+        let seen = SegmentProbe::read(file, owner, &mut header_pages).await;
         found.push(seen.map_err(FileError::io(&file.path))?);
     }
     let steps = plan_replay(&found, flushed_seq).map_err(|bad| {
         let path = files.get(bad.file).map_or(dir, |file| &file.path);
-        match found.get(bad.file).map(|file| file.header) {
+        let error = match found.get(bad.file).map(|file| file.header) {
             Some(Err(BadHeader::UnknownFormat(_))) => FileError::from_newer_version(path, &bad.why),
             _ => FileError::corrupt(path, 0, bad.why),
-        }
+        };
+        error.found_in(&header_pages)
     })?;
     let mut replayed = Replayed {
         entries: 0,
@@ -180,7 +192,7 @@ async fn replay_segment(
     flushed_seq: u64,
     apply: &mut dyn FnMut(u64, Row<'_>),
     replayed: &mut Replayed,
-) -> Result<(), FileError> {
+) -> Result<(), LoadError> {
     let corrupt = |offset, why: &str| FileError::corrupt(&file.path, offset, why);
     let mut last_seq = step.limit;
     if !step.is_flushed {
@@ -207,7 +219,8 @@ async fn replay_segment(
         }
         let end = reader.end();
         if let Some(why) = step.end_error(end, reader.next_seq()) {
-            return Err(corrupt(reader.at(), why));
+            let rest = bytes.get(reader.at() as usize..).unwrap_or_default();
+            return Err(corrupt(reader.at(), why).found_in(rest));
         }
         replayed.torn_tail |= end == End::Torn;
         last_seq = reader.next_seq() - 1;
@@ -236,13 +249,18 @@ struct SegmentProbe {
 }
 
 impl SegmentProbe {
-    /// Reads the header page. If that is not a valid header, the rest of the file is searched too, to distinguish an
-    /// unused segment from a used one that has lost its header.
-    async fn read(file: &SegmentFile, owner: Owner) -> io::Result<SegmentProbe> {
+    /// Reads the header page, and appends it to `header_pages`. If the page is not a valid header, the rest of the file
+    /// is searched too, to distinguish an unused segment from a used one that has lost its header.
+    async fn read(
+        file: &SegmentFile,
+        owner: Owner,
+        header_pages: &mut Vec<u8>,
+    ) -> io::Result<SegmentProbe> {
         let bytes = file.file.len();
         let page = file
             .read_chunk(0, bytes.min(DISK_PAGE_BYTES as u64))
             .await?;
+        header_pages.extend_from_slice(&page);
         let header = Header::decode(Log::Wal, owner, &page);
         let (mut claims, mut at) = (false, 0);
         while header.is_err() && !claims && at < bytes {

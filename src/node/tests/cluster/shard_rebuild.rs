@@ -118,6 +118,29 @@ fn a_shard_that_does_not_open_is_rebuilt_from_other_replicas() {
     }
 }
 
+/// Wrong bytes that change between the attempts point to a cable or the memory, so the shard keeps its rows, which no
+/// other replica may have.
+#[test]
+fn a_shard_whose_table_reads_differently_each_time_is_not_reset() {
+    let cluster = filled(1);
+    let disk = cluster.world.disk(ip_of(A));
+    let (table, bytes) = files(&cluster, A, ".sst").remove(0);
+    let flip = |from_end: u64| assert!(disk.flip(&table, bytes - from_end, 1));
+    flip(1);
+    cluster.boot(A);
+    assert!(cluster.logged(A, "shard 1 is closed and"));
+    for second in 1..40 {
+        cluster.world.run_for(Duration::from_secs(1));
+        assert!(!cluster.logged(A, "is kept as"), "after {second} s");
+        flip(second);
+        flip(second + 1);
+    }
+    flip(40);
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    assert!(cluster.logged(A, "shard 1 is open again"));
+    assert!(!cluster.logged(A, "is kept as"));
+}
+
 /// One of the replicas that must rebuild the shard has a corrupt block itself, which is detected before or during the
 /// rebuild.
 #[test]

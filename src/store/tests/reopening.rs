@@ -1,0 +1,89 @@
+//! Tests of further attempts to open a shard. Two attempts have the same sign only if they read the same wrong bytes.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use super::{TestShard, options, world};
+use crate::base::limits::DISK_PAGE_BYTES;
+use crate::rt::sim::World;
+use crate::store::Store;
+use crate::store::format::table::{FOOTER_BYTES, Footer};
+use crate::store::format::table_id;
+use crate::store::shared::Shared;
+
+/// Returns a world with a closed shard that has one table, and one write that is only in the WAL.
+fn closed_shard() -> World {
+    let world = world(3);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options(), 0).await;
+        shard.write(&[("a", Some("1"))]).await;
+        shard.store.flush().await;
+        shard.write(&[("b", Some("2"))]).await;
+        shard.store.close().await;
+    });
+    world
+}
+
+/// Tries to open the shard in a new process. Returns the sign of the failure, or `None` if the shard opens.
+fn attempt(world: &World) -> Option<u32> {
+    world.kill(1);
+    let rt = &world.boot(1, 1).remove(0);
+    world.run(rt, async {
+        let shared = Shared::new(rt, 0, Rc::new(|_: &str| {}));
+        match Store::open_again(rt, options(), &shared).await {
+            Ok((store, _)) => {
+                store.close().await;
+                None
+            }
+            Err(failed) => Some(failed.sign.expect(&failed.why)),
+        }
+    })
+}
+
+#[test]
+fn the_sign_of_a_failed_attempt_follows_the_wrong_bytes_in_every_kind_of_file() {
+    let world = closed_shard();
+    let disk = world.disk(1);
+    let mut places = Vec::new();
+    for (path, bytes) in disk.files() {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        let content = disk.read(&path).unwrap();
+        // The groups of a log begin after its header page, and a segment that was never used has none.
+        let first_group = content.get(DISK_PAGE_BYTES..2 * DISK_PAGE_BYTES);
+        let has_group = first_group.is_some_and(|page| page.iter().any(|byte| *byte != 0));
+        let offsets = if let Some(id) = table_id(name) {
+            let page = &content[content.len() - FOOTER_BYTES..];
+            let footer = Footer::decode(page, id, bytes).unwrap();
+            vec![bytes - 1, footer.index.offset]
+        } else if name == "CURRENT" {
+            vec![3]
+        } else if has_group && (name.starts_with("MANIFEST") || name.ends_with(".wal")) {
+            vec![20, DISK_PAGE_BYTES as u64 + 20]
+        } else {
+            continue;
+        };
+        places.extend(offsets.into_iter().map(|at| (path.clone(), at)));
+    }
+    assert_eq!(places.len(), 7, "{places:?}");
+    for (path, at) in places {
+        let signs = [1, 1, 2].map(|mask| {
+            assert!(disk.flip(&path, at, mask));
+            let sign = attempt(&world);
+            disk.flip(&path, at, mask);
+            sign.unwrap_or_else(|| panic!("{path:?} at {at}: the shard opens"))
+        });
+        assert_eq!(signs[0], signs[1], "{path:?} at {at}");
+        assert_ne!(signs[1], signs[2], "{path:?} at {at}");
+    }
+}
+
+/// The sign must not come from a second read of the file, which may be intact each time.
+#[test]
+fn occasional_wrong_reads_of_an_intact_table_have_different_signs() {
+    let world = closed_shard();
+    world.disk(1).rot_reads(".sst", 2);
+    let failures = (0..200).filter_map(|_| attempt(&world));
+    let signs: Vec<u32> = failures.take(8).collect();
+    assert_eq!(BTreeSet::from_iter(&signs).len(), 8, "{signs:?}");
+}
