@@ -173,6 +173,13 @@ impl Quorum {
         Quorum(groups.map(|group| (group, needed(group.copies))))
     }
 
+    /// Returns this quorum with `new` as its second group, of which it requires as many replicas as of the first, or
+    /// all if `new` has fewer.
+    pub(super) fn with_as_many_of(self, new: QuorumGroup) -> Quorum {
+        let (old, needed) = self.0[0];
+        Quorum([(old, needed), (new, needed.min(new.copies))])
+    }
+
     /// True if the reply of the replica at index `index` counts in either configuration.
     pub(crate) fn counts(self, index: usize) -> bool {
         (self.0[0].0.places | self.0[1].0.places) >> index & 1 == 1

@@ -2,7 +2,8 @@
 //!
 //! A `local_quorum` request needs a majority of the zone's old replicas and a majority of its new ones. A membership
 //! change streams rows within each zone as it does within the whole cluster, so a row that half of a zone's old
-//! replicas hold ends up on half of its new ones.
+//! replicas hold ends up on half of its new ones. If a change takes a slice out of the zone, a write also needs new
+//! replicas in other zones.
 
 use std::collections::BTreeSet;
 
@@ -94,7 +95,7 @@ impl Placement {
     }
 
     /// Returns how many replicas of the old (0) or the new (1) configuration a `local_quorum` request through `me`
-    /// needs. That is none of the new one if the change takes the slice out of the zone.
+    /// needs in its zone. That is none of the new one if the change takes the slice out of the zone.
     pub(crate) fn local_majority(&self, configuration: usize, slice: Slice, me: NodeId) -> u16 {
         match self.local_replicas(configuration, slice, me).count() {
             0 if configuration == NEW => 0,
@@ -140,6 +141,28 @@ impl Placement {
             Required::Global(acks) => Some(self.quorum(slice, targets, acks)),
             Required::LocalQuorum => self.local_quorum(me, slice, targets),
         }
+    }
+
+    /// Like [`Placement::quorum_through`], for a write. If a membership change takes the slice out of the zone, a
+    /// `local_quorum` write needs as many of the new replicas as of the zone's old ones, because the old ones may have
+    /// streamed their rows already, and will delete them.
+    #[inline]
+    pub(crate) fn write_quorum_through(
+        &self,
+        me: NodeId,
+        slice: Slice,
+        targets: &[Target],
+        required: Required,
+    ) -> Option<Quorum> {
+        let quorum = self.quorum_through(me, slice, targets, required)?;
+        if required != Required::LocalQuorum || self.local_majority(NEW, slice, me) > 0 {
+            return Some(quorum);
+        }
+        let is_new = |target: &Target| self.is_replica_in_each(slice, target.node)[NEW];
+        Some(quorum.with_as_many_of(QuorumGroup {
+            places: mask_of(targets, is_new),
+            copies: self.replicas_in(NEW, slice).len() as u16,
+        }))
     }
 
     fn local_quorum(&self, me: NodeId, slice: Slice, targets: &[Target]) -> Option<Quorum> {

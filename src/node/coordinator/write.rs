@@ -267,7 +267,8 @@ impl Coordinator {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let slice = Slice::of(request.hash.token());
-        let Some(quorum) = placement.quorum_through(me, slice, targets, request.needed) else {
+        let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed)
+        else {
             return self.reply(request.client, Reply::Written(Err(Failure::NoLocalReplica)));
         };
         let mut state_machine = Write::with_quorum(targets, quorum, None, &mut actions);

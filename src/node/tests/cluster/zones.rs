@@ -436,3 +436,21 @@ fn a_node_is_not_ready_while_its_zone_receives_its_first_replicas() {
     sites.expect(2, &get("/ready"), 200, "");
     sites.expect(2, &put("k", "v"), 200, "OK");
 }
+
+#[test]
+fn a_zone_that_gives_up_its_replicas_acknowledges_no_write_that_only_they_have() {
+    let zones = &["east", "east", "west"];
+    let sites = Sites::start(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
+    sites.expect(0, &put("before", "v"), 200, "OK");
+    let change = post("/cluster", r#"{"set":{"replicas":"west:1"}}"#);
+    while sites.request(0, &change).contains("clean") {
+        sites.world.run_for(Duration::from_secs(2));
+    }
+    sites.cut(|node| node == 2);
+    sites.world.run_for(Duration::from_secs(1));
+    sites.expect(0, &put("during", "v"), 503, "outcome: ");
+    sites.expect(0, &get("/get?key=before"), 200, "v");
+    sites.world.heal();
+    sites.world.run_for(SETTLE_TIME);
+    sites.expect(2, &get("/get?key=before"), 200, "v");
+}
