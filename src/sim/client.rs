@@ -135,6 +135,7 @@ impl Client {
         let invoke = self.rt.now();
         // The timeout is longer than the node's own, so that its response is not missed.
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
+        self.connection.close_if_stale(&self.recorder);
         let replies = self.connection.send(node, &requests, timeout).await;
         let mut all_succeeded = true;
         for (op, (reply, complete)) in burst.iter().zip(replies) {

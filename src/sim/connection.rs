@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use super::cluster;
+use super::recorder::Recorder;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::http::client::{ParsedResponse, ResponseParser};
@@ -26,6 +27,7 @@ pub(super) struct Connection {
 /// An open socket to a node, with the state of its response parser.
 struct Socket {
     node: u16,
+    opened_at: Instant,
     token: Token,
     parser: ResponseParser,
     input: Vec<u8>,
@@ -128,6 +130,16 @@ impl Connection {
         lines
     }
 
+    /// Closes a connection that was idle while its node was removed, emptied and added again. The connection has ended
+    /// with the node's old process, so a request on it would fail although nothing is wrong.
+    pub(super) fn close_if_stale(&mut self, recorder: &Recorder) {
+        let emptied_at = recorder.emptied_at.borrow();
+        let is_stale = |socket: &Socket| emptied_at.get(&socket.node) >= Some(&socket.opened_at);
+        if self.socket.as_ref().is_some_and(is_stale) {
+            self.close();
+        }
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.socket.is_some()
     }
@@ -147,6 +159,7 @@ impl Connection {
             };
             self.socket = Some(Socket {
                 node,
+                opened_at: self.rt.now(),
                 token,
                 parser: ResponseParser::new(ANSWER_BYTES_MAX),
                 input: Vec::new(),

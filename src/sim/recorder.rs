@@ -1,6 +1,7 @@
 //! Records one simulation: operations for the checker, a log of steps for failure reports, and counters for the tests.
 
 use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
 
 use super::Violation;
 use super::plan::Plan;
@@ -123,6 +124,8 @@ pub(super) struct Recorder {
     pub(super) rolling: Cell<bool>,
     /// The nodes that are members both before and after the current membership change.
     pub(super) stable_members: RefCell<Vec<u16>>,
+    /// When the operator last emptied each node to add it again. It is recorded only in plans without faults.
+    pub(super) emptied_at: RefCell<BTreeMap<u16, Instant>>,
     /// The time until which a membership change may be in progress, or not yet known to all members.
     pub(super) changing_until: Cell<Instant>,
     pub(super) zones: RefCell<ZoneView>,

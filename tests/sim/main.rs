@@ -308,6 +308,12 @@ fn a_joining_member_is_not_taken_for_an_older_version() {
     }
 }
 
+/// In this seed, a client's connection is idle while its node is removed, emptied and added again.
+#[test]
+fn a_client_reconnects_to_a_member_that_was_added_again() {
+    run_cluster(15406).unwrap_or_else(|violation| panic!("{}", violation.0));
+}
+
 /// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
 /// bug, the same clusters keep their guarantees.
 #[test]

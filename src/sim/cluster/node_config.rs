@@ -32,6 +32,10 @@ impl SimCluster {
     pub(in crate::sim) fn restart_as_joining(&mut self, node: u16) {
         self.step(&format!("node {node} is emptied to be added"));
         self.wipe(node);
+        if self.plan.faults.are_none() {
+            let mut emptied_at = self.recorder.emptied_at.borrow_mut();
+            emptied_at.insert(node, self.world.now());
+        }
         self.node_mut(node).is_joining = true;
     }
 
