@@ -155,6 +155,12 @@ impl Bootstrap {
         self.pending[node.index()]
     }
 
+    /// Returns the members that have not reported yet that they have nothing left to send.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        let states = self.pending.iter().zip(0..);
+        states.filter_map(|(rows, node)| (*rows != PendingRows::Clear).then_some(NodeId(node)))
+    }
+
     /// True if the local replica of the slice is incomplete.
     #[must_use]
     pub fn is_incomplete(&self, slice: Slice) -> bool {

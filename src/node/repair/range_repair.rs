@@ -7,7 +7,8 @@
 //! *All* replicas must have sent their rows, because each may hold rows that no other has. Until then, reads of these
 //! keys go to other replicas, as they did while the corrupt block was there. Rows that only the corrupt block held are
 //! lost. A member that has a gap of its own sends the rows that it has left. This very repair may have revealed its
-//! corruption, and each of the two then needs the other's rows.
+//! corruption, and each of the two then needs the other's rows. A bootstrapping member sends the rows that it has so
+//! far, because it stays incomplete until the gap is closed.
 //!
 //! No progress is kept across a restart: the gap is in the manifest, and its repair starts again. Rows keep their
 //! versions, so receiving a row twice changes nothing. If no other member replicates the keys, the gap remains.

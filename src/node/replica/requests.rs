@@ -205,7 +205,11 @@ impl LinkContext<'_> {
     ) -> Result<(), RefusalReason> {
         self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
-        if self.members.is_incomplete_in_any(slices) {
+        let remains = scan.rows_max == Scan::REMAINS;
+        // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
+        if self.members.is_incomplete_in_any(slices)
+            && !(remains && self.members.awaits_only_replicas_of(slices))
+        {
             return Err(RefusalReason::Partial);
         }
         let mut options = match extension {
@@ -222,7 +226,7 @@ impl LinkContext<'_> {
             dead: !strips_tombstones,
             slices: scan.slices,
             apart: false,
-            remains: scan.rows_max == Scan::REMAINS,
+            remains,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
         self.shards.scan_with_options(

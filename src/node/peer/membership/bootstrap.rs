@@ -217,4 +217,14 @@ impl Membership {
         let missing = self.bootstrap.incomplete_slices();
         missing.is_some_and(|missing| missing.intersects(slices)) || self.is_completeness_unknown()
     }
+
+    /// True if every member that may still send rows to this node is a replica of all these slices. A peer that asks
+    /// all replicas of the slices then misses no row because this node is incomplete.
+    pub(crate) fn awaits_only_replicas_of(&self, slices: &Slices) -> bool {
+        self.bootstrap.awaited().all(|node| {
+            let mut others = slices.clone();
+            others.subtract(&self.shared_slices(node));
+            others.is_empty()
+        })
+    }
 }

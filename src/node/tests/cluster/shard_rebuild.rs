@@ -178,6 +178,24 @@ fn corruption_of_a_second_replica_does_not_block_the_rebuild() {
     }
 }
 
+/// The member with the corrupt block and the member with the new disk each need the other's rows.
+#[test]
+fn a_corrupt_block_on_one_member_and_a_new_disk_on_another_are_both_repaired() {
+    let cluster = filled(5);
+    let disk = cluster.world.disk(ip_of(A));
+    assert!(disk.flip(&files(&cluster, A, ".sst")[0].0, 100, 1));
+    cluster.wipe(B, 201);
+    cluster.boot(B);
+    for node in [A, C] {
+        cluster.boot_accepting(node, B);
+    }
+    cluster.world.run_for(3 * SETTLE_TIME);
+    assert!(cluster.logged(A, "the other replicas have sent what they have"));
+    assert!(cluster.logged(B, "all missing data has arrived"));
+    let rows = cluster.request(B, &get("/scan?r=3"));
+    assert_eq!(rows.matches("key").count(), KEYS, "{rows}");
+}
+
 /// Scans avoid a corrupt replica for a while, unless they need it.
 #[test]
 fn a_scan_of_all_replicas_works_as_soon_as_the_corrupt_one_is_repaired() {
