@@ -6,8 +6,7 @@
 #
 # Build nothing else here while they run: they start target/debug/kvstore, whoever built it last.
 #
-# Where a release itself expected something wrong, its test is corrected by a patch in tests/compat/corrected/COMMIT.
-# The lines above the diff say why. Nothing else may be changed there.
+# The patches in tests/compat/corrected/COMMIT are applied first. The README beside them says which patches are allowed.
 set -euo pipefail
 shopt -s nullglob
 cd "$(dirname "$0")/../.."
