@@ -5,7 +5,9 @@
 
 Three nodes with W = R = 2 run on loopback. Each node is known to the others by the port of a relay, which delays the
 links to and from the distant member. A throttled member is stopped for 90 ms of every 100 ms. Clients connect directly.
-Each cell gives the median and the 90th percentile of sequential requests, through the node at which they are highest.
+The requests alternate with those to a second, healthy cluster, so that both see the same load on the CPUs and the disk.
+Each cell gives the median and the 90th percentile of sequential requests, through the node at which they are highest,
+and then their ratios to the healthy cluster.
 """
 
 import argparse
@@ -157,7 +159,7 @@ def measure(ports: list[int], names: list[str], seconds: float, samples_min: int
     latencies: list[list[float]] = [[] for _ in ports]
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline or len(latencies[0]) < samples_min:
-        first = next(rounds) * len(MEMBERS)
+        first = next(rounds) * 2 * len(MEMBERS)
         for at, name in itertools.product(range(len(ports)), names):
             method, target, body = REQUESTS[name](first + at)
             start = time.perf_counter()
@@ -172,14 +174,21 @@ def measure(ports: list[int], names: list[str], seconds: float, samples_min: int
     return [sorted(times) for times in latencies]
 
 
-def print_row(label: str, ports: list[int], settle_s: float, seconds: float) -> None:
-    """Lets the nodes adapt under load, and then measures each request."""
-    measure(ports, list(REQUESTS), settle_s)
+def percentiles(latencies: list[list[float]]) -> tuple[float, float]:
+    """Returns the highest p50 and the highest p90 among the sorted latencies of several ports."""
+    p50, p90 = (max(times[len(times) * percent // 100] for times in latencies) for percent in (50, 90))
+    return p50, p90
+
+
+def print_row(label: str, ports: list[int], healthy_ports: list[int], settle_s: float, seconds: float) -> None:
+    """Lets the nodes adapt under load, and then measures each request in both clusters."""
+    both = [port for pair in zip(ports, healthy_ports) for port in pair]
+    measure(both, list(REQUESTS), settle_s)
     cells = []
     for name in REQUESTS:
-        latencies = measure(ports, [name], seconds, SAMPLES_MIN)
-        p50, p90 = (max(times[len(times) * percent // 100] for times in latencies) for percent in (50, 90))
-        cells.append(f"{p50:.2f}, {p90:.2f}")
+        latencies = measure(both, [name], seconds, SAMPLES_MIN)
+        (p50, p90), (healthy_p50, healthy_p90) = percentiles(latencies[::2]), percentiles(latencies[1::2])
+        cells.append(f"{p50:.2f}, {p90:.2f} ({p50 / healthy_p50:.2f}, {p90 / healthy_p90:.2f})")
     print(f"| {label} | {' | '.join(cells)} |", flush=True)
 
 
@@ -187,20 +196,21 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("programs", nargs="+")
     parser.add_argument("--round-trip-ms", type=float, default=40)
-    parser.add_argument("--seconds", type=float, default=0.7, help="the duration of each measurement")
+    parser.add_argument("--seconds", type=float, default=1.5, help="the duration of each measurement")
     parser.add_argument("--settle-seconds", type=float, default=3, help="the load before the measurements of a row")
     parser.add_argument("--dir", help="where the data directories are created")
     options = parser.parse_args()
     durations = options.settle_seconds, options.seconds
     faults = {f"{options.round_trip_ms:g} ms away": made_distant, "throttled": throttled}
     for program in options.programs:
-        print(f"\n| {program}: p50, p90 in ms | {' | '.join(REQUESTS)} |\n|---|---|---|---|")
-        with start_cluster(os.path.abspath(program), options.dir, options.round_trip_ms / 2e3) as cluster:
-            print_row("healthy", cluster.ports, *durations)
+        print(f"\n| {program}: p50, p90 in ms (ratios) | {' | '.join(REQUESTS)} |\n|---|---|---|---|")
+        setup = os.path.abspath(program), options.dir, options.round_trip_ms / 2e3
+        with start_cluster(*setup) as cluster, start_cluster(*setup) as healthy:
+            print_row("all healthy", cluster.ports, healthy.ports, *durations)
             for (label, fault), (member, name) in itertools.product(faults.items(), enumerate(MEMBERS)):
-                others = [port for at, port in enumerate(cluster.ports) if at != member]
+                others = [it.ports[:member] + it.ports[member + 1 :] for it in (cluster, healthy)]
                 with fault(cluster, member):
-                    print_row(f"{name} {label}", others, *durations)
+                    print_row(f"{name} is {label}", others[0], others[1], *durations)
 
 
 if __name__ == "__main__":
