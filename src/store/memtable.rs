@@ -418,7 +418,7 @@ struct KeyRef {
 
 const PREFIX_BYTES: usize = 16;
 /// The first 16 bytes of a key, as integers.
-pub(super) type Prefix = [u64; 2];
+pub(crate) type Prefix = [u64; 2];
 
 impl KeyRef {
     /// Returns a key for one lookup. It must not outlive `key`, unless its span is redirected into the arena.
@@ -439,7 +439,7 @@ impl KeyRef {
 
 /// Returns the prefix of a key, big-endian and zero-padded, so that prefixes order like the bytes. Equal prefixes do
 /// not imply equal keys.
-pub(super) fn prefix(key: &[u8]) -> Prefix {
+pub(crate) fn prefix(key: &[u8]) -> Prefix {
     let packed = match (key.first_chunk(), key.first_chunk::<8>(), key.last_chunk()) {
         (Some(packed), _, _) => u128::from_be_bytes(*packed),
         // Two overlapping loads; the bytes they share are shifted out of the second.

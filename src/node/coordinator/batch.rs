@@ -19,6 +19,7 @@ use crate::cluster::quorum::Required;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ItemRange, ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
+use crate::store::memtable::prefix;
 
 /// One item of a batch, within the limits for keys and values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -157,18 +158,11 @@ impl Coordinator {
                 piece: 0,
             }
         };
-        let mut order: Vec<(PartKey, &str, usize)> = items
-            .iter()
-            .enumerate()
-            .map(|(at, item)| (part_of(item), &*item.key, at))
+        let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items)
+            .map(|at| (part_of(&items[at]), at))
             .collect();
-        order.sort_unstable();
-        // Items with the same key are now neighbours, in the order of the array: the last one wins.
-        let is_last = |n: usize| order.get(n + 1).is_none_or(|next| next.1 != order[n].1);
-        let mut kept: Vec<(PartKey, usize)> = (0..order.len())
-            .filter(|n| is_last(*n))
-            .map(|n| (order[n].0, order[n].2))
-            .collect();
+        // The sort is stable, so the keys of each part stay in the order that is fastest for the memtable.
+        kept.sort_by_key(|(part, _)| *part);
         if self.cluster.is_some() {
             split_large_parts(&mut kept, |at| {
                 items[at].key.len() + items[at].content.bytes()
@@ -229,6 +223,19 @@ impl Coordinator {
     }
 }
 
+/// Returns the array position of the last item of each key, in key order.
+fn last_of_each_key(items: &[BatchItem<'_>]) -> impl Iterator<Item = usize> + use<> {
+    let key = |at: usize| items[at].key.as_bytes();
+    // The prefix decides most comparisons without touching the keys.
+    let mut order: Vec<_> = (0..items.len()).map(|at| (prefix(key(at)), at)).collect();
+    order.sort_unstable_by(|&(own_prefix, own), &(other_prefix, other)| {
+        let by_key = || key(own).cmp(key(other)).then(other.cmp(&own));
+        own_prefix.cmp(&other_prefix).then_with(by_key)
+    });
+    order.dedup_by(|it, kept| it.0 == kept.0 && key(it.1) == key(kept.1));
+    order.into_iter().map(|(_, at)| at)
+}
+
 /// Divides parts that are too large for one frame into pieces. `bytes_of` returns the size of the item at a position.
 fn split_large_parts(kept: &mut [(PartKey, usize)], bytes_of: impl Fn(usize) -> usize) {
     for group in kept.chunk_by_mut(|(a, _), (b, _)| a == b) {
@@ -248,6 +255,18 @@ fn split_large_parts(kept: &mut [(PartKey, usize)], bytes_of: impl Fn(usize) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_item_of_each_key_is_kept_also_if_keys_have_the_same_prefix() {
+        let (long_a, long_b) = ("0123456789abcdef:a", "0123456789abcdef:b");
+        let items = ["k", long_b, "k\0", long_a, long_b, "k", "a"].map(|key| BatchItem {
+            key: key.into(),
+            content: Content::Deleted,
+            expiry: None,
+        });
+        let kept: Vec<usize> = last_of_each_key(&items).collect();
+        assert_eq!(kept, [3, 4, 6, 5, 2]);
+    }
 
     /// A part that fits into one frame stays atomic, regardless of the size of the parts before it.
     #[test]
