@@ -56,7 +56,7 @@ impl Rows {
     }
 
     /// Appends a copy of `row`.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, row: Row<'_>) {
         let (kind, value) = match row.entry.state {
             State::Deleted => (Kind::Deleted, &[][..]),

@@ -14,7 +14,7 @@
 //! After a dispute, each stream keeps asking for tombstones until one of its pages passes without a disagreement. A
 //! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
 
-use super::merge::{InvalidPage, Merge, Next};
+use super::merge::{InvalidPage, Merge, Progress};
 use crate::base::hash::KeyHash;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
@@ -31,8 +31,6 @@ pub(crate) struct LiveMerge {
     streams: Vec<Stream>,
     /// The streams that have omitted rows.
     omitting: Vec<usize>,
-    /// The number of keys whose newest row has expired, or is a tombstone with metadata.
-    expired_keys: u64,
 }
 
 struct Stream {
@@ -82,7 +80,6 @@ impl LiveMerge {
             resolves_dispute: false,
             streams: Vec::new(),
             omitting: Vec::new(),
-            expired_keys: 0,
         }
     }
 
@@ -121,7 +118,7 @@ impl LiveMerge {
 
     /// Returns the number of keys that were received, and left out because they are not live.
     pub(crate) fn dead_keys(&self) -> u64 {
-        self.merge.deleted_keys() + self.expired_keys
+        self.merge.dead_keys()
     }
 
     pub(crate) fn next_page_request(&mut self) -> Option<PageWanted> {
@@ -165,15 +162,20 @@ impl LiveMerge {
     }
 
     /// Goes to the next key that is or may be live. `covers` says whether a stream reads the keys with a given hash.
+    #[inline]
     pub(crate) fn next(&mut self, covers: impl Fn(usize, KeyHash) -> bool) -> Step<'_> {
-        loop {
-            match self.merge.next() {
-                Next::Row(row) if row.entry.is_live(self.now_ms) => break,
-                Next::Row(_) => self.expired_keys += 1,
-                Next::Blocked => return Step::Blocked,
-                Next::Done => return Step::Done,
+        match self.merge.advance(|entry| entry.is_live(self.now_ms)) {
+            Progress::Row if !self.omitting.is_empty() && self.is_disputed(covers) => {
+                Step::Disputed(self.merge.last_row().key)
             }
+            Progress::Row => Step::Row(self.merge.last_row()),
+            Progress::Blocked => Step::Blocked,
+            Progress::Done => Step::Done,
         }
+    }
+
+    /// Returns true if a stream may have omitted a newer row of the key that the merge has just reached.
+    fn is_disputed(&self, covers: impl Fn(usize, KeyHash) -> bool) -> bool {
         let (row, mut hash) = (self.merge.last_row(), None);
         let may_have_omitted = |&at: &usize| {
             let omitted = self.streams[at].omitted.as_ref();
@@ -181,10 +183,7 @@ impl LiveMerge {
                 && !self.merge.has_returned(at, row.key)
                 && covers(at, *hash.get_or_insert_with(|| KeyHash::of(row.key)))
         };
-        match self.omitting.iter().any(may_have_omitted) {
-            true => Step::Disputed(row.key),
-            false => Step::Row(row),
-        }
+        self.omitting.iter().any(may_have_omitted)
     }
 }
 

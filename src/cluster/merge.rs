@@ -29,7 +29,7 @@
 
 use std::cmp::Ordering;
 
-use crate::base::record::Row;
+use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
 
@@ -44,6 +44,13 @@ pub enum Next<'a> {
     /// The merge cannot continue until a page arrives.
     Blocked,
     /// No stream has any rows left.
+    Done,
+}
+
+/// [`Next`] without the row, which [`Merge::last_row`] returns.
+pub(super) enum Progress {
+    Row,
+    Blocked,
     Done,
 }
 
@@ -70,8 +77,8 @@ pub struct Merge {
     direction: Direction,
     /// The row that the last step has emitted.
     emitted: RowRef,
-    /// The number of keys whose newest row was a tombstone.
-    deleted_keys: u64,
+    /// The number of keys whose newest row was not live.
+    dead_keys: u64,
     /// The number of rows that had another version than a row of the same key in another stream.
     disagreements: u64,
 }
@@ -149,7 +156,7 @@ impl Merge {
             held_bytes: 0,
             direction,
             emitted: RowRef::default(),
-            deleted_keys: 0,
+            dead_keys: 0,
             disagreements: 0,
         }
     }
@@ -236,22 +243,34 @@ impl Merge {
         reason = "an iterator that ends may not go on, and this one waits for pages"
     )]
     pub fn next(&mut self) -> Next<'_> {
+        match self.advance(|entry| entry.value().is_some()) {
+            Progress::Row => Next::Row(self.last_row()),
+            Progress::Blocked => Next::Blocked,
+            Progress::Done => Next::Done,
+        }
+    }
+
+    /// Goes to the next key whose newest entry satisfies `is_live`.
+    #[inline]
+    pub(super) fn advance(&mut self, is_live: impl Fn(Entry<'_>) -> bool) -> Progress {
         loop {
             self.drop_spent_pages();
             let Some(first) = self.top() else {
-                return Next::Done;
+                return Progress::Done;
             };
             match self.streams[first].position() {
                 Position::At(_, KeyState::Row) => {}
-                Position::At(_, KeyState::Examined) | Position::NotStarted => return Next::Blocked,
-                Position::Ended => return Next::Done,
+                Position::At(_, KeyState::Examined) | Position::NotStarted => {
+                    return Progress::Blocked;
+                }
+                Position::Ended => return Progress::Done,
             }
             let winner = self.take_key(first);
-            if self.row(winner).entry.value().is_some() {
+            if is_live(self.row(winner).entry) {
                 self.emitted = winner;
-                return Next::Row(self.row(winner));
+                return Progress::Row;
             }
-            self.deleted_keys += 1;
+            self.dead_keys += 1;
         }
     }
 
@@ -267,12 +286,13 @@ impl Merge {
         }
     }
 
-    /// Returns the row that [`Merge::next`] has just returned.
+    /// Returns the row that the last step has reached.
+    #[inline]
     pub(super) fn last_row(&self) -> Row<'_> {
         self.row(self.emitted)
     }
 
-    /// Returns true if a stream had a row for `key`, the key that [`Merge::next`] has just returned.
+    /// Returns true if a stream had a row for `key`, the key that the last step has reached.
     pub(super) fn has_returned(&self, at: usize, key: &[u8]) -> bool {
         let stream = &self.streams[at];
         let taken = stream.at.checked_sub(1).and_then(|at| stream.page.get(at));
@@ -288,8 +308,8 @@ impl Merge {
         }
     }
 
-    pub(super) fn deleted_keys(&self) -> u64 {
-        self.deleted_keys
+    pub(super) fn dead_keys(&self) -> u64 {
+        self.dead_keys
     }
 
     pub(super) fn disagreements(&self) -> u64 {

@@ -66,7 +66,8 @@ impl Source {
         }
     }
 
-    #[inline]
+    // If this is a call, copying its large result out of memory takes 4 % of the time of a long scan.
+    #[inline(always)]
     fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         match self {
             Source::Memtable(cursor) => cursor.head(),
@@ -173,7 +174,7 @@ impl Merge {
     }
 
     /// The winning entry of the current key; `None` at the end.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn head(&self) -> Option<(&[u8], StoredEntry<'_>)> {
         self.sources.get(*self.current.first()?)?.head()
     }
