@@ -49,11 +49,11 @@ impl Peers {
             {
                 joiners.push(node);
             }
-            if epoch.number > 0 {
-                // Every member of such an epoch supports epochs, but only its handshake says what else it supports.
-                let peer = &mut self.peers[node.index()];
-                peer.is_version_inferred |= peer.protocol_version.is_none();
-                peer.protocol_version = peer.protocol_version.max(Some(PROTOCOL_VERSION_EPOCHS));
+            if epoch.number > 0
+                && let Some(version) = &mut self.peers[node.index()].protocol_version
+            {
+                // Every member of such an epoch supports epochs, so an older version on record is out of date.
+                *version = PROTOCOL_VERSION_EPOCHS.max(*version);
             }
         }
         self.clocks
@@ -96,7 +96,6 @@ impl Peers {
     fn disconnect(&mut self, net: &mut Net, node: NodeId) {
         let (now, peer) = (self.rt.now(), &self.peers[node.index()]);
         let (address, protocol_version) = (peer.address, peer.protocol_version);
-        let is_version_inferred = peer.is_version_inferred;
         for token in peer
             .links
             .iter()
@@ -107,7 +106,6 @@ impl Peers {
         }
         self.peers[node.index()] = Peer {
             protocol_version,
-            is_version_inferred,
             ..Peer::new(address, now)
         };
         self.detector.add_member(node, now);

@@ -54,14 +54,21 @@ impl Peers {
         self.peers[node.index()].shards
     }
 
-    /// True if the protocol version that the member last reported supports status and watch messages.
-    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_WATCH)
+    /// Returns the protocol version that the member is known to have at least. A member that has not reported a version
+    /// supports epochs if the membership has ever changed.
+    fn protocol_version_min(&self, node: NodeId) -> Option<u16> {
+        let implied = (self.member_table.epoch.number > 0).then_some(PROTOCOL_VERSION_EPOCHS);
+        self.peers[node.index()].protocol_version.or(implied)
     }
 
-    /// True if the protocol version that the member last reported supports membership changes.
+    /// True if the member is known to support status and watch messages.
+    pub(crate) fn supports_watch(&self, node: NodeId) -> bool {
+        self.protocol_version_min(node) >= Some(PROTOCOL_VERSION_WATCH)
+    }
+
+    /// True if the member is known to support membership changes.
     pub(crate) fn supports_epochs(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_EPOCHS)
+        self.protocol_version_min(node) >= Some(PROTOCOL_VERSION_EPOCHS)
     }
 
     /// True if the protocol version that the member last reported supports replicas per zone.
@@ -101,10 +108,7 @@ impl Peers {
         node: NodeId,
         version: u16,
     ) -> bool {
-        let peer = &mut self.peers[node.index()];
-        let has_changed = peer.reported_version() != Some(version);
-        (peer.protocol_version, peer.is_version_inferred) = (Some(version), false);
-        has_changed
+        self.peers[node.index()].protocol_version.replace(version) != Some(version)
     }
 
     /// True if any link to the member is open.

@@ -41,9 +41,6 @@ pub(in crate::node::peer) struct Peer {
     pub shards: u16,
     /// The protocol version that the peer last reported (`wire::hello::protocol_version`), or `None` if it is unknown.
     pub protocol_version: Option<u16>,
-    /// True if the peer has never reported a version, so that `protocol_version` is only the least that its membership
-    /// implies.
-    pub is_version_inferred: bool,
     /// The last error of a link to this peer, as text for the log. It is cleared when a link opens.
     pub last_error: String,
     /// True if this node and the peer reject each other's handshakes, in either direction, because their settings
@@ -244,18 +241,12 @@ impl RequestKind {
 }
 
 impl Peer {
-    /// Returns the protocol version that the peer itself has last reported.
-    pub(in crate::node::peer) fn reported_version(&self) -> Option<u16> {
-        self.protocol_version.filter(|_| !self.is_version_inferred)
-    }
-
     pub(super) fn new(address: usize, connect_at: Instant) -> Peer {
         Peer {
             links: vec![Link::new(Some(connect_at))],
             address,
             shards: 0,
             protocol_version: None,
-            is_version_inferred: false,
             last_error: String::new(),
             mismatch: false,
             has_other_member_list: false,

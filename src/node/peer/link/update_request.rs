@@ -13,7 +13,7 @@ impl Peers {
     /// True if the member is known to run a version that cannot decide updates.
     pub(crate) fn predates_updates(&self, node: NodeId) -> bool {
         self.peers[node.index()]
-            .reported_version()
+            .protocol_version
             .is_some_and(|version| version < PROTOCOL_VERSION_UPDATES)
     }
 

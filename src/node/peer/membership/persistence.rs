@@ -202,7 +202,7 @@ fn to_members_file(
         .names()
         .iter()
         .zip(&peers.peers)
-        .filter_map(|(name, peer)| Some((name.clone(), peer.reported_version()?)));
+        .filter_map(|(name, peer)| Some((name.clone(), peer.protocol_version?)));
     let mut unlisted = known.unlisted_protocol_versions.clone();
     unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
     MembersFile {
