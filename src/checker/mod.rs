@@ -18,6 +18,7 @@ pub mod history;
 pub mod linearizability;
 pub mod listing;
 pub mod live;
+pub(crate) mod local_quorum;
 mod order_graph;
 pub mod record;
 pub(crate) mod released;

@@ -12,6 +12,7 @@ mod members;
 mod plan;
 pub(crate) mod summary;
 mod timed_client;
+mod zones;
 
 use std::fmt::Debug;
 use std::io;
@@ -23,12 +24,14 @@ pub use self::members::{find_cluster_mismatch, members_of, present, replication_
 pub use self::plan::Plan;
 pub use self::summary::{is_checkable, summary};
 use self::timed_client::TimedClient;
+pub(crate) use self::zones::Zones;
 use super::cas_workload::CasWorkload;
 use super::client::Client;
 use super::counters::call::CounterCall;
 use super::counters::workload::{CounterWorkload, needs_upgrade};
 use super::history::Record;
 use super::linearizability::Call;
+use super::local_quorum;
 use super::response::Reply;
 use crate::base::limits::VERIFY_RECORDS_MAX;
 pub use crate::remote::Server as Node;
@@ -100,7 +103,7 @@ enum ClientEvent {
 /// Runs the clients until the plan's duration has passed or `stop` is raised.
 #[must_use]
 pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Plain).0
+    run_clients(plan, nodes, clock, stop, Workloads::Plain, None).0
 }
 
 /// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
@@ -112,16 +115,17 @@ pub fn work_with_conditions(
     clock: Clock,
     stop: &Stop,
 ) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Conditions).0
+    run_clients(plan, nodes, clock, stop, Workloads::Conditions, None).0
 }
 
-/// Like [`work`], with the given workloads.
+/// Like [`work`], with the given workloads. With `zones`, the plain requests use `local_quorum`.
 pub(crate) fn run_clients(
     plan: &Plan,
     nodes: &[Node],
     clock: Clock,
     stop: &Stop,
     workloads: Workloads,
+    zones: Option<&Zones>,
 ) -> (Observations, CounterObservations) {
     let mut observations = Observations::default();
     let mut counters = CounterObservations::default();
@@ -129,7 +133,14 @@ pub(crate) fn run_clients(
     let enough = Stop::default();
     let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
         let is_over = || stop.is_raised() || enough.is_raised();
-        if let Err(error) = client(plan, nodes, clock, &is_over, (id, workloads), notify) {
+        if let Err(error) = client(
+            plan,
+            (nodes, zones),
+            clock,
+            &is_over,
+            (id, workloads),
+            notify,
+        ) {
             notify(ClientEvent::InvalidResponse(format!(
                 "client {id}: {error}"
             )));
@@ -160,7 +171,7 @@ pub(crate) fn run_clients(
 
 fn client(
     plan: &Plan,
-    nodes: &[Node],
+    (nodes, zones): (&[Node], Option<&Zones>),
     clock: Clock,
     is_over: &dyn Fn() -> bool,
     (id, workloads): (usize, Workloads),
@@ -175,6 +186,7 @@ fn client(
     let encoding = plan.client_config().wording;
     let mut counter_workload = CounterWorkload::new(number, plan.seed, encoding.keys.clone());
     let mut cas_workload = CasWorkload::new(number, plan.seed, encoding);
+    let nodes = zones.map_or(nodes, |zones| zones.nodes_of(number));
     let mut node = id % nodes.len();
     let start = clock.now();
     loop {
@@ -188,7 +200,10 @@ fn client(
         }
         let keys = plan.keys_at(elapsed, &mut client.rng);
         let op = plan.with_quorum(client.next(&plan::OP_MIX, keys, &mut new_value).ask);
-        let timed = http.execute(&nodes[node], &op);
+        let timed = match zones {
+            Some(_) => http.execute_in_zone(&nodes[node], &op),
+            None => http.execute(&nodes[node], &op),
+        };
         if let Some(needed) = timed.refusal() {
             let (host, shown) = (&nodes[node].host, timed.reply.show());
             notify(ClientEvent::Refused(format!("{needed}: {host}: {shown}")));
@@ -197,6 +212,7 @@ fn client(
         let recorded = client.record_reply(&op, timed.invoke, timed.complete, &timed.reply);
         notify(match recorded {
             Ok(records) if records.is_empty() => ClientEvent::Unanswered,
+            Ok(records) if zones.is_some() => ClientEvent::Observed(local_quorum::marked(records)),
             Ok(records) => ClientEvent::Observed(records),
             Err(what) => invalid_response(&nodes[node], &op, &what, &timed.reply),
         });

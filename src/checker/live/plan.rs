@@ -163,15 +163,19 @@ impl Plan {
         history: &[Record],
         moves: bool,
     ) -> Result<(), Anomaly> {
-        let rules = Rules {
+        check(history, &self.rules(moves))
+    }
+
+    /// Returns the guarantees that the history is checked against. `moves` says that the membership has changed.
+    pub(super) fn rules(&self, moves: bool) -> Rules {
+        Rules {
             moves,
             copies: self.copies,
             // Members before 0.5.0 do not guarantee this order. For later members, `check_calls` checks it.
             ordered: false,
             // A standalone node does not report the versions of tombstones.
             deletions_told: self.copies > 1,
-        };
-        check(history, &rules)
+        }
     }
 }
 

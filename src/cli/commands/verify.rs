@@ -10,7 +10,7 @@
 //!
 //! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive. A run is inconclusive if no node is
 //! reachable, if some are unreachable at the end, if too few requests were answered, if it was interrupted, or if the
-//! nodes belong to different clusters.
+//! nodes belong to different clusters. With `local_quorum`, it is also inconclusive if the membership has changed.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -18,14 +18,16 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::units::{parse_seconds, show_duration};
 use crate::checker::history::Anomaly;
 use crate::checker::live;
 use crate::checker::live::{
-    CounterObservations, Node, Observations, Plan, Settled, Workloads, is_checkable, summary,
+    CounterObservations, Node, Observations, Plan, Settled, Workloads, Zones, is_checkable, summary,
 };
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::authority;
+use crate::cli::config::parse::consistency;
 use crate::cli::config::{tls, tokens};
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, help_if_requested, print_to};
@@ -56,6 +58,8 @@ struct VerifyOptions {
     keys: u16,
     write_quorum: Option<u16>,
     read_quorum: Option<u16>,
+    /// The level of the plain requests, which is given instead of W and R.
+    level: ConsistencyLevel,
     seed: Option<u64>,
     /// Whether to test compare-and-set and counters. It is off by default, because conditional writes prevent a
     /// downgrade to versions before 0.5.0.
@@ -69,6 +73,8 @@ struct Members {
     have_changed: bool,
     /// The indices of the nodes that were not compared because they are not members.
     absent: BTreeSet<usize>,
+    /// The zones as they were at the start, if the run uses `local_quorum`.
+    zones: Option<Zones>,
 }
 
 /// Runs `kvstore verify` with the arguments that follow the subcommand.
@@ -83,27 +89,21 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     let nodes = resolve_nodes(&options)?;
     let (first_count, replication_factor) = cluster_size(&nodes, authorization.as_deref(), clock)?;
     let plan = plan(&options, authorization, replication_factor)?;
-    if let Some((one, other)) =
-        live::find_cluster_mismatch(&plan, &nodes, clock).map_err(local_error)?
-    {
-        let (one, other) = (&nodes[one].host, &nodes[other].host);
-        return Err(StartError {
-            exit: EXIT_INCONCLUSIVE,
-            ..StartError::new(
-                format!("{other} does not find a key that {one} has just taken"),
-                "are they nodes of one cluster? kvstore status -json shows the peers of each",
-            )
-        });
-    }
+    check_one_cluster(&plan, &nodes, clock)?;
+    let is_local = options.level == ConsistencyLevel::LocalQuorum;
+    let zones = is_local
+        .then(|| find_zones(&plan, &nodes, out))
+        .transpose()?;
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
-    print_plan(&plan, &nodes, out);
+    print_plan(&plan, &nodes, zones.as_ref(), out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
     let workloads = match options.conditions {
         true => Workloads::Counters,
         false => Workloads::Plain,
     };
-    let (mut observations, counters) = live::run_clients(&plan, &nodes, clock, &stop, workloads);
+    let (mut observations, counters) =
+        live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
     let settled = live::settle_members(
         &plan,
         &nodes,
@@ -120,8 +120,9 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
     let members = Members {
         count: count.unwrap_or(first_count),
-        have_changed: last_epoch != epoch,
+        have_changed: last_epoch != zones.as_ref().map_or(epoch, |zones| zones.epoch),
         absent,
+        zones,
     };
     let observed = (&observations, &counters);
     let code = report_results(&plan, &nodes, &members, observed, &settled, out);
@@ -140,16 +141,55 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     Ok(code)
 }
 
+/// Fails if the nodes belong to different clusters.
+fn check_one_cluster(plan: &Plan, nodes: &[Node], clock: Clock) -> Result<(), StartError> {
+    let mismatch = live::find_cluster_mismatch(plan, nodes, clock).map_err(local_error)?;
+    let Some((one, other)) = mismatch else {
+        return Ok(());
+    };
+    let (one, other) = (&nodes[one].host, &nodes[other].host);
+    Err(StartError {
+        exit: EXIT_INCONCLUSIVE,
+        ..StartError::new(
+            format!("{other} does not find a key that {one} has just taken"),
+            "are they nodes of one cluster? kvstore status -json shows the peers of each",
+        )
+    })
+}
+
+/// Finds the zones for a run with `local_quorum`, and prints which nodes cannot take such requests.
+fn find_zones(plan: &Plan, nodes: &[Node], out: &mut dyn Write) -> Result<Zones, StartError> {
+    let (zones, unused) = Zones::discover(plan, nodes);
+    for line in unused {
+        print_to(out, &format!("{}\n", escape(&line)));
+    }
+    let zones = zones.ok_or_else(|| StartError {
+        exit: EXIT_INCONCLUSIVE,
+        ..StartError::new(
+            "no node takes local_quorum requests",
+            "name nodes whose zone has a replica of every key; kvstore cluster shows the zones",
+        )
+    })?;
+    let (clients, count) = (plan.clients, zones.names().len());
+    if usize::from(clients) < count {
+        let error = format!("-c {clients} is too few: each of the {count} zones needs a client");
+        return Err(StartError::usage(error, USAGE));
+    }
+    Ok(zones)
+}
+
 /// Prints the line that describes the run.
-fn print_plan(plan: &Plan, nodes: &[Node], out: &mut dyn Write) {
+fn print_plan(plan: &Plan, nodes: &[Node], zones: Option<&Zones>, out: &mut dyn Write) {
+    let level = match zones {
+        Some(zones) => format!("local_quorum in {}", escape(&zones.names().join(" and "))),
+        None => format!("W={} R={}", plan.write_quorum, plan.read_quorum),
+    };
     print_to(
         out,
         &format!(
-            "{} nodes, N={} W={} R={}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
+            "{} nodes, N={} {level}, {} clients, {} keys at a time, {}, seed {}, prefix {}\n",
             nodes.len(),
             plan.copies,
-            plan.write_quorum,
-            plan.read_quorum,
             plan.clients,
             plan.keys,
             show_duration(plan.duration),
@@ -206,6 +246,12 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 "",
                 "number of replicas that must answer a read [a majority]",
             ),
+            flag(
+                "consistency",
+                "level",
+                "",
+                "instead of -w and -r: one, quorum, all, or local_quorum to check each zone's guarantee",
+            ),
             flag("seed", "number", "", "seed of the random numbers [random]"),
             switch(
                 "conditions",
@@ -243,6 +289,8 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
             Err(_) => return Err(refused(format!("-seed {text:?} is not a number"))),
         },
     };
+    let level =
+        level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
     let urls = line.text_operands().into_iter();
     let options = VerifyOptions {
         duration: time("duration")?,
@@ -251,6 +299,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         keys: number("keys", KEYS_MAX)?.expect("the flag has a default"),
         write_quorum: number("w", NODES_MAX)?,
         read_quorum: number("r", NODES_MAX)?,
+        level,
         seed,
         conditions: line.is_on("conditions")?,
         authorities: urls
@@ -263,6 +312,17 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         ));
     }
     Ok(options)
+}
+
+/// Parses the value of `-consistency`. `has_quorum` says that `-w` or `-r` is given.
+fn level(text: Option<&str>, has_quorum: bool) -> Result<ConsistencyLevel, String> {
+    match text {
+        None => Ok(ConsistencyLevel::Default),
+        Some(_) if has_quorum => Err("-consistency cannot be combined with -w or -r".to_owned()),
+        Some(text) => {
+            consistency(text).map_err(|names| format!("-consistency {text:?} is not {names}"))
+        }
+    }
 }
 
 /// Resolves the nodes. At least one must accept connections; the others may have been stopped on purpose.
@@ -336,8 +396,13 @@ fn plan(
     authorization: Option<String>,
     replication_factor: u16,
 ) -> Result<Plan, StartError> {
+    // A run with `local_quorum` uses majorities to delete its keys.
+    let majority = replication_factor / 2 + 1;
+    let (by_level, _) = options
+        .level
+        .quorums((majority, majority), replication_factor);
     let quorum = |flag: &str, given: Option<u16>| match given {
-        None => Ok(replication_factor / 2 + 1),
+        None => Ok(by_level),
         Some(given) if given <= replication_factor => Ok(given),
         Some(given) => Err(StartError::usage(
             format!(
@@ -387,8 +452,7 @@ fn report_results(
             "W + R is not more than N, so reads may miss writes; that is not checked\n",
         );
     }
-    let is_consistent =
-        report_violations(plan, (observations, counters), members.have_changed, out);
+    let is_consistent = report_violations(plan, (observations, counters), members, out);
     report_convergence(members, nodes, settled, out);
     if let Some(why) = &observations.refused {
         print_to(out, &format!("{}\n", escape(why)));
@@ -400,12 +464,19 @@ fn report_results(
             "no write or no read was answered: nothing is verified\n",
         );
     }
+    let are_zones_unknown = members.zones.is_some() && members.have_changed;
+    if are_zones_unknown {
+        print_to(
+            out,
+            "the membership has changed, so the guarantee of local_quorum is not checked\n",
+        );
+    }
     let complete = settled.is_complete();
     // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
     // writes.
     match (
         is_consistent && (settled.unequal == 0 || !complete),
-        is_conclusive && complete,
+        is_conclusive && complete && !are_zones_unknown,
     ) {
         (false, _) => ExitCode::FAILURE,
         (true, false) => ExitCode::from(EXIT_INCONCLUSIVE),
@@ -420,7 +491,7 @@ fn report_results(
 fn report_violations(
     plan: &Plan,
     (observations, counters): (&Observations, &CounterObservations),
-    members_changed: bool,
+    members: &Members,
     out: &mut dyn Write,
 ) -> bool {
     let mut is_consistent = true;
@@ -428,7 +499,10 @@ fn report_violations(
         is_consistent = false;
         print_to(out, &format!("invalid response: {}\n", escape(what)));
     }
-    let history_result = plan.check_history_across_changes(&observations.history, members_changed);
+    let history_result = match &members.zones {
+        Some(zones) if !members.have_changed => zones.check_history(plan, &observations.history),
+        _ => plan.check_history_across_changes(&observations.history, members.have_changed),
+    };
     let calls_result = check_linearizability(plan, observations, out);
     let counters_result = check_counters(plan, counters, out);
     if let Err(unexplained) = calls_result.and(counters_result).and(history_result) {
@@ -527,73 +601,4 @@ fn report_convergence(members: &Members, nodes: &[Node], settled: &Settled, out:
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parsed(line: &str) -> Result<VerifyOptions, StartError> {
-        let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse(&argv)
-    }
-
-    #[test]
-    fn flags_and_defaults() {
-        let options = parsed("http://localhost:8081/ localhost:8082").unwrap();
-        assert_eq!(options.authorities, ["localhost:8081", "localhost:8082"]);
-        assert_eq!(
-            (options.duration.as_secs(), options.clients, options.keys),
-            (60, 8, 24)
-        );
-        assert_eq!(
-            (options.write_quorum, options.read_quorum, options.seed),
-            (None, None, None)
-        );
-        let options = parsed("-z 3 -settle 4 h:1").unwrap();
-        assert_eq!(
-            (options.duration.as_secs(), options.settle.as_secs()),
-            (3, 4)
-        );
-        let options = parsed("-duration 3s --c=2 -w 3 -r=1 -seed 7 [::1]:1").unwrap();
-        assert_eq!((options.duration.as_secs(), options.clients), (3, 2));
-        assert_eq!(
-            (options.write_quorum, options.read_quorum),
-            (Some(3), Some(1))
-        );
-        assert_eq!(
-            (options.seed, &*options.authorities[0]),
-            (Some(7), "[::1]:1")
-        );
-    }
-
-    #[test]
-    fn usage_errors_have_one_line_and_a_hint() {
-        for (line, error) in [
-            ("", "verify needs the URL of a node"),
-            (
-                "-duration 3x localhost:1",
-                "-duration \"3x\" is not a duration",
-            ),
-            ("-c 0 localhost:1", "-c \"0\" is not a number from 1 to 256"),
-            ("-seed x localhost:1", "-seed \"x\" is not a number"),
-            ("-zzz localhost:1", "unknown flag -zzz"),
-            ("http://localhost:1/get", "the URL must not have a path"),
-        ] {
-            let found = parsed(line).unwrap_err();
-            assert!(found.error.contains(error), "{line}: {found:?}");
-            assert_eq!((found.exit, &*found.hint), (2, USAGE), "{line}");
-        }
-        assert_eq!(parsed("ftp://localhost:1").unwrap_err().exit, 2);
-    }
-
-    #[test]
-    fn no_reachable_node_is_exit_3() {
-        // The listener is dropped at once, so nothing listens on its port.
-        let port = std::net::TcpListener::bind("127.0.0.1:0")
-            .and_then(|listener| listener.local_addr())
-            .unwrap()
-            .port();
-        let argv = [format!("127.0.0.1:{port}")];
-        let found = verify(&argv, &mut Vec::new()).unwrap_err();
-        assert_eq!(found.exit, 3, "{found:?}");
-        assert!(found.error.contains("no answer"), "{found:?}");
-    }
-}
+mod tests;

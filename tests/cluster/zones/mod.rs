@@ -240,6 +240,22 @@ fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
 
 #[test]
 #[ignore = "long run"]
+fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
+    let (dir, ports) = (scratch(), ports::<3>());
+    let verify = |flags: &str, ports: &[u16], code, part: &str| {
+        let urls = peer_list(ports).replace(',', " ");
+        let words = format!("verify -consistency local_quorum -duration 2s -keys 4 {flags} {urls}");
+        expect(dir.path(), &[], &words, code, part)
+    };
+    let [first, second, _west] = start_three(dir.path(), "node", ports);
+    verify("-c 4", &ports, 0, "N=3 local_quorum in east and west");
+    verify("-c 1", &ports, 2, "each of the 2 zones needs a client");
+    drop((first, second));
+    verify("-c 2", &ports[2..], 0, "all promises kept");
+}
+
+#[test]
+#[ignore = "long run"]
 fn replicas_per_zone_are_set_shown_backed_up_and_restored_with_the_commands() {
     let (dir, ports) = (scratch(), ports::<3>());
     let url = peer_list(&ports[..1]);
