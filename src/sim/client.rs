@@ -17,6 +17,7 @@ use crate::base::time::Instant;
 use crate::checker::client;
 use crate::checker::encoding::Encoding;
 use crate::checker::history::{Outcome, ReadKind, Record, RecordedOp};
+use crate::checker::local_quorum;
 use crate::checker::request::ClientRequest;
 use crate::checker::response::Reply;
 use crate::rt::Rt;
@@ -154,20 +155,27 @@ impl Client {
     fn encode(&self, op: &ClientRequest) -> Vec<u8> {
         let mut request = op.request(&self.encoding);
         if self.local_to.is_some() {
-            request.target.push_str("&consistency=local_quorum");
+            request.target.push_str(local_quorum::PARAMETER);
         }
         request.bytes("node")
     }
 
     /// Marks records as those of a `local_quorum` request, if they are.
-    fn mark_local(&self, records: &mut [Record]) {
-        let is_in_zone = self.recorder.zones.borrow().membership(self.node) == self.local_to;
-        for record in records.iter_mut().filter(|_| self.local_to.is_some()) {
-            record.quorum = 0;
-            if !is_in_zone {
-                record.client = UNKNOWN_ZONE_CLIENT;
-            }
+    fn mark_local(&self, mut records: Vec<Record>) -> Vec<Record> {
+        if self.local_to.is_none() {
+            return records;
         }
+        if !self
+            .recorder
+            .zones
+            .borrow()
+            .has_stayed(self.node, self.local_to)
+        {
+            records
+                .iter_mut()
+                .for_each(|record| record.client = UNKNOWN_ZONE_CLIENT);
+        }
+        local_quorum::marked(records)
     }
 
     /// Records a reply. Returns true if the request succeeded.
@@ -178,10 +186,12 @@ impl Client {
         complete: Instant,
         reply: &Reply,
     ) -> Result<bool, String> {
-        let outside_zone = self.local_to.and_then(|_| without_local_replica(reply));
+        let outside_zone = self
+            .local_to
+            .and_then(|_| local_quorum::without_local_replica(reply));
         let reply = outside_zone.as_ref().unwrap_or(reply);
-        let mut records = self.workload.record_reply(op, invoke, complete, reply)?;
-        self.mark_local(&mut records);
+        let records = self.workload.record_reply(op, invoke, complete, reply)?;
+        let records = self.mark_local(records);
         self.count(op, reply, &records);
         let done = matches!(
             reply,
@@ -225,20 +235,5 @@ impl Client {
                 },
             }
         });
-    }
-}
-
-/// If a `local_quorum` request was refused because its zone has no replica of a key, returns a reply with the same
-/// effect. A batch may have been applied in part if the membership changed while it ran.
-fn without_local_replica(reply: &Reply) -> Option<Reply> {
-    let Reply::Answer {
-        status: 400, body, ..
-    } = reply
-    else {
-        return None;
-    };
-    match String::from_utf8_lossy(body).find("local_quorum needs a replica")? {
-        0 => Some(Reply::Unasked),
-        _ => Some(Reply::Lost),
     }
 }

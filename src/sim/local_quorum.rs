@@ -86,10 +86,28 @@ impl ZoneCuts {
 #[cfg(test)]
 mod tests {
     use super::super::plan::NODES_MAX;
-    use super::super::run;
+    use super::super::{run, run_recorded};
     use super::*;
     use crate::base::injected_bugs;
     use crate::base::injected_bugs::ZoneBug;
+
+    /// Runs a plan, and returns true if an initial member has ended in another zone.
+    fn moves_a_member(plan: &Plan) -> bool {
+        let recorder = Rc::default();
+        run_recorded(plan, &recorder).unwrap_or_else(|violation| panic!("{}", violation.0));
+        let zones = recorder.zones.borrow();
+        (1..=plan.nodes).any(|node| {
+            let membership = zones.membership(node);
+            membership.is_some_and(|(zone, since)| since == 0 && zone != configured_zone(node))
+        })
+    }
+
+    #[test]
+    fn the_operator_moves_a_member_to_the_other_zone() {
+        let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
+        let mut plans = plans.filter(|plan| plan.moves_between_zones() && has_local_clients(plan));
+        assert!(plans.any(|plan| moves_a_member(&plan)));
+    }
 
     #[test]
     fn a_local_quorum_of_one_replica_is_caught() {

@@ -77,10 +77,14 @@ const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs one plan and checks the history of its clients.
 pub fn run(plan: &Plan) -> Result<Report, Violation> {
-    let recorder = Rc::new(Recorder::default());
+    run_recorded(plan, &Rc::default())
+}
+
+/// Like [`run`], and leaves the record of the run in `recorder`, which must be new.
+fn run_recorded(plan: &Plan, recorder: &Rc<Recorder>) -> Result<Report, Violation> {
     let plan = Rc::new(plan.clone());
-    let mut cluster = SimCluster::new(&plan, HostResources::of(&plan), &recorder);
-    let simulated = run_phases(&mut cluster, &plan, &recorder);
+    let mut cluster = SimCluster::new(&plan, HostResources::of(&plan), recorder);
+    let simulated = run_phases(&mut cluster, &plan, recorder);
     let mut report = recorder.counts();
     report.rotten = cluster.rotten_reads();
     report.trace = cluster.world.trace();

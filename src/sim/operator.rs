@@ -1,6 +1,6 @@
 //! A simulated operator, which changes the membership amid all other activity. It adds, removes and replaces members,
-//! sets N or the replicas of each zone, cancels changes, and sometimes requests two at once. Once all faults are healed
-//! it adds every node, and the cluster must reach a stable epoch.
+//! sets N or the replicas of each zone, moves members between zones, cancels changes, and sometimes requests two at
+//! once. Once all faults are healed it adds every node, and the cluster must reach a stable epoch.
 //!
 //! The operator sends its requests over HTTP, but reads the decided epochs from the disks. There it also checks that no
 //! epoch number has two different contents, that no disk goes back to an older epoch, and that no two members have the
@@ -16,7 +16,7 @@ use super::cluster::SimCluster;
 use super::connection::Connection;
 use super::plan::Plan;
 use super::recorder::Recorder;
-use super::zones::draw_replicas;
+use super::zones::{ZONES, draw_replicas};
 use crate::base::checksummed;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
@@ -40,6 +40,8 @@ pub(super) struct Operator {
     rng: fastrand::Rng,
     /// Draws the changes of the replicas per zone, so that the other draws are not affected.
     zone_rng: fastrand::Rng,
+    /// Draws the moves of members between zones, so that the other draws are not affected.
+    move_rng: fastrand::Rng,
     plan: Rc<Plan>,
     recorder: Rc<Recorder>,
     /// For each node: the UUID of its disk, and the raw and decoded content of its epoch file.
@@ -65,6 +67,7 @@ impl Operator {
             rt: cluster.world.boot(client_host(ID), 1).remove(0),
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6f70_6572),
             zone_rng: fastrand::Rng::with_seed(plan.seed ^ 0x7a72_6570),
+            move_rng: fastrand::Rng::with_seed(plan.seed ^ 0x7a6d_6f76),
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             disks: BTreeMap::new(),
@@ -199,7 +202,8 @@ impl Operator {
         }
         for _ in 0..1 + usize::from(self.rng.u8(..4) == 0) {
             let change = self
-                .draw_zone_replicas()
+                .draw_zone_move(cluster)
+                .or_else(|| self.draw_zone_replicas())
                 .unwrap_or_else(|| self.draw(cluster));
             self.send(cluster, Some(change));
         }
@@ -210,6 +214,33 @@ impl Operator {
         cluster
             .node_ids()
             .partition(|node| self.latest().member(&cluster.name(*node)).is_some())
+    }
+
+    /// Draws a third of the changes, if the plan has such moves: a member goes to the other zone. Half of the moves
+    /// also set replicas per zone that suit the new zones.
+    fn draw_zone_move(&mut self, cluster: &SimCluster) -> Option<ChangeRequest> {
+        if !self.plan.moves_between_zones() || self.move_rng.u8(..3) > 0 {
+            return None;
+        }
+        let (mut list, members) = (
+            self.latest().list.clone(),
+            self.members_and_spares(cluster).0,
+        );
+        let node = self.move_rng.choice(members)?;
+        let name = cluster.name(node);
+        let member = list.seats.iter_mut().find(|it| it.name == name)?;
+        let zone = ZONES.into_iter().find(|zone| *zone != member.zone)?;
+        zone.clone_into(&mut member.zone);
+        let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
+        let replicas =
+            draw_replicas(&mut self.move_rng, list.n, zones).filter(|_| self.move_rng.bool());
+        let mut set = BTreeMap::from([(format!("zone:{name}"), Setting::Text(zone.to_owned()))]);
+        set.extend(replicas.map(|it| ("replicas".to_owned(), Setting::Text(it.to_string()))));
+        self.recorder.zones.borrow_mut().on_move(node);
+        Some(ChangeRequest {
+            set,
+            ..ChangeRequest::default()
+        })
     }
 
     /// Draws a quarter of the changes of a cluster with zones: other replicas per zone, or a plain number again.

@@ -227,6 +227,13 @@ impl Plan {
         }
     }
 
+    /// True if the operator also moves members to the other zone, as in half of the plans with zones and membership
+    /// changes. It uses a separate generator.
+    pub(super) fn moves_between_zones(&self) -> bool {
+        let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x7265_7a6f);
+        self.zones && self.changes.is_some() && !rng.bool()
+    }
+
     /// Returns the number of initial members.
     pub(super) fn initial_members(&self) -> u16 {
         self.changes.map_or(self.nodes, |it| it.founders)

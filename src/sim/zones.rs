@@ -42,6 +42,9 @@ pub(super) struct ZoneView {
     members: BTreeMap<u16, (usize, u64)>,
     /// The zones from which a membership change may have taken all replicas of a key. That ends their guarantee.
     emptied: BTreeSet<usize>,
+    /// The nodes that the operator has tried to move to another zone. Such a node may lag behind the latest epoch, so
+    /// it is unknown for which zone it coordinates a request.
+    moved: BTreeSet<u16>,
 }
 
 impl ZoneView {
@@ -68,6 +71,16 @@ impl ZoneView {
         let zones = 0..ZONES.len();
         self.emptied
             .extend(zones.filter(|zone| !has_all_keys(ZONES[*zone])));
+    }
+
+    /// Records that the operator is about to move a member to another zone.
+    pub(super) fn on_move(&mut self, node: u16) {
+        self.moved.insert(node);
+    }
+
+    /// True if the node has certainly coordinated for the same zone since it had this [`ZoneView::membership`].
+    pub(super) fn has_stayed(&self, node: u16, membership: Option<(usize, u64)>) -> bool {
+        self.membership(node) == membership && !self.moved.contains(&node)
     }
 
     /// Returns the zone of a member, and the epoch in which it joined.
